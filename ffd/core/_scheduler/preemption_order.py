@@ -42,9 +42,15 @@ class PreemptionPlan(NamedTuple):
 def plan_preemption(
     state: State, candidate: Candidate, domains: frozenset[str], block: QuotaBlock | None, now_ms: int
 ) -> PreemptionPlan:
-    """Choose victims for a gang so that it delays no hold, and no reservation of a gang ahead of it."""
+    """Choose victims for a gang so that it delays no hold, and no reservation of a gang ahead of it.
+
+    If the first choice would delay a reservation, search again without the reserved nodes.
+
+    `domains` holds the topology domains from `affinity_domains`. `block` is the quota that blocks the gang, if any.
+    """
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
     found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    # Quota reclaim (`LENT`) may delay reservations.
     if found is None or LENT in found.rules:
         return PreemptionPlan(found, None)
     ahead = _reservations_ahead(state, candidate, found)
@@ -73,15 +79,16 @@ def _reservations_ahead(state: State, candidate: Candidate, preemption: Reservat
 
     Leave out the gangs for which the candidate's `preemption` makes room too.
     """
+    # A gang with a hold or a recovery hold yields to no reservation.
     if candidate.lane in state.ready_queue.holds or candidate.lane.kind.shape.owner is not None:
         return []
-    own = _urgency(state, candidate)
+    own_urgency = _urgency(state, candidate)
     ahead: list[Reservation] = []
     for shape, reservation in state.reservations.items():
         if reservation.victims or reservation.start_at_ms >= FOREVER_MS:
             continue
         heads = _heads(state, shape, reservation, candidate.lane)
-        if not any(_urgency(state, head) < own for head in heads):
+        if not any(_urgency(state, head) < own_urgency for head in heads):
             continue
         if preemption is None or not _makes_room_for(state, preemption, reservation):
             ahead.extend(reservation.alternatives)
@@ -89,7 +96,11 @@ def _reservations_ahead(state: State, candidate: Candidate, preemption: Reservat
 
 
 def _makes_room_for(state: State, preemption: Reservation, reservation: Reservation) -> bool:
-    """Return whether a preemption also frees a placement of a postponed reservation, without taking its nodes."""
+    """Return whether a preemption also makes room for a gang whose reservation was postponed.
+
+    Such a reservation keeps several placements. One of them must be free once the victims have ended, and must share no
+    node with the preempting gang.
+    """
     if not reservation.also_kept:
         return False
     taken = {place.node for place in preemption.places}  # membership tests only
@@ -104,7 +115,10 @@ def _makes_room_for(state: State, preemption: Reservation, reservation: Reservat
 
 
 def _heads(state: State, shape: Shape, reservation: Reservation, excluded: Lane) -> list[Candidate]:
-    """List the gangs that are first in line for a reservation in the project for which it was made."""
+    """List the gangs that are first in line for a reservation, in the project for which it was made.
+
+    Each of the project's lanes with the resource request `shape` supplies its first gang, except the lane `excluded`.
+    """
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return []
@@ -129,11 +143,14 @@ def _delayed(
     ended: tuple[AttemptId, ...],
     start_at_ms: int,
 ) -> list[Reservation]:
-    """Return the reservations that a gang would delay if it started at `places` once the attempts `ended` are gone."""
+    """Return the reservations in `ahead` that a gang from `lane` would delay by starting at `places`.
+
+    The gang would start at `start_at_ms`, after the attempts in `ended` have released their resources.
+    """
     ends_at_ms = start_at_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
-    overrun = [
+    overlapping_in_time = [
         reservation._replace(counts_on=(*reservation.counts_on, *ended), also_kept=())
         for reservation in ahead
         if ends_at_ms > reservation.start_at_ms or forbids_backfill(state, reservation)
     ]
-    return conflicts(state, overrun, places, lane.kind.shape.ask)
+    return conflicts(state, overlapping_in_time, places, lane.kind.shape.ask)

@@ -17,6 +17,10 @@ submission, and then to the longest remaining path through the workflow.
 
 Pending gangs with the same resource request and a similar duration form a group, called a kind (see `_queue.groups`).
 `peek` finds the first gang of one group, and `Heads` finds the first gang across all groups.
+
+A *lane* holds one project's gangs of a kind. A *branch* is one tenant's part of a kind: it has the tenant's own lane
+and the branches of its child tenants. A branch is *closed* while a quota blocks its gangs. A gang's *rank* is its first
+sort key within a lane, normally the negated priority.
 """
 
 from __future__ import annotations
@@ -100,6 +104,8 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
     """Return the next gang to schedule from the tenant of `branch` or its descendants, or None.
 
     `path` holds the fair-share sort key of each tenant from the root down to `branch`. See `peek` for `order`.
+
+    The search also removes outdated entries, and children without a schedulable gang, from the heaps that it visits.
     """
     if branch.is_closed:
         return None
@@ -130,6 +136,7 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
         state.ready_queue.journal.reopen_on_undo(child)
         heappop(heap)
         child.is_queued = False  # Skip the child until its subtree changes.
+        # Make `refresh` invalidate this result when the child's tenant changes.
         child.is_known = True
     if head is None or lane is None:
         return None
@@ -140,9 +147,11 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
 
 
 def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
-    """Return the rank and entry of a lane's first gang, or None if the lane is empty or known to be blocked.
+    """Return the rank and entry of a lane's first gang, or None if the lane is empty or blocked.
 
-    A blocked lane with a reservation is still visited once per cycle, so that the cycle enforces the reservation.
+    A lane is blocked if its gangs did not fit and the free capacity has not changed since. `include_blocked` returns
+    the gang anyway. A blocked lane with a reservation is still visited once per cycle, so that the cycle keeps later
+    gangs off the reserved nodes.
     """
     if lane.blocked_at == state.capacity.version and not include_blocked:
         was_visited = lane.blocked_in_cycle == state.ready_queue.cycle_count
@@ -197,6 +206,7 @@ def key_of(state: State, branch: Branch) -> Key:
 
 
 def _key(branch: Branch, share: int) -> Key:
+    """Build a tenant's sort key: (whether it borrows, its share, when it was last served, its path)."""
     tenant = branch.tenant
     return borrows(tenant, branch.kind.shape.resources), share, tenant.served_at_count, tenant.path
 
@@ -249,6 +259,7 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
     Return True if the gangs will be skipped. Return False if the queue has no separate part for the quota's tenant,
     because the queue policy (`fifo` or `sjf`) puts all projects in one queue.
     """
+    # Walk up to the tenant that owns the quota. `subtree` becomes its child on the way to `lane`, if there is one.
     subtree: Branch | None = None
     branch: Branch | None = lane.branch
     while branch is not None and branch.tenant.path != block.tenant:
@@ -257,6 +268,7 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
     if branch is None:
         return False
     state.ready_queue.journal.reopen_on_undo(branch)
+    # Make `refresh` invalidate these branches when their tenants change.
     branch.is_known = True
     lane.branch.is_known = True
     if block.is_full:
@@ -288,6 +300,7 @@ def in_order(state: State) -> Iterator[list[Lane]]:
     roots = [kind.root for kind in state.ready_queue.kinds.values()]
     if not roots:
         return
+    # Each entry is (sort keys, is_own, branches). With `is_own`, it stands for a tenant's own lanes, not its subtree.
     heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)]
     while heap:
         path, is_own, branches = heappop(heap)
@@ -380,6 +393,7 @@ class Heads:
 
 
 def item_of(state: State, candidate: Candidate) -> Item:
+    """Return the item that the candidate's queue entry refers to."""
     entry = candidate.entry
     live = state.workflows[entry[ENTRY_WORKFLOW]]
     name = live.dag.names[entry[ENTRY_TASK]]

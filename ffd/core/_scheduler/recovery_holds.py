@@ -88,7 +88,10 @@ class RecoveryHold(NamedTuple):
 
 
 def deserves_hold(item: Item, attempt: Attempt, cause: Cause) -> bool:
-    """Return whether the way in which `attempt` ends entitles its gang to a hold. See also `has_holds_left`."""
+    """Return whether an attempt that ends with `cause` qualifies for a hold. See also `has_holds_left`.
+
+    A restart by a user always qualifies. Otherwise, the attempt must span several nodes and pass `is_held_cause`.
+    """
     if item.restarted_from is not None:
         return True
     return attempt._is_multi_node and is_held_cause(cause)  # Any free node will do for a gang on one node.
@@ -102,9 +105,12 @@ def is_held_cause(cause: Cause) -> bool:
 
 
 def has_holds_left(state: State, progress: _Progress | None, holds_count: int, until_ms: int) -> bool:
-    """Return whether a gang may have one more hold, which must last beyond `until_ms`.
+    """Return whether a gang may have one more hold.
 
-    `holds_count` is the number of its holds in a row, which matters only if it has no `progress`.
+    The first `MAX_HOLDS_IN_A_ROW` holds are allowed unless holds are disabled. For a further hold, the gang must have
+    made progress, and its period (see `period_end_ms`) must end after `until_ms`.
+
+    `holds_count` is the number of the gang's holds in a row. It is used only if `progress` is None.
     """
     if not state.policy.recovery_ms:
         return False
@@ -122,10 +128,15 @@ def period_end_ms(state: State, progress: _Progress | None) -> int:
 
 
 def hold_end_ms(state: State, live: LiveWorkflow, task: Task, item: Item) -> int:
-    """Return when an item's hold expires."""
+    """Return when an item's hold expires.
+
+    A hold normally lasts `recovery_ms`. The stricter limit of `_idle_end_ms` applies if the gang has used up its holds
+    in a row, if its workflow is suspended, or if it needs more replicas than before.
+    """
     recovery = item.recovery
     progress = item.last_progress
     assert recovery is not None
+    # `holds_count` includes the current hold.
     earlier_count = progress.holds_count - 1 if progress else 0
     if earlier_count >= MAX_HOLDS_IN_A_ROW or live.row.state == "suspended" or has_grown(task, item):
         return _idle_end_ms(state, progress, recovery.since_at_ms, earlier_count)
@@ -146,7 +157,10 @@ def may_use_hold(live: LiveWorkflow, name: str, item: Item) -> bool:
 
 
 def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId) -> int:
-    """Return until when an item would keep its nodes if it were restarted now and paused, or 0 if it keeps none."""
+    """Return the time until which an item would keep its nodes if a user restarted and paused it now.
+
+    Return 0 if the item would get no hold.
+    """
     item = live.tasks[attempt_id.task].items[attempt_id.item]
     task = live.spec_of(attempt_id.task, attempt_id.item)
     progress = item.last_progress
@@ -170,6 +184,8 @@ def _idle_end_ms(state: State, progress: _Progress | None, since_ms: int, earlie
     """Return the time until which a hold may keep nodes idle, which is normally `period_end_ms`.
 
     Each of the first `MAX_HOLDS_IN_A_ROW` holds gets at least `MAX_BACKOFF_MS` or `recovery_ms`, whichever is less.
+
+    `since_ms` is the start of the hold. `earlier_count` is the number of holds before it since the last progress.
     """
     least_ms = 0
     if earlier_count < MAX_HOLDS_IN_A_ROW:
@@ -178,7 +194,10 @@ def _idle_end_ms(state: State, progress: _Progress | None, since_ms: int, earlie
 
 
 def stopping_to_recover(state: State) -> list[AttemptId]:
-    """Return the stopping attempts that should get a hold, and whose resources will therefore not become free."""
+    """Return the stopping attempts that are expected to get a hold, so that their resources will not become free.
+
+    An attempt is listed if its cause of stopping qualifies, its item will run again soon, and it has holds left.
+    """
     found = []
     for attempt_id in state.allocations.stopping:
         live = state.workflows[attempt_id.workflow]
@@ -211,6 +230,7 @@ def active_holds(state: State) -> list[RecoveryHold]:
 
 
 def own_hold(state: State, lane: Lane) -> RecoveryHold | None:
+    """Return the recovery hold of the gang in `lane`, or None. A gang with a hold has a lane to itself."""
     owner = lane.kind.shape.owner
     if owner is None:
         return None
@@ -249,6 +269,7 @@ def occupy(state: State, hold: RecoveryHold) -> None:
 
 
 def close_nodes(state: State, nodes: Sequence[str], reason: str) -> None:
+    """Make nodes unschedulable. A node that is already unschedulable keeps its earlier reason."""
     for node in nodes:
         if node not in state.capacity.closed:
             state.capacity.close(node, reason)

@@ -29,7 +29,10 @@ from ffd.core.model import AttemptId, Place
 
 
 def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, list[RecoveryHold]]]:
-    """Yield each blocked gang that may override holds now, with those holds."""
+    """Yield (gang, holds that it may override now) for each pending gang that lacks capacity or quota.
+
+    If a gang must wait longer before it may reclaim quota, also ask the scheduler to check again at that time.
+    """
     if state.policy.preempt == "off":
         return
     holds = active_holds(state)
@@ -37,6 +40,7 @@ def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, lis
         return
     tenants = [hold.live.tenant for hold in holds]
     for lane in list(state.ready_queue.lanes.values()):
+        # Reclaiming needs a quota, and priority counts only within a project. Without fair share, lanes mix projects.
         may_be_entitled = lane.branch.tenant.has_quota or lane.branch.tenant in tenants or not state.is_fair
         if not may_be_entitled or lane.kind.shape.owner is not None or _is_preempting(state, lane):
             continue
@@ -57,7 +61,11 @@ def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, lis
 
 
 def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[list[RecoveryHold], list[RecoveryHold]]:
-    """Return the holds that a gang of the workflow `live` overrides by priority, and those that it reclaims from."""
+    """Return two lists of holds that a gang in `lane`, from the workflow `live`, could override.
+
+    The first lists the holds of gangs with a lower priority. The second lists the holds of gangs with a weaker quota
+    guarantee. The caller must check `patience_ms` for the second list.
+    """
     if lane.kind.shape.owner is not None or state.policy.preempt == "off":
         return [], []
     holds = active_holds(state)
@@ -65,18 +73,19 @@ def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[lis
     if not live.tenant.has_quota:
         return outranked, []
     with quota_set_aside(state, holds):
-        claims = best_claims(state, lane.kind.shape, live.tenant)
-    if not claims:
+        guarantees = best_claims(state, lane.kind.shape, live.tenant)
+    if not guarantees:
         return outranked, []
-    borrowing = []
+    reclaimable = []
     for hold in holds:
         ancestor = common_ancestor(live.tenant, hold.live.tenant)
-        if claims.get(ancestor, NONE) > claims_of(hold.live.tenant, hold.usage).get(ancestor, NONE):
-            borrowing.append(hold)
-    return outranked, borrowing
+        if guarantees.get(ancestor, NONE) > claims_of(hold.live.tenant, hold.usage).get(ancestor, NONE):
+            reclaimable.append(hold)
+    return outranked, reclaimable
 
 
 def _has_lower_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) -> bool:
+    """Return whether the workflow `live` could preempt the hold's gang by priority if that gang were running."""
     if state.policy.preempt != "all" or hold.live.tenant is not live.tenant:
         return False
     is_protected = not hold.task.preemptible and covers(state.tenancy.tenant(hold.live.row.project), {}, hold.usage)
@@ -84,26 +93,37 @@ def _has_lower_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) ->
 
 
 def _is_preempting(state: State, lane: Lane) -> bool:
+    """Return whether victims have already been chosen for a gang in `lane`."""
     return any(found.victims and found.lane is lane for found in state.reservations.values())
 
 
 def _is_blocked(state: State, lane: Lane, live: LiveWorkflow, holds: Sequence[RecoveryHold]) -> bool:
-    """Return whether a gang lacks capacity or quota. One that only waits behind a reservation may not preempt."""
+    """Return whether a gang lacks capacity or quota, counting the quota of `holds` as used.
+
+    A gang that only waits behind a reservation is not blocked, and therefore may not override a hold.
+    """
     shape = lane.kind.shape
     if state.capacity.version in (shape.blocked_at, lane.blocked_at):
         return True
     with quota_set_aside(state, holds):
-        return check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1]) is not None
+        return check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1]) is not None  # at its smallest size
 
 
 def _check_again(state: State, at_ms: int) -> None:
+    """Make the scheduler check the recovery holds again no later than `at_ms`. Do nothing in a dry run."""
     queue = state.ready_queue
     if not queue.journal.is_open:
         queue.recovery_check_ms = min(queue.recovery_check_ms, at_ms)
 
 
 def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHold], now_ms: int) -> Reservation | None:
-    """Choose victims for a gang that needs more than the overridden holds. `kept` lists the other holds."""
+    """Choose running attempts to preempt for a gang that does not fit even after overriding holds.
+
+    `kept` lists the holds that the gang must still respect. Return a reservation that names the victims, or None.
+
+    After a failed search, schedule another check if an attempt is still protected by `min_runtime_ms`. Otherwise, cache
+    the failure until the allocations, nodes or tenant settings change. A dry run does neither.
+    """
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
     shape = candidate.lane.kind.shape
     cache_key = (f"{live.tenant.path} with {len(kept)} holds", live.row.priority)
@@ -116,7 +136,7 @@ def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHo
     name = live.dag.names[candidate.entry[ENTRY_TASK]]
     domains = affinity_domains(state, live, live.dag.tasks[name])
     with quota_set_aside(state, kept):
-        block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
+        block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])  # at its smallest size
         found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
     if found is not None:
         return found
@@ -131,18 +151,20 @@ def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHo
 def holds_ended_by(
     state: State, candidate: Candidate, places: tuple[Place, ...], overridden: Sequence[RecoveryHold]
 ) -> tuple[AttemptId, ...]:
-    """Return the failed attempts whose holds lose nodes or quota if the gang starts at `places`.
+    """Return the failed attempts whose holds, among `overridden`, end if the gang starts at `places`.
 
-    Losing an awaited node does not end a hold, because another node can take its place.
+    A hold ends if the gang takes one of its nodes or needs its quota. It does not end if the gang only takes a node
+    that the hold was waiting for, because another node can serve as the replacement.
     """
     ask = candidate.lane.kind.shape.ask
     tenant = state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
     requested = amounts_on(ask, len(places), state.models_of(places, ask))
     nodes = {place.node for place in places}  # membership tests only
     ended = [hold for hold in overridden if any(name in nodes for name in hold.by_node)]
+    # End further holds, last one first, until the gang has enough quota.
     for hold in reversed(overridden):
         remaining = [other for other in active_holds(state) if other not in ended]
-        is_short = kept_quota_block(state, remaining, tenant, requested) is not None
-        if is_short and hold not in ended and common_ancestor(tenant, hold.live.tenant).has_quota:
+        lacks_quota = kept_quota_block(state, remaining, tenant, requested) is not None
+        if lacks_quota and hold not in ended and common_ancestor(tenant, hold.live.tenant).has_quota:
             ended.append(hold)
     return tuple(hold.attempt for hold in ended)

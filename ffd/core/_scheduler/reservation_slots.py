@@ -21,12 +21,12 @@ from ffd.core._state.apply import State
 
 def is_multi_node(state: State, shape: Shape) -> bool:
     """Return whether a gang is too large for any one node, even at its smallest size."""
-    size = shape.sizes()[-1]
-    if size == 1:
+    min_replicas = shape.sizes()[-1]
+    if min_replicas == 1:
         return False
     if type(shape.ask) is RoleRequest:
-        return not fits_on_one_node(state.capacity, shape.ask, size)
-    return size > fit_index_of(state.capacity)._max_replicas_per_node(shape.ask)
+        return not fits_on_one_node(state.capacity, shape.ask, min_replicas)
+    return min_replicas > fit_index_of(state.capacity)._max_replicas_per_node(shape.ask)
 
 
 def has_separate_slots(state: State) -> bool:
@@ -38,8 +38,8 @@ def competing_reservations(state: State, shape: Shape) -> list[Shape]:
     """Return the keys of the reservations that occupy the slots available to `shape`, oldest first."""
     if not state.reservations or not has_separate_slots(state):
         return list(state.reservations)
-    is_large = is_multi_node(state, shape)
-    return [other for other in state.reservations if is_multi_node(state, other) == is_large]
+    needs_several_nodes = is_multi_node(state, shape)
+    return [other for other in state.reservations if is_multi_node(state, other) == needs_several_nodes]
 
 
 def has_free_slot(state: State, shape: Shape) -> bool:

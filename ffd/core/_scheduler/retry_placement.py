@@ -4,6 +4,9 @@
 * If only the same hardware is free, the retry normally uses it. The exception is a *suspect*, on which several items
   have failed with no success in between (see `_cluster.failure_history`). The retry then waits for other hardware.
 * It also waits rather than use a node on its own list (see `_workflow.avoided_nodes`).
+
+A *device* is a pair (node, GPU indices), in which an empty tuple means the whole node. The argument `number` is always
+the index of an item in its task.
 """
 
 from __future__ import annotations
@@ -35,7 +38,10 @@ MAX_RECENT_COUNT: Final = 4  # how many of its latest failures a retry tries to 
 
 
 def failed_devices(state: State, live: LiveWorkflow, name: str, number: int) -> list[Device]:
-    """Return the (node, GPUs) on which an item has failed. The GPUs are empty if the failure concerns the node."""
+    """Return the devices on which an item of the task `name` has failed.
+
+    If the failure history has none, use the node that the item's last cause names, unless that cause is a preemption.
+    """
     cause = live.tasks[name].items[number].cause
     if cause is None:
         return []
@@ -62,6 +68,7 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
         return None
     if gpus and is_whole_node(state, node, gpus):
         gpus = ()
+    # Check that the gang would fit without the suspect if the usable nodes were idle.
     empty = state.capacity.emptied()
     with empty.trial():
         _exclude(empty, (node, gpus))
@@ -76,21 +83,27 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
 
 
 def is_whole_node(state: State, node: str, gpus: Sequence[int]) -> bool:
-    """Return whether avoiding these GPUs means avoiding their node, because it has no others or assigns them itself."""
+    """Return whether avoiding these GPUs requires avoiding their whole node.
+
+    That is so if the node is unknown, has no other GPUs, or chooses a replica's GPUs itself.
+    """
     known = state.capacity.nodes.get(node)
     return known is None or known.node.assigns_gpus or len(gpus) >= known.node.gpu_count
 
 
 def listed_nodes(state: State, task: Task, item: Item, now_ms: int) -> list[str]:
-    """Return the nodes that an item currently avoids.
+    """Return the nodes on an item's own list (`Item.avoided`) that it must avoid now.
 
-    The oldest entries are left out until the task fits on the other nodes, unless it can wait for a spare batch node.
+    If the task could never fit without all of these nodes, leave out the oldest entries until it could. The exception
+    is a recovering gang for which a batch system could supply a spare node: it keeps the whole list for
+    `BATCH_WAIT_MS`.
     """
     avoided = item.avoided
     recovery = item.recovery
     if avoided is None:
         return []
     nodes = [node for node, until_ms in avoided.entries if until_ms > now_ms]
+    # An item that has waited too long for another node may return to the node that it blames for its failures.
     if avoided.suspect in nodes and item.live is None and suspect_wait_end_ms(item) <= now_ms:
         nodes.remove(avoided.suspect)
     may_wait = recovery is not None and now_ms < recovery.since_at_ms + BATCH_WAIT_MS
@@ -102,7 +115,10 @@ def listed_nodes(state: State, task: Task, item: Item, now_ms: int) -> list[str]
 
 
 def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
-    """Return whether a task would fit on the other nodes that are in service, if they were empty."""
+    """Return whether a task's smallest gang would fit on an idle cluster without `nodes`.
+
+    Unschedulable nodes and quarantined GPUs do not count, but a node that is only kept for a recovering gang does.
+    """
     empty = state.capacity.emptied()
     closed = [node for node, reason in state.capacity.closed.items() if reason != HELD_REASON]
     with empty.trial():
@@ -115,7 +131,10 @@ def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
 
 @contextmanager
 def exclude_suspect(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Iterator[bool]:
-    """Temporarily close the hardware from `listed_nodes` and `suspect_to_avoid`. Yield whether there is any."""
+    """Make the hardware that an item avoids unschedulable inside the `with` block.
+
+    This covers `listed_nodes` and `suspect_to_avoid`. Yield True if the item avoids any hardware.
+    """
     items = live.tasks[task.name].items
     listed: list[str] = []
     if number < len(items):
@@ -154,6 +173,7 @@ def avoidance_ends(state: State, live: LiveWorkflow, task: Task, number: int, no
 
 
 def suspect_text(device: Device) -> str:
+    """Explain to the user why a retry avoids a device."""
     node, gpus = device
     hardware = node
     if gpus:
@@ -162,10 +182,10 @@ def suspect_text(device: Device) -> str:
 
 
 def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservation]) -> Proposal:
-    """Move an admission off the hardware on which its item has failed, if it fits elsewhere.
+    """Return a proposal that avoids the hardware on which the item has failed, or else the original proposal.
 
-    The gang keeps its size and GPU model, so its quota checks still hold, and it stays off reserved nodes. If it cannot
-    avoid all of that hardware, it ignores the oldest failures.
+    The gang keeps its size and GPU models, so its quota needs no new check. It also stays off reserved nodes. If it
+    cannot avoid all of the failed hardware, it avoids as much as it can (see `_avoidance_choices`).
     """
     attempt = proposal.attempt
     shape = proposal.lane.kind.shape
@@ -174,15 +194,17 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     if not devices:
         return proposal
     models = state.models_of(proposal.places, shape.ask)
-    own = state.reservations.get(shape)
+    own_reservation = state.reservations.get(shape)
+    # A gang on mixed GPU models moves only if it has roles. It may then use no more of each model than it does now.
     if type(shape.ask) is RoleRequest and len(models) > 1:
-        millis = Counter[str]()
+        gpu_millis_by_model = Counter[str]()
         for model, request in zip(models, by_rank(shape.ask, len(models)), strict=True):
-            millis[model] += request.held_gpu_millis
-        models = ModelLimits(millis)
+            gpu_millis_by_model[model] += request.held_gpu_millis
+        models = ModelLimits(gpu_millis_by_model)
     elif len(models) > 1:
         return proposal
-    if own is not None and own.victims:
+    # Stay on the resources that a preemption has freed for this request.
+    if own_reservation is not None and own_reservation.victims:
         return proposal
     domains = affinity_domains(state, live, live.dag.tasks[attempt.task])
     key = attempt.workflow, attempt.task, attempt.item
@@ -200,7 +222,10 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
 
 
 def _avoidance_choices(devices: list[Device]) -> list[list[Device]]:
-    """List the sets of hardware that a retry tries to avoid, best first. `devices` holds its failures, oldest first."""
+    """List the sets of hardware that a retry tries to avoid, best first. `devices` holds its failures, oldest first.
+
+    After failures on n1, n2 and n3, the choices are: all three nodes, only their failed GPUs, n2 and n3, and only n3.
+    """
     nodes: list[Device] = [(node, ()) for node, _ in devices]
     choices = [nodes]
     only_gpus: list[Device] = [(node, gpus) for node, gpus in devices if gpus]

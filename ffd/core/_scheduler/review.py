@@ -10,6 +10,8 @@ a search only make it happen sooner. For example, on a cluster with one node:
 
 The review also finds the starving gangs. It costs time for each lane, so it does not run in every step, and it sets no
 timer while nothing changes.
+
+A *lane* is one project's queue of similar pending gangs. A *search* looks for attempts that its first gang can preempt.
 """
 
 from __future__ import annotations
@@ -32,7 +34,10 @@ SCHEDULE_TIMER: Final = Timer("schedule", AttemptId(0, "", -1, 0))
 
 
 def review_if_due(state: State) -> None:
-    """Update the holds of starving gangs, and request a preemption check for each gang that may need one."""
+    """Run the review if `REVIEW_INTERVAL_MS` has passed: update the holds of starving gangs, and request searches.
+
+    Even between reviews, make the scheduler reconsider blocked gangs as soon as an item stops avoiding a node.
+    """
     queue = state.ready_queue
     if 0 < queue.avoidance_ends_ms <= state.now_ms:
         queue.avoidance_ends_ms = 0
@@ -41,6 +46,7 @@ def review_if_due(state: State) -> None:
     if state.now_ms < queue.review_at_ms:
         return
     queue.review_at_ms = state.now_ms + REVIEW_INTERVAL_MS
+    # Forget the attempts that have ended and the workflows that have left memory.
     queue.rescued = {attempt: None for attempt in queue.rescued if attempt in state.allocations}
     queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
     update_holds(state)
@@ -52,21 +58,22 @@ def review_if_due(state: State) -> None:
 def _request_searches(state: State) -> None:
     """Request a search for each lane that may preempt by any rule, and forget the results of its earlier searches."""
     queue = state.ready_queue
-    is_shared = not state.is_fair  # A lane then mixes projects, so only its first gang can tell.
-    is_contested = state.tenancy.has_quotas or state.policy.fair_share_preemption
-    may_be_held_back = is_contested and is_any_reserved_to_borrow(state)
+    lanes_mix_projects = not state.is_fair  # A lane then mixes projects, so only its first gang can tell.
+    projects_compete = state.tenancy.has_quotas or state.policy.fair_share_preemption
+    may_be_held_back = projects_compete and is_any_reserved_to_borrow(state)
     outranking = _lanes_above_running_work(state)
     lanes: Iterable[Lane] = outranking
-    if is_shared or is_contested or state.recovering:
+    if lanes_mix_projects or projects_compete or state.recovering:
         lanes = queue.lanes.values()
     for lane in lanes:
         shape = lane.kind.shape
-        is_due = is_shared or lane in outranking or shape.owner is not None
-        if not is_due and is_contested:
-            is_due = may_preempt_other_projects(state, shape, lane.branch.tenant)
-        if not is_due and may_be_held_back and shape.blocked_at != state.capacity.version:
-            is_due = bool(best_claims(state, shape, lane.branch.tenant))
-        if is_due:
+        needs_search = lanes_mix_projects or lane in outranking or shape.owner is not None
+        if not needs_search and projects_compete:
+            needs_search = may_preempt_other_projects(state, shape, lane.branch.tenant)
+        # A gang that may fit can use its quota guarantee to override the reservation of a gang that would borrow.
+        if not needs_search and may_be_held_back and shape.blocked_at != state.capacity.version:
+            needs_search = bool(best_claims(state, shape, lane.branch.tenant))
+        if needs_search:
             shape.failed_searches.clear()
             shape.deferred_searches.clear()
             queue.preemption_checks[lane] = None

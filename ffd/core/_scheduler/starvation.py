@@ -1,6 +1,6 @@
 """Protect gangs from starvation by holding nodes and quota for them, whatever the queue order (invariant L8).
 
-An ordinary reservation binds only the gangs behind it, and covers no quota. A stream of small gangs that come first, or
+A reservation binds only the gangs behind it, and covers no quota. A stream of small gangs that come first, or
 that share a quota with a large gang, could therefore delay it forever. A lane (one project's queue of similar gangs) is
 starving once it has started nothing for `starvation_ms` while at least `overtakes_count` other gangs have started. Its
 first gang then gets a hold, which binds the gangs ahead of it too, and it is tried first in every cycle.
@@ -69,7 +69,11 @@ class Hold(NamedTuple):
 
 
 def update_holds(state: State) -> None:
-    """Give holds to the lanes that have starved longest, renew the outdated ones, and remove the others."""
+    """Give holds to the lanes that have starved longest, renew the outdated ones, and remove the others.
+
+    To limit its cost, a call grants no new holds after `MAX_PLANS` plans or `MAX_LANES_EXAMINED` lanes. Existing holds
+    are always checked.
+    """
     queue = state.ready_queue
     holds: dict[Lane, Hold] = {}
     plans_count = 0
@@ -80,7 +84,7 @@ def update_holds(state: State) -> None:
         if hold is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
             continue
         live, task = _task_of(state, candidate)
-        block = check_gang(state.tenancy, live.tenant, ask, lane.kind.shape.sizes()[-1])
+        block = check_gang(state.tenancy, live.tenant, ask, lane.kind.shape.sizes()[-1])  # at its smallest size
         if hold is not None and hold.reservation.places:
             block = None  # Once it holds nodes, the gang keeps them.
         if any(_competes(state, older, ask, block) for older in holds.values()):
@@ -109,7 +113,10 @@ def update_holds(state: State) -> None:
 
 
 def _starving(state: State) -> list[Candidate]:
-    """Return the first gang of each starving lane, longest wait first."""
+    """Return the first gang of each starving lane, longest wait first.
+
+    For a lane that is seen for the first time, also start counting the gangs that overtake it.
+    """
     queue = state.ready_queue
     policy = state.policy
     if not (policy.starvation_ms and policy.backfill and policy.reservations_count and state.is_fair):
@@ -123,6 +130,7 @@ def _starving(state: State) -> list[Candidate]:
             continue
         if lane.kind.shape.owner is not None:
             continue  # It has a recovery hold.
+        # A project that has recently used a hold must wait for its next one.
         if lane not in queue.holds and queue.rescued_at_ms.get(lane.project, NEVER) > cutoff_ms:
             continue
         candidate = head_of(state, lane)
@@ -131,6 +139,7 @@ def _starving(state: State) -> list[Candidate]:
             queued_ms = live.waits_since_ms(task.name, candidate.entry[ENTRY_ITEM]) or 0
             since_ms = max(lane.stalled_at_ms, queued_ms)
             if since_ms <= cutoff_ms:
+                # The position breaks ties, because candidates cannot be compared.
                 starving.append((since_ms, len(starving), candidate))
     return [candidate for _, _, candidate in sorted(starving)]
 
@@ -142,7 +151,11 @@ def _task_of(state: State, candidate: Candidate) -> tuple[LiveWorkflow, Task]:
 
 
 def is_outranked(state: State, lane: Lane, priority: int) -> bool:
-    """Return whether the lane's project has a pending gang more than `aging_points_count` above `priority`."""
+    """Return whether the lane's project has a pending gang whose priority takes precedence over a hold.
+
+    That gang's priority must exceed `priority` by more than `aging_points_count`. Only the first gang of each lane is
+    checked, and gangs that can never be scheduled do not count.
+    """
     for branch in state.ready_queue.branches.get(lane.project, {}).values():
         if branch.lane is None:
             continue
@@ -156,7 +169,10 @@ def is_outranked(state: State, lane: Lane, priority: int) -> bool:
 
 
 def _competes(state: State, older: Hold, ask: Resources, block: QuotaBlock | None) -> bool:
-    """Return whether a gang waits for something that is already held: the quota `block`, or else nodes."""
+    """Return whether a gang with the request `ask` waits for something that the hold `older` has set aside.
+
+    If the quota `block` stops the gang, check whether the hold uses that quota. If `block` is None, check the nodes.
+    """
     if block is not None:
         return block.resource in older.usage and any(level.path == block.tenant for level in older.tenant.chain())
     return _could_use(state, older.reservation, ask)
@@ -187,7 +203,11 @@ def _waits_its_turn(state: State, candidate: Candidate) -> bool:
 
 
 def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
-    """Return whether a hold needs a new plan: it now needs nodes, has lost a node, or waits for no running attempt."""
+    """Return whether a hold needs a new plan. `block` is the quota that still blocks its gang, if any.
+
+    A hold is outdated if its quota is now free but it has no nodes yet, if one of its nodes is no longer usable, or if
+    all the attempts that it was waiting for have ended.
+    """
     reservation = hold.reservation
     capacity = state.capacity
     if block is None and not reservation.places:
@@ -200,7 +220,7 @@ def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
 def _plan_around_recoveries(
     state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool
 ) -> Hold | None:
-    """Plan the gang's start without the nodes that recovering gangs keep, or with them if it needs them."""
+    """Call `_plan` without the resources of recovery holds. If the gang does not fit then, plan with all resources."""
     hold = None
     if state.recovering:
         with set_aside(state, active_holds(state)):
@@ -209,7 +229,11 @@ def _plan_around_recoveries(
 
 
 def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool) -> Hold | None:
-    """Plan the gang's earliest start, or return None if it would not fit even after all running attempts had ended."""
+    """Plan the gang's earliest start, or return None if it would not fit even after all running attempts had ended.
+
+    Simulate the end of running attempts, in their expected order, until the gang fits. `previous` is the hold that the
+    result replaces, if any. If `holds_nodes` is False, the new hold sets aside only quota.
+    """
     live, task = _task_of(state, candidate)
     shape = candidate.lane.kind.shape
     end_times = _end_times(state)
@@ -225,9 +249,10 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
             if result is None:
                 return None
             ended, places = result
-    held = places if holds_nodes else ()
-    nodes = {place.node for place in held}  # membership tests only
+    held_places = places if holds_nodes else ()
+    nodes = {place.node for place in held_places}  # membership tests only
     limiting = _limiting_tenants(live.tenant)
+    # The hold waits only for the attempts that occupy its nodes or share a limited quota with the gang.
     counts_on: list[AttemptId] = []
     for attempt in (*ended, *state.allocations.stopping):
         is_on_held_node = any(place.node in nodes for place in allocation_of(state, attempt)[0])
@@ -243,9 +268,9 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
         entry=candidate.entry,
         ask=shape.ask,
         start_at_ms=start_at_ms,
-        places=held,
+        places=held_places,
         counts_on=tuple(counts_on),
-        made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,  # It is enforced at once.
+        made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,  # It counts as overtaken.
     )
     usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
     return Hold(reservation, live.tenant, usage, live.row.priority)
@@ -254,8 +279,9 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
 def _end_times(state: State) -> dict[AttemptId, int]:
     """Return the expected end of each attempt that is not stopping, earliest first.
 
-    Among attempts without an estimate, the youngest come first. The oldest are the most likely to be services. A
-    gang that has recovered from a failure is older than its attempt, so it comes last.
+    Attempts without an estimate follow the others, youngest first, because an old attempt is more likely to be a
+    service that never ends. Among them, gangs that have recovered from a failure come last: their current attempt may
+    be young, but their work is older.
     """
     allocations = state.allocations
     end_times: dict[AttemptId, int] = {}
@@ -271,6 +297,7 @@ def _end_times(state: State) -> dict[AttemptId, int]:
 
 
 def _has_recovered(state: State, attempt: AttemptId) -> bool:
+    """Return whether an active attempt's item has had a recovery hold since its count of holds was last reset."""
     if attempt.attempt <= 1:
         return False
     current = state.current(attempt)
@@ -286,6 +313,7 @@ def _limiting_tenants(tenant: Tenant) -> list[Tenant]:
 
 
 def _restart_wait(state: State, lane: Lane) -> None:
+    """Measure the lane's starvation from now on. Do nothing in a dry run."""
     queue = state.ready_queue
     if not queue.journal.is_open:
         lane.stalled_at_ms = state.now_ms
@@ -296,7 +324,11 @@ def _restart_wait(state: State, lane: Lane) -> None:
 
 
 def binding_holds(state: State, lane: Lane, priority: int) -> list[Hold]:
-    """Return the holds that a gang in `lane` must respect. A starving gang respects only older holds."""
+    """Return the holds that a gang in `lane` with this `priority` must respect.
+
+    A gang with its own hold respects only older holds, and a gang with a recovery hold respects none. Within a project,
+    a gang also ignores a hold if its priority is more than `aging_points_count` higher.
+    """
     binding = []
     for held_lane, hold in state.ready_queue.holds.items():
         if held_lane is lane or lane.kind.shape.owner is not None:
@@ -316,6 +348,7 @@ def held_quota_block(
     for hold in holds:
         if _ends_in_time(state, hold, ends_at_ms) or not any(level in limiting for level in hold.tenant.chain()):
             continue
+        # Simulate the starving gang's start, and check whether the request would still be within quota.
         with state.tenancy.trial():
             for attempt in hold.reservation.counts_on:
                 current = state.current(attempt)
@@ -331,6 +364,7 @@ def held_quota_block(
 
 
 def _ends_in_time(state: State, hold: Hold, ends_at_ms: int) -> bool:
+    """Return whether work that ends at `ends_at_ms` may use the held resources as backfill."""
     return ends_at_ms <= hold.reservation.start_at_ms and not forbids_backfill(state, hold.reservation)
 
 
@@ -344,21 +378,23 @@ def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Pla
     _restart_wait(state, lane)
     if not queue.holds:
         return
+    # A recovering gang releases no holds. The holds whose nodes it takes are planned again.
     if lane.kind.shape.owner is not None:
         for held_lane, hold in queue.holds.items():
             if conflicts(state, [hold.reservation], places, ask):  # The next review then finds the hold outdated.
                 queue.holds[held_lane] = hold._replace(reservation=hold.reservation._replace(counts_on=()))
         return
-    is_rescued = lane in queue.holds
-    if is_rescued and not queue.journal.is_open:
+    uses_own_hold = lane in queue.holds
+    if uses_own_hold and not queue.journal.is_open:
         queue.rescued[attempt] = None
         queue.rescued_at_ms[lane.project] = state.now_ms
     tenant = state.workflows[attempt.workflow].tenant
     requested = amounts_on(ask, len(places), state.models_of(places, ask))
     ends_at_ms = state.now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
+    # Release the lane's own hold, and each hold that the gang could ignore and whose nodes or quota it takes.
     for held_lane, hold in list(queue.holds.items()):
         if held_lane is not lane:
-            if is_rescued or hold in binding or _ends_in_time(state, hold, ends_at_ms):
+            if uses_own_hold or hold in binding or _ends_in_time(state, hold, ends_at_ms):
                 continue
             takes_nodes = bool(conflicts(state, [hold.reservation], places, ask))
             if not takes_nodes and held_quota_block(state, [hold], tenant, requested, ends_at_ms) is None:

@@ -11,6 +11,9 @@ There are four rules. Victims under an earlier rule are preferred.
 
 No rule applies to an attempt that has run for less than `min_runtime_ms`, or to the tasks with `preemptible: false`
 that fit in their project's nominal quota.
+
+A pending gang's *claims* are the guarantees that it would have once it had started. There is one for each ancestor of
+its project, which applies against the other work below that ancestor.
 """
 
 from __future__ import annotations
@@ -60,10 +63,13 @@ class Entitlement:
         self._state = state
         self._tenant = tenant
         self._asked = shape.asked
-        usages = possible_usages(state.tenancy, shape.ask, shape.sizes()[-1], models or ())
+        usages = possible_usages(state.tenancy, shape.ask, shape.sizes()[-1], models or ())  # at its smallest size
         by_model = [claims_of(tenant, usage) for usage in usages]
+        # The GPU model is not chosen yet, so use the weakest guarantee among the possible models.
         self._claims = {level: min(claims.get(level, NONE) for claims in by_model) for level in by_model[0]}
         self._ancestors: dict[Tenant, Tenant] = {}  # project -> common ancestor with the pending gang's project
+        # Decide whether the RECOVERY rule applies (`_may_replace`). Only a gang with a recovery hold is a shape's
+        # `owner`.
         mode = "off"
         if shape.owner is not None:
             hold = state.ready_queue.recovery_holds.get(shape.owner)
@@ -95,9 +101,11 @@ class Entitlement:
         return ancestor
 
     def _evens_shares(self, ancestor: Tenant, project: Tenant, usage: Amounts) -> bool:
-        """Return whether the victim's side would still have at least the share of the pending gang's side.
+        """Return whether preempting a gang of `project` that uses `usage` would make two tenants' shares more even.
 
-        The sides are the two children of `ancestor`. The victim can then never preempt the gang in return.
+        The two tenants are the children of `ancestor` that contain the pending gang and the victim. After the
+        preemption, the victim's tenant must still have at least the share of the other tenant. The victim can then
+        never preempt the gang in return.
         """
         if ancestor is project or ancestor is self._tenant:
             return False
@@ -112,7 +120,10 @@ class Entitlement:
         return own_share_after < victim_share_now
 
     def victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int, *, is_local: bool) -> list[Victim]:
-        """List the attempts that the gang may preempt. With `is_local`, consider only its own project."""
+        """List the attempts that the gang may preempt. With `is_local`, consider only its own project.
+
+        `priority` is the pending gang's priority, and `candidates` supplies the running attempts to examine.
+        """
         state = self._state
         victims: list[Victim] = []
         if state.policy.preempt == "all":
@@ -172,6 +183,7 @@ class Entitlement:
 
 
 def _child_of(ancestor: Tenant, project: Tenant) -> Tenant:
+    """Return the child of `ancestor` that is `project` or contains it."""
     return next(level for level in project.chain() if level.parent is ancestor)
 
 
@@ -184,7 +196,7 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
     and both would lose their work.
     """
     victims: list[Victim] = []
-    covered: dict[AttemptId, None] | None = None
+    protected_by_quota: dict[AttemptId, None] | None = None
     for rule, (sequence, attempt, live) in allocations:
         item = live.tasks[attempt.task].items[attempt.item]
         if item.state == "admitted":
@@ -195,15 +207,16 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
         if live.dag.tasks[attempt.task].kind == "sbatch":  # Only Slurm preempts such a job.
             continue
         if not live.dag.tasks[attempt.task].preemptible:
-            if covered is None:
-                covered = _non_preemptible(state, live.row.project)
-            if attempt in covered:
+            if protected_by_quota is None:
+                protected_by_quota = _non_preemptible(state, live.row.project)
+            if attempt in protected_by_quota:
                 continue
         if not state.policy.min_runtime_ms or now_ms >= _protected_until_ms(state, running):
             cost = work_lost(live, attempt, running, now_ms)
             if item.longest_wait_ms:  # Otherwise a large gang that has just started would be the cheapest victim.
                 cost += item.longest_wait_ms * _size_of(live, attempt, running)
             victims.append((rule, cost, live.row.priority, sequence, attempt))
+    # Raise each cost to at least the highest cost among the victims with a lower priority.
     if len({priority for _, _, priority, _, _ in victims}) > 1:
         max_lost = 0
         by_priority_and_cost = sorted(victims, key=itemgetter(2, 1))
@@ -214,7 +227,10 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
 
 
 def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:
-    """Return the project's attempts with `preemptible: false` that fit in its nominal quota, counting oldest first."""
+    """Return the project's attempts that `preemptible: false` protects.
+
+    The setting protects only as many attempts as fit in the project's nominal quota. Older attempts are counted first.
+    """
     tenant = state.tenancy.tenant(project)
     attempts: list[tuple[int, AttemptId, Amounts]] = []
     children = [child for child in tenant.children if project_of(child) == project]
@@ -283,7 +299,10 @@ def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
 
 
 def best_claims(state: State, shape: Shape, tenant: Tenant, replicas: int = 0) -> Claims:
-    """Return the strongest guarantees that a pending gang has on any GPU model. The default size is its smallest."""
+    """Return a pending gang's claims, taking for each ancestor the strongest guarantee on any usable GPU model.
+
+    `replicas` is the size of the gang. With 0, use the smallest size that the gang currently accepts.
+    """
     replicas = replicas or shape.sizes()[-1]
     best: Claims = {}
     for usage in possible_usages(state.tenancy, shape.ask, replicas, quota_models(state, shape, tenant)):

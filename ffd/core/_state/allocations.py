@@ -33,6 +33,7 @@ class EndTimeIndex:
         self.outdated: dict[AttemptId, None] | None = None
 
     def invalidate(self, attempt: AttemptId) -> None:
+        """Mark an attempt's end time as outdated. If too many are outdated, discard the whole list instead."""
         if self.outdated is not None:
             self.outdated[attempt] = None
             if len(self.outdated) > REBUILD_THRESHOLD + len(self.entries):
@@ -86,15 +87,16 @@ class Allocations:
         self.gpu_version = 0
 
     def add(self, attempt: AttemptId, live: LiveWorkflow) -> None:
+        """Record that an attempt of the workflow `live` has received resources, and invalidate the affected caches."""
         self._count += 1
-        self._live[attempt] = held = (self._count, attempt, live)
-        self._by_tenant.setdefault(live.tenant.path, {})[attempt] = held
+        self._live[attempt] = entry = (self._count, attempt, live)
+        self._by_tenant.setdefault(live.tenant.path, {})[attempt] = entry
         self.ends.invalidate(attempt)
         self.track_priority(live)
         self.version += 1
         request = live.spec_of(attempt.task, attempt.item).resources
         if request.gpu_count or request.mig_count:
-            self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = held
+            self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = entry
             self.with_gpus.add(attempt)
             self.gpu_ends.invalidate(attempt)
             self.gpu_version += 1
@@ -214,6 +216,7 @@ class Allocations:
 
 
 def _drop(index: dict[str, dict[AttemptId, AllocationEntry]], tenant: str, attempt: AttemptId) -> None:
+    """Remove an attempt from an index by tenant, and remove the tenant too if this was its last attempt."""
     allocations = index[tenant]
     del allocations[attempt]
     if not allocations:

@@ -2,6 +2,9 @@
 
 This is event sourcing: replaying the event log rebuilds the state. Each event type has a small method that performs its
 state transitions and updates the indexes. These methods also run during a replay, so they must not make any decisions.
+
+`ffd.core.events` describes each event. Putting a row into one of the `_dirty_*` dictionaries marks it to be written in
+the next commit. `live` is a workflow in memory, and `item.live` is an item's active attempt, or None.
 """
 
 from __future__ import annotations
@@ -66,6 +69,7 @@ class State(TenantState):
         APPLY[type(event)](self, event, at_ms)
 
     def _spec_added(self, e: ev.SpecAdded, at_ms: TimestampMs) -> None:
+        """Register a workflow definition by its digest. Reuse its graph and encoding if they are precomputed."""
         prebuilt = self.prebuilt
         self.dags[e.digest] = Dag(e.spec) if prebuilt is None else prebuilt.dag
         self.dag_users.setdefault(e.digest, 0)
@@ -77,6 +81,7 @@ class State(TenantState):
         self._dirty_meta[f"key/{slot}"] = _encode((self.key_count - 1, e.scope, e.payload_digest, e.workflow))
 
     def _workflow_accepted(self, e: ev.WorkflowAccepted, at_ms: TimestampMs) -> None:
+        """Create a submitted workflow, and advance the counters for workflow IDs and run numbers."""
         row = Workflow(
             e.workflow,
             e.name,
@@ -99,6 +104,7 @@ class State(TenantState):
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         label = f"{e.project}/{e.name}"
+        # Reinsert the name, so that `numbers` stays ordered by last use.
         self.numbers.pop(label, None)
         self.numbers[label] = e.number
         self._dirty_meta["next_workflow"] = _encode(self.next_workflow)
@@ -117,6 +123,7 @@ class State(TenantState):
         return live
 
     def _transition_workflow(self, workflow: int, trigger: str) -> LiveWorkflow:
+        """Move a workflow to the state that its lifecycle gives for `trigger`, and mark its row to be written."""
         live = self._touch(workflow)
         live.row.state = advance(WORKFLOW, live.row.state, trigger, live.row.handle)
         return live
@@ -138,6 +145,7 @@ class State(TenantState):
         self._requeue(live)
 
     def _workflow_doomed(self, e: ev.WorkflowDoomed, at_ms: TimestampMs) -> None:
+        """Record that a workflow was aborted. `verdict` is the state in which it will end."""
         previous_state = self.workflows[e.workflow].row.state
         live = self._transition_workflow(e.workflow, f"WorkflowDoomed.{e.verdict}")
         live.row.verdict = e.verdict
@@ -186,6 +194,10 @@ class State(TenantState):
     # ------------------------------------------------------------------------------------------------------ tasks
 
     def _transition_task(self, workflow: int, name: str, trigger: str) -> tuple[LiveWorkflow, LiveTask]:
+        """Move a task to the state that its lifecycle gives for `trigger`, and mark its row to be written.
+
+        Tasks that have never changed share the row `WAITING`, so such a task first gets a row of its own.
+        """
         live = self.workflows[workflow]
         task = live.tasks[name]
         row = task.row
@@ -209,6 +221,10 @@ class State(TenantState):
         self._dirty_tasks[(e.workflow, e.task)] = row
 
     def _task_opened(self, e: ev.TaskOpened, at_ms: TimestampMs) -> None:
+        """Start a task: create its items and queue them.
+
+        A task already has items if a manual retry had to wait for approval. Only its unsuccessful items then run again.
+        """
         count = e.item_count
         live, task = self._transition_task(e.workflow, e.task, "TaskOpened")
         row = task.row
@@ -222,10 +238,12 @@ class State(TenantState):
         leave_lost_checkpoints(self, e.workflow, task)
         task.make_items(count)
         task.left = count
+        # The waiting task was already counted as one item.
         self._count_live_items(live.row, max(1, count) - 1)
         self._queue(live, e.task, range(count))
 
     def _task_ended(self, e: ev.TaskEnded, at_ms: TimestampMs) -> None:
+        """Record a task's result, update its downstream tasks, and queue items that `max_parallel` now allows."""
         live, task = self._transition_task(e.workflow, e.task, TASK_ENDED[e.state])
         task.row.ended_at_ms = at_ms
         task.row.cause = e.cause
@@ -239,11 +257,16 @@ class State(TenantState):
     # -------------------------------------------------------------------------------------------- items, attempts
 
     def _transition_item(self, attempt: AttemptId, trigger: str, at_ms: TimestampMs) -> ItemLookup:
+        """Move an item to the state that its lifecycle gives for `trigger`, and return (workflow, task, item).
+
+        Also add any time that the item has just spent waiting to its totals, and mark its row to be written.
+        """
         found = self.find(attempt)
         assert found is not None, attempt.label()
         _, task, item = found
         if item.state in PENDING_STATES:
             item.times = after_wait(item, task.row.opened_at_ms, at_ms)
+        # The direct lookup avoids building the label, which `advance` needs only for its error.
         item.state = ITEM.get((item.state, trigger)) or advance(ITEM, item.state, trigger, attempt.label())
         item.since_at_ms = at_ms
         if self.keeps_rows:
@@ -256,6 +279,7 @@ class State(TenantState):
         places = e.places
         name = attempt.task
         live, task, item = self._transition_item(attempt, "ItemAdmitted", at_ms)
+        # Attempt numbers jump after a restore from a backup.
         if attempt.attempt > item.number + 1 and attempt.workflow < self.restored_below:
             attempts_skipped(self, attempt, task, item)
         item.number = attempt.attempt
@@ -271,6 +295,7 @@ class State(TenantState):
             item.live.saves = apply_recovery.NO_SAVES
         if e.waited_ms > item.longest_wait_ms:
             item.longest_wait_ms = e.waited_ms
+        # Apply the project's maximum run time. After `ffd restart`, only the remaining time is available.
         if self.tenancy.rules_count:
             limit_ms = max_run_ms(live.tenant)
             item.live.max_run_ms = min(limit_ms, item.run_left_ms or limit_ms)
@@ -300,10 +325,11 @@ class State(TenantState):
         return running
 
     def _replica_started(self, e: ev.ReplicaStarted, at_ms: TimestampMs) -> None:
-        live = self._live_attempt(e.attempt)
-        live.started = tuple(sorted((*live.started, e.rank)))
+        running = self._live_attempt(e.attempt)
+        running.started = tuple(sorted((*running.started, e.rank)))
 
     def _replica_moved(self, e: ev.ReplicaMoved, at_ms: TimestampMs) -> None:
+        """Move a replica's allocation to where the runtime really runs it, and charge the quota of that GPU model."""
         attempt = self._live_attempt(e.attempt)
         rank = e.rank
         live = self.workflows[e.attempt.workflow]
@@ -326,13 +352,14 @@ class State(TenantState):
         item.live.started = ()
 
     def _replica_ended(self, e: ev.ReplicaEnded, at_ms: TimestampMs) -> None:
-        live = self._live_attempt(e.attempt)
-        assert live.exited is not NO_EXITS, e.attempt.label()
-        live.exited[e.rank] = e.exit_code
+        """Record the exit code of one replica of a gang. A root cause in the event replaces the attempt's cause."""
+        running = self._live_attempt(e.attempt)
+        assert running.exited is not NO_EXITS, e.attempt.label()
+        running.exited[e.rank] = e.exit_code
         if e.root_cause is not None:
-            live.stop_cause = e.root_cause
+            running.stop_cause = e.root_cause
         if e.root_cause is not None or e.failed_at_ms:
-            live.failed_at_ms = e.failed_at_ms
+            running.failed_at_ms = e.failed_at_ms
 
     def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: TimestampMs) -> None:
         _, _, item = self._transition_item(e.attempt, "AttemptStopping", at_ms)
@@ -349,6 +376,7 @@ class State(TenantState):
         """Account for an attempt's time, release its resources, and copy its result to its item."""
         attempt_id = e.attempt
         found = self.find(attempt_id)
+        # Read when the item entered its current state, before the transition overwrites that time.
         stopped_at_ms = found[2].since_at_ms if found is not None else 0
         live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
         name = attempt_id.task
@@ -370,8 +398,10 @@ class State(TenantState):
         self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))
         self._release_slot(live, name, attempt_id.item)
         is_success = e.outcome == "succeeded"
+        # `teaches` is False if the attempt may have resumed from a checkpoint, and so did only part of the work.
         if is_success and attempt.running_at_ms and (e.teaches or not vertex.spec.timeouts.run_ms):
             self._record_duration(live, vertex.spec, at_ms - attempt.running_at_ms)
+        # A success matters to the failure history only if there are failures that it could clear.
         if not is_success or self.failures.nodes:
             self._dirty_meta.update(self.failures.observe(attempt_id, attempt, e.outcome, e.cause, at_ms))
         item.ran_ms = 0
@@ -409,6 +439,7 @@ class State(TenantState):
             self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
 
     def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: TimestampMs) -> None:
+        """Make an item wait for its retry. The failure counts toward a retry limit unless `e.is_free` is set."""
         _, task, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
         item.retry_at_ms = e.retry_at_ms
         if e.needs_usual_model:
@@ -422,6 +453,7 @@ class State(TenantState):
             item.user_failures += 1
 
     def _item_ready(self, e: ev.ItemReady, at_ms: TimestampMs) -> None:
+        """Queue an item again. If this is for a manual retry, also reset its failure counts."""
         found = self.find(e.attempt)
         assert found is not None, e.attempt.label()
         live, task, item = found
@@ -444,6 +476,7 @@ class State(TenantState):
         self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
 
     def _item_ended(self, e: ev.ItemEnded, at_ms: TimestampMs) -> None:
+        """Record an item's final state and any cached result. Release its recovery hold and its `max_parallel` slot."""
         attempt = e.attempt
         state = e.state
         cause = e.cause
@@ -471,10 +504,12 @@ class State(TenantState):
             self._dirty_tasks[(attempt.workflow, attempt.task)] = task.row
 
     def _inputs_read(self, e: ev.InputsRead, at_ms: TimestampMs) -> None:
+        # This call marks the item's row to be written.
         self._live_attempt(e.attempt)
         self.workflows[e.attempt.workflow].tasks[e.attempt.task].items[e.attempt.item].has_inputs = True
 
     def _result_kept(self, e: ev.ResultKept, at_ms: TimestampMs) -> None:
+        """Add an item's outputs to the result cache, after evicting the results that the event lists."""
         found = self.find(e.attempt)
         assert found is not None, e.attempt.label()
         live, task, item = found

@@ -52,7 +52,11 @@ def items_added(state: PersistentState, e: ev.ItemsAdded, at_ms: int) -> None:
 
 
 def discard_result(state: PersistentState, attempt: AttemptId) -> None:
-    """Take back the outputs or the failure of an item that is about to be skipped."""
+    """Clear the outputs and warnings of an item that is about to be skipped.
+
+    If the item had already ended, count it as unfinished again, so that the skip does not count it twice. The task's
+    cause then becomes the first failure among its other items.
+    """
     task = state.workflows[attempt.workflow].tasks[attempt.task]
     item = task.mutable_item(attempt.item)
     item.outputs = None

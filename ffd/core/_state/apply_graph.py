@@ -1,4 +1,8 @@
-"""Replace the graph of a workflow, when copies of a sub-workflow are added or in a manual retry."""
+"""Replace the graph of a workflow, when copies of a sub-workflow are added or in a manual retry.
+
+A sub-workflow that fans out has one *copy* of its tasks for each value in its list. If a task computes that list, the
+copies are added while the workflow runs (see `_workflow.computed_copies`).
+"""
 
 from __future__ import annotations
 
@@ -12,12 +16,15 @@ from ffd.core.model import Task, _Skip
 
 
 def copies_added(state: PersistentState, e: ev.CopiesAdded, at_ms: int) -> None:
+    """Add the tasks of the sub-workflows whose lists have just become known."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
     replace_graph(state, live, grown_dag(live.dag, e.expansions), live.row.round)
     state._count_dependencies(live)
-    for join in e.expansions:
-        if live.tasks[join].row.has_older_code:  # Its copies, too, compute from results that must not reach the cache.
-            set_flag(state, live, "has_older_code", tuple(live.dag.inner_tasks(join)))
+    for subworkflow in e.expansions:
+        if live.tasks[
+            subworkflow
+        ].row.has_older_code:  # Its copies, too, compute from results that must not reach the cache.
+            set_flag(state, live, "has_older_code", tuple(live.dag.inner_tasks(subworkflow)))
 
 
 def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
@@ -25,31 +32,34 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
 
     Tasks that exist in both graphs keep their state. The highest attempt number of each removed task is saved.
     If the task is added again later, its attempt numbers continue from there, so attempt IDs stay unique.
+
+    `since_round` is the number of a manual retry. A task that is added again ignores stored items from before that
+    retry.
     """
     row = live.row
-    old = live.tasks
+    old_tasks = live.tasks
     removed = dict(row.gone)
-    change = 0
-    for name, task in old.items():
+    item_count_change = 0
+    for name, task in old_tasks.items():
         if name not in dag.vertices:
             removed[name] = task.highest_attempt
-            change -= max(1, len(task.items))
+            item_count_change -= max(1, len(task.items))
     tasks: dict[str, LiveTask] = {}
     for name, vertex in dag.vertices.items():
-        if name in old:
-            tasks[name] = old[name]
+        if name in old_tasks:
+            tasks[name] = old_tasks[name]
             tasks[name].vertex = vertex
             continue
         attempts = removed.pop(name, None)
-        new = WAITING
+        task_row = WAITING
         if attempts is not None:
-            new = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
+            task_row = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
             if row.id < state.restored_below:  # it is no longer known which of the earlier attempts were lost
-                new.skips = (_Skip(attempts, 0, {}, ()),)
-            state._dirty_tasks[(row.id, name)] = new
-        tasks[name] = LiveTask(new, vertex, len(vertex.spec.needs))
-        change += 1
-    state._count_live_items(row, change)
+                task_row.skips = (_Skip(attempts, 0, {}, ()),)
+            state._dirty_tasks[(row.id, name)] = task_row
+        tasks[name] = LiveTask(task_row, vertex, len(vertex.spec.needs))
+        item_count_change += 1
+    state._count_live_items(row, item_count_change)
     row.gone = removed
     row.expansions = dag.computed.expansions
     live.dag = dag

@@ -19,6 +19,10 @@ class NodeState(PersistentState):
     """The part of `State` that applies node events."""
 
     def _nodes_changed(self, e: ev.NodesChanged, at_ms: int) -> None:
+        """Replace the whole node inventory, but write only the rows that differ.
+
+        Storage format 1 had no row per node, so all rows are written if the inventory was loaded from that format.
+        """
         unmatched = {node.name: node for node in self.nodes}
         self._set_nodes(e.nodes)
         changed = []
@@ -30,6 +34,7 @@ class NodeState(PersistentState):
         self._put_nodes(changed, removed=unmatched, updated_count=0)
 
     def _nodes_updated(self, e: ev.NodesUpdated, at_ms: int) -> None:
+        """Add, change or remove the nodes that the event lists, and keep all other nodes."""
         self._update_nodes(e.nodes, e.removed)
         self._put_nodes(e.nodes, e.removed, self.updated_count + len(e.nodes) + len(e.removed))
 
@@ -46,6 +51,7 @@ class NodeState(PersistentState):
     # ------------------------------------------------------------------------------------------------------- health
 
     def _mark_node(self, node: str, mark: NodeMark) -> None:
+        """Store a node's new health record (`mark`), and allow or forbid scheduling on the node accordingly."""
         for name in self.health.set(node, mark):
             self._dirty_meta[f"node/{name}"] = _encode(self.health.mark(name))
         self._sync_node_health(node)

@@ -1,4 +1,8 @@
-"""Apply the events about workflow IDs, run numbers and skipped attempts. `_state.apply` calls these functions."""
+"""Apply the events about workflow IDs, run numbers and skipped attempts. `_state.apply` calls these functions.
+
+Restoring a backup loses the workflows and attempts that began after the backup. Their logs and files may still exist,
+so ffd skips their numbers. Workflows with IDs below `restored_below` number their new attempts above `attempt_floor`.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from ffd.core.model import REMOVED, AttemptId, Item, _Skip
 
 
 def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) -> None:
+    """Advance the workflow IDs, run numbers and attempt numbers past those that lost work may have used."""
     state.next_workflow = e.next_workflow
     state.first_number = e.first_number
     state._dirty_meta["next_workflow"] = encode(state.next_workflow)
@@ -34,7 +39,8 @@ def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[_Sk
 def leave_lost_checkpoints(state: PersistentState, workflow: int, task: LiveTask) -> None:
     """Give a new checkpoint directory to a task that starts from the beginning after a restore.
 
-    A lost attempt may have used the directory that would be next, with other inputs or parameters.
+    An attempt that the restore lost may have written to the task's directory, with other inputs or parameters. The
+    directory depends on `forgotten_count`, so raising that count selects an unused directory.
     """
     row = task.row
     is_restored = state.restore_keeps_checkpoints and workflow < state.restored_below
@@ -43,12 +49,18 @@ def leave_lost_checkpoints(state: PersistentState, workflow: int, task: LiveTask
 
 
 def attempts_skipped(state: PersistentState, attempt: AttemptId, task: LiveTask, item: Item) -> None:
-    """Record that an item's new attempt is its first after a restore."""
+    """Record the gap in attempt numbers when an item starts its first attempt after a restore.
+
+    Up to storage format 7, a restore gave each item a new checkpoint directory, unless it listed the item as a
+    survivor. An item that lost its directory in this way also loses its saved checkpoint value here.
+    """
     task.row.skips = skips_of(state, attempt.workflow, task)
     state._dirty_tasks[attempt.workflow, attempt.task] = task.row
     checkpoint = task.vertex.spec.checkpoint
-    listed = [skip.survivors for skip in task.row.skips if skip.survivors is not None and skip.floor >= item.number]
-    if checkpoint is None or not listed or attempt.item in listed[-1]:
+    survivor_lists = [
+        skip.survivors for skip in task.row.skips if skip.survivors is not None and skip.floor >= item.number
+    ]
+    if checkpoint is None or not survivor_lists or attempt.item in survivor_lists[-1]:
         return
     path = checkpoint.path
     is_absolute = isinstance(path, str) and (path.startswith("/") or "://" in path)
@@ -63,7 +75,10 @@ def run_numbers_found(state: PersistentState, e: ev.RunNumbersFound, at_ms: int)
 
 
 def names_unloaded(state: PersistentState, e: ev.NamesUnloaded, at_ms: int) -> None:
-    """Replace the names' rows with records, which recovery does not load (see `plugins._interfaces.records`)."""
+    """Remove the last run numbers of rarely used workflow names from memory.
+
+    Each number moves to a record, which the daemon does not load at startup (see `plugins._interfaces.records`).
+    """
     for label in e.labels:
         if label in state.numbers:  # a replay lacks the names of deleted workflows
             project, _, name = label.rpartition("/")

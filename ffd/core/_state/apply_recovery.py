@@ -16,14 +16,15 @@ KEPT_ATTEMPTS_COUNT: Final = 3  # per artifact, so that a retry that fails at on
 
 
 def outputs_set(state: PersistentState, e: ev.OutputsSet, at_ms: int) -> None:
-    live = _changed_item(state, e.attempt).live
-    assert live is not None
-    live.outputs = {**live.outputs, **e.outputs}
+    """Merge newly reported outputs, metrics and warnings into the active attempt."""
+    running = _changed_item(state, e.attempt).live
+    assert running is not None
+    running.outputs = {**running.outputs, **e.outputs}
     if e.metric_values:
-        live.metric_values = {**(live.metric_values or {}), **e.metric_values}
-    if live.warnings or e.warnings:  # a valid value clears an earlier warning for the same output
-        before = {name: warning for name, warning in (live.warnings or {}).items() if name not in e.outputs}
-        live.warnings = {**before, **(e.warnings or {})}
+        running.metric_values = {**(running.metric_values or {}), **e.metric_values}
+    if running.warnings or e.warnings:  # a valid value clears an earlier warning for the same output
+        kept = {name: warning for name, warning in (running.warnings or {}).items() if name not in e.outputs}
+        running.warnings = {**kept, **(e.warnings or {})}
 
 
 def checkpoint_saved(state: PersistentState, e: ev.CheckpointSaved, at_ms: int) -> None:
@@ -34,6 +35,7 @@ def checkpoint_saved(state: PersistentState, e: ev.CheckpointSaved, at_ms: int) 
 
 
 def failure_artifacts_stored(state: PersistentState, e: ev.FailureArtifactsStored, at_ms: int) -> None:
+    """Add a failed attempt's artifacts to its item. Keep each name only for its last `KEPT_ATTEMPTS_COUNT` attempts."""
     item = _changed_item(state, e.attempt)
     artifacts = (*item.failure_artifacts, *e.artifacts)
     for added in e.artifacts:
@@ -44,6 +46,7 @@ def failure_artifacts_stored(state: PersistentState, e: ev.FailureArtifactsStore
 
 
 def progress_made(state: PersistentState, e: ev.ProgressMade, at_ms: int) -> None:
+    """Start counting an item's consecutive failures and recovery holds from zero. Its failure totals stay."""
     item = _changed_item(state, e.attempt)
     item.user_failures_at_progress = item.user_failures
     item.infra_failures_at_progress = item.infra_failures
@@ -51,28 +54,32 @@ def progress_made(state: PersistentState, e: ev.ProgressMade, at_ms: int) -> Non
 
 
 def progress_seen(state: PersistentState, e: ev.ProgressSeen, at_ms: int) -> None:
-    """Update an attempt's checkpoint times: the first, the last, and the longest interval between two."""
+    """Update an attempt's checkpoint times: the first, the last, and the longest interval between two.
+
+    Also record whether the checkpoint was saved after the attempt's first training step.
+    """
     item = _changed_item(state, e.attempt)
-    live = item.live
+    running = item.live
     first = item.first_step
-    assert live is not None
+    assert running is not None
     if first is not None and first.attempt == item.number and item.state == "running":
-        item.first_step = replace(first, is_saved=e.saved_at_ms > live.running_at_ms + first.after_ms)
-    old = live.saves or NO_SAVES
-    interval_ms = e.saved_at_ms - (old.last_at_ms or live.running_at_ms or live.admitted_at_ms)
-    live.saves = _Saves(
+        item.first_step = replace(first, is_saved=e.saved_at_ms > running.running_at_ms + first.after_ms)
+    old = running.saves or NO_SAVES
+    interval_ms = e.saved_at_ms - (old.last_at_ms or running.running_at_ms or running.admitted_at_ms)
+    running.saves = _Saves(
         first_at_ms=old.first_at_ms or e.saved_at_ms,
         last_at_ms=e.saved_at_ms,
         interval_ms=max(1, old.interval_ms, interval_ms),
     )
     if e.confirms_failures:
-        state._dirty_meta.update(state.failures.confirm(item_key(e.attempt), live.places, at_ms, renews=False))
+        state._dirty_meta.update(state.failures.confirm(item_key(e.attempt), running.places, at_ms, renews=False))
 
 
 def attempt_hung(state: PersistentState, e: ev.AttemptHung, at_ms: int) -> None:
-    live = _changed_item(state, e.attempt).live
-    assert live is not None
-    live.hung_at_ms = max(1, e.since_at_ms)
+    running = _changed_item(state, e.attempt).live
+    assert running is not None
+    # 0 would mean that the attempt has not hung.
+    running.hung_at_ms = max(1, e.since_at_ms)
 
 
 def attempt_assessed(state: PersistentState, e: ev.AttemptAssessed, at_ms: int) -> None:
@@ -82,6 +89,7 @@ def attempt_assessed(state: PersistentState, e: ev.AttemptAssessed, at_ms: int) 
 
 
 def attention_needed(state: PersistentState, e: ev.AttentionNeeded, at_ms: int) -> None:
+    """Add a warning for the user to an item, replacing any earlier warning of the same kind."""
     item = _changed_item(state, e.attempt)
     others = [each for each in item.attention if each.kind != e.attention.kind]
     item.attention = (*others, e.attention)
@@ -100,6 +108,7 @@ def first_step_seen(state: PersistentState, e: ev.FirstStepSeen, at_ms: int) -> 
 
 
 def restart_prepared(state: PersistentState, e: ev.RestartPrepared, at_ms: int) -> None:
+    # Items that have never changed can share one object, so give this item its own first.
     state.workflows[e.attempt.workflow].tasks[e.attempt.task].mutable_item(e.attempt.item)
     item = _changed_item(state, e.attempt)
     item.restarted_from = e.restarted_from
@@ -109,6 +118,7 @@ def restart_prepared(state: PersistentState, e: ev.RestartPrepared, at_ms: int) 
 
 
 def recovery_started(state: PersistentState, e: ev.RecoveryStarted, at_ms: int) -> None:
+    """Give an item a recovery hold, and count the hold toward the item's limits."""
     item = set_recovery(state, e.attempt, e.recovery)
     item.recoveries_count += 1
     progress = item.last_progress
@@ -118,6 +128,7 @@ def recovery_started(state: PersistentState, e: ev.RecoveryStarted, at_ms: int) 
 
 
 def recovery_ended(state: PersistentState, e: ev.RecoveryEnded, at_ms: int) -> None:
+    """End an item's recovery hold. A pending item moves from its own queue back to the queue of similar gangs."""
     item = set_recovery(state, e.attempt, None)
     if item.state == "ready":
         state._change_lane(state.workflows[e.attempt.workflow], e.attempt.task, e.attempt.item)

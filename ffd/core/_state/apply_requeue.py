@@ -20,6 +20,7 @@ Batches = deque[tuple[str, Sequence[int]]]  # (task name, item indices)
 
 
 def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> None:
+    """Queue failed items again, and make the downstream tasks that ended without starting wait again."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
     live.row.cause = e.cause
     live.fingerprints = None
@@ -54,7 +55,10 @@ def _undo_end(state: PersistentState, live: LiveWorkflow, name: str, trigger: st
 
 
 def first_failure(task: LiveTask, without: int = -1) -> Cause | None:
-    """Return the cause of the earliest failure among the items that stay failed, except the item `without`."""
+    """Return the cause of the earliest failure among a task's items, or None if it has no failed items.
+
+    Ignore the item with the index `without`, and the items that a manual retry is about to run again.
+    """
     if not task.failed:
         return None
     _, first = min(
@@ -68,9 +72,10 @@ def first_failure(task: LiveTask, without: int = -1) -> Cause | None:
 
 
 def _drop_stale_entries(state: PersistentState, live: LiveWorkflow, items: dict[str, tuple[int, ...]]) -> None:
-    """Remove the items from every queue, so that none is queued twice.
+    """Remove the old queue entries of `items` (indices by task name), so that no item is queued twice.
 
-    An item that fails while it is pending leaves its entry behind, which is ignored only while the item is not ready.
+    An item that fails while it is pending leaves its entry in the queue. That entry would become valid again as soon as
+    the retry makes the item ready.
     """
     workflow = live.row.id
     keys: ItemKeys = set()
@@ -89,6 +94,7 @@ def _drop_stale_entries(state: PersistentState, live: LiveWorkflow, items: dict[
 
 
 def _without(live: LiveWorkflow, batches: Batches, keys: ItemKeys) -> Batches:
+    """Return `batches` without the items in `keys`, leaving out any batch that becomes empty."""
     remaining: Batches = deque()
     for name, numbers in batches:
         order = live.dag.vertices[name].order

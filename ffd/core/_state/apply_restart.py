@@ -18,6 +18,7 @@ EARLIER_SNAPSHOTS_COUNT: Final = 100  # the most that a workflow keeps from bein
 
 
 def task_restarted(state: PersistentState, e: ev.TaskRestarted, at_ms: int) -> None:
+    """Record that a user may replace a task's checkpoints during a paused restart. Other events stop the attempts."""
     if e.is_paused:  # The owner may replace the checkpoints, and the cache key would not describe the result.
         set_flag(state, state.workflows[e.workflow], "has_outdated_checkpoints", (e.task,))
         for number, item in enumerate(state.workflows[e.workflow].tasks[e.task].items):
@@ -32,6 +33,7 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
     row = live.row
     restarted = live.tasks[e.task]
     for number, item in enumerate(restarted.items):
+        # An active attempt keeps its old request, so that it releases exactly what it was allocated.
         if item.live is not None:
             spec = live.spec_of(e.task, number)
             item.live.request = Request(spec.resources, spec.gang)
@@ -39,6 +41,7 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
             item.queued_at_ms = -1
             state._dirty_items[(row.id, e.task, number)] = item
         state._require_full_gang(live, e.task, number)
+    # `mended` holds the definition that replaces the submitted one.
     row.mended = e.spec
     row.params = e.params
     row.given = e.given
@@ -59,7 +62,7 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
 
 
 def _queue_again(state: PersistentState, live: LiveWorkflow) -> None:
-    """Queue the ready items as if the workflow had just been loaded, because their requests and keys may differ."""
+    """Rebuild a workflow's queue entries, because a new definition can change resource requests and cache keys."""
     for lane in live.lanes:
         state.ready_queue.discard(live.row.id, lane)
     live.lanes = {}
@@ -72,7 +75,10 @@ def _queue_again(state: PersistentState, live: LiveWorkflow) -> None:
 
 
 def _set_code(row: Workflow, code: str, commit: str) -> None:
-    """Give a workflow the snapshot `code`, if there is one. A digest in the row keeps its blob from being deleted."""
+    """Switch a workflow to the code snapshot with the digest `code`. Do nothing if `code` is empty.
+
+    The previous digests stay in `earlier_code`, which keeps those snapshots from being deleted from the blob store.
+    """
     if code:
         earlier = [each for each in (*row.earlier_code, row.code) if each != code]
         row.code = code

@@ -1,4 +1,7 @@
-"""Apply a manual retry, which reopens a finished workflow, for `_state.apply`."""
+"""Apply a manual retry, which reopens a finished workflow, for `_state.apply`.
+
+Each manual retry starts a new, numbered *round*. `events.WorkflowReopened` explains the event's lists of tasks.
+"""
 
 from __future__ import annotations
 
@@ -45,6 +48,7 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         row.code_commit = e.code_commit
         row.base_dir = ""
     since_round = row.round if e.notes_round else 0
+    # The graph changes if the retry brings a new definition (`mended`) or discards a sub-workflow's computed list.
     if e.mended:
         row.mended = e.mended
         row.params = e.params
@@ -84,7 +88,11 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
 
 
 def _replace_spec(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
-    """Switch to the graph of a retry, and remember which run directories its computed copies must not reuse."""
+    """Switch a workflow to the graph `dag` for a manual retry.
+
+    A sub-workflow that fans out over a computed list has one copy of its tasks per value. Remember the run directories
+    of the copies that `dag` lacks, so that later copies do not reuse them.
+    """
     if dag.computed.templates or live.dag.computed.templates:
         kept = {copy.prefix for copy in dag.spec.subworkflows}
         live.row.removed_copies = {key: used for key, used in used_directories(live).items() if key not in kept}
@@ -106,13 +114,17 @@ def _reset_task(state: PersistentState, live: LiveWorkflow, name: str, since_rou
     row = Task(attempts_before=attempts, forgotten_count=forgotten_count, since_round=since_round, skips=skips)
     task = LiveTask(row, old.vertex)
     state._dirty_tasks[(live.row.id, name)] = task.row
+    # A task without items counts as one item.
     state._count_live_items(live.row, 1 - max(1, len(old.items)))
     live.tasks[name] = task
     state._clear_lookup_cache()
 
 
 def _discard_results(state: PersistentState, live: LiveWorkflow, name: str) -> None:
-    """Turn a continued task's successful items into cancelled ones, which a retry resumes from their checkpoints."""
+    """Discard the outputs of a task's successful items, so that a retry continues them from their checkpoints.
+
+    The items are marked as cancelled, because a retry runs only failed and cancelled items.
+    """
     task = live.tasks[name]
     task.row.is_continued = True
     task.row.has_outdated_items = False

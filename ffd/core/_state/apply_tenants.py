@@ -46,21 +46,24 @@ class TenantState(NodeState):
         self._dirty_meta["past"] = _encode((e.now_ms, e.past))
 
     def _update_tenant(self, path: str, **changed: Any) -> None:
-        """Update a tenant's configuration, and make the scheduler reconsider pending tasks that it may unblock."""
+        """Update a tenant's configuration, and make the scheduler reconsider pending tasks that it may unblock.
+
+        `changed` holds the new values of fields in the tenant's row.
+        """
         disabled = [name for name, node in self.tenancy.nodes.items() if not node.is_open]
         row = replace(self.tenancy.tenant(path).row, **changed)
-        limits = {}
+        old_limits = {}
         if "max_run_ms" in changed or "parent" in changed:
-            limits = {live.tenant: max_run_ms(live.tenant) for live in self.workflows.values()}
+            old_limits = {live.tenant: max_run_ms(live.tenant) for live in self.workflows.values()}
         self.tenancy.declare({path: row})
         self._dirty_meta[f"tenant/{path}"] = _encode(row)
         if "parent" in changed:
             self.ready_queue.rebuild()
         enabled = {name for name in disabled if self.tenancy.nodes[name].is_open}  # for membership tests only
-        if enabled or limits:
+        if enabled or old_limits:
             for live in self.workflows.values():
                 # A disabled tenant has no queue entries, and a task's lane depends on its maximum run time.
-                if live.tenant.path in enabled or (limits and limits[live.tenant] != max_run_ms(live.tenant)):
+                if live.tenant.path in enabled or (old_limits and old_limits[live.tenant] != max_run_ms(live.tenant)):
                     self._requeue(live)
         self.ready_queue.recheck_preemption()
         self.ready_queue.unblock()

@@ -38,6 +38,7 @@ class DryRun:
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
+        """Start a trial in each index, and save the parts of the state that no index restores."""
         state = self.state
         queue = state.ready_queue
         if queue.is_reviewed(state.allocations.version):
@@ -76,6 +77,7 @@ class DryRun:
         self._stack.close()
 
     def _mark_reviewed(self) -> None:
+        """Tell the scheduler's periodic review (`_scheduler.review`) that nothing has changed since it last ran."""
         self.state.ready_queue.mark_reviewed(self.state.allocations.version)
 
     def admit(self, attempt: AttemptId, places: tuple[Place, ...]) -> None:
@@ -87,16 +89,16 @@ class DryRun:
         queue_key = (attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item)
         row_key = (attempt.workflow, attempt.task, attempt.item)
         saved = {field: getattr(item, field) for field in item.__struct_fields__}
-        is_small = queue_key in state.ready_queue.small
-        is_dirty = row_key in state._dirty_items
+        accepted_fewer_replicas = queue_key in state.ready_queue.small
+        was_dirty = row_key in state._dirty_items
 
         def undo() -> None:
             for field, value in saved.items():
                 setattr(item, field, value)
             state.allocations.remove(attempt)
-            if is_small:
+            if accepted_fewer_replicas:
                 state.ready_queue.small.add(queue_key)
-            if not is_dirty:
+            if not was_dirty:
                 state._dirty_items.pop(row_key, None)
 
         self._undo.append(undo)

@@ -2,6 +2,10 @@
 
 `_state.persistence` extends `IndexedState` with loading and saving, and `_state.apply` adds event application. Handlers
 and the scheduler read the indexes to make their decisions.
+
+In this module, `live` is a workflow in memory, `order` is a task's index in its workflow, and `number` is an item's
+index in its task. A *lane* is one project's queue of similar pending items. An item under a `max_parallel` limit needs
+a *slot*, one of the places that the limit allows, before it enters a lane.
 """
 
 from __future__ import annotations
@@ -249,6 +253,10 @@ class IndexedState(EligibilitySource):
     def _add_workflow(
         self, row: Workflow, tasks: dict[str, LiveTask] | None = None, dag: Dag | None = None
     ) -> LiveWorkflow:
+        """Add a workflow to memory and to the indexes. Pass `tasks` and `dag` if they have already been built.
+
+        If the workflow's tenant would exceed the limit on tenants, drop the idle tenants first.
+        """
         tenancy = self.tenancy
         path = row.user_tenant or row.project
         if path not in tenancy.nodes and len(tenancy.nodes) + tenancy.new_count(path) > self.limits.tenants_count:
@@ -270,6 +278,7 @@ class IndexedState(EligibilitySource):
         return live
 
     def _count_live_items(self, row: Workflow, change: int) -> None:
+        """Add `change` to the number of items in memory, both in total and for the workflow's team."""
         if change:
             self.item_count += change
             self.team_items.add(team_of(row.project), change)
@@ -277,19 +286,20 @@ class IndexedState(EligibilitySource):
     def _count_ended_task(self, live: LiveWorkflow, task: LiveTask, by: int = 1) -> None:
         """Count a task as ended, both in its workflow and in the tasks that depend on it. `by=-1` undoes that."""
         vertex = task.vertex
-        end = task.outcome
+        outcome = task.outcome
         if vertex.is_final:
             live.finally_left -= by
         else:
             live.main_left -= by
-        for name, ends in vertex.children:
+        for name, accepted_outcomes in vertex.children:
             child = live.tasks[name]
             child.unfinished_needs -= by
-            if end in ends:
+            if outcome in accepted_outcomes:
                 child.unmet -= by
 
     @staticmethod
     def _count_ended_item(task: LiveTask, state: str, by: int = 1) -> None:
+        """Count one of the task's items as ended in `state`. `by=-1` undoes that."""
         task.left -= by
         if state == "failed":
             task.failed += by
@@ -297,7 +307,10 @@ class IndexedState(EligibilitySource):
             task.cancelled += by
 
     def key_slot_for(self, scope: str) -> int:
-        """Choose the row for a new idempotency key: a free one, or that of the key to evict."""
+        """Return the number of the row in which to store the new idempotency key `scope`.
+
+        Choose a free row. If the limit on keys is reached, choose the row of the key to evict.
+        """
         if len(self.keys) >= self.limits.idempotency_keys_count:
             return key_slot_to_evict(self.team_keys, team_of(scope))
         slot = len(self.key_ring)
@@ -308,7 +321,11 @@ class IndexedState(EligibilitySource):
     def _add_idempotency_key(
         self, sequence: int, scope: str, payload_digest: str, workflow: int, slot: int = -1
     ) -> int:
-        """Put a key into the row `slot`, or into the next row in rotation if that is -1. Return the row's number."""
+        """Remember that the idempotency key `scope` belongs to `workflow`, and return the number of the key's row.
+
+        The key replaces any key in the row `slot`. If `slot` is -1, the rows are used in rotation. `sequence` orders
+        the keys by age, and `payload_digest` identifies the request that used the key.
+        """
         if slot < 0:
             slot = sequence % self.limits.idempotency_keys_count
         team = team_of(scope)
@@ -346,6 +363,7 @@ class IndexedState(EligibilitySource):
         self._reapply_allocations(changed)
 
     def _update_nodes(self, nodes: tuple[Node, ...], removed: tuple[str, ...]) -> None:
+        """Add or update `nodes` and delete the `removed` nodes, in both the cluster capacity and the tenant tree."""
         version = self.capacity.inventory_version
         known = self.capacity.nodes
         old_nodes = [known[name].node for name in (*removed, *(node.name for node in nodes)) if name in known]
@@ -410,7 +428,10 @@ class IndexedState(EligibilitySource):
         return self.lane_for(live, live.spec_of(name, number), is_small, self.lane_owner(live, name, number))
 
     def lane_owner(self, live: LiveWorkflow, name: str, number: int) -> QueueKey | None:
-        """Return the item's key if it waits in a lane of its own, so that no similar gang can use its recovery hold."""
+        """Return the item's queue key if it has a recovery hold, and otherwise None.
+
+        The key gives the item a lane of its own, so that no similar gang can use the held resources.
+        """
         task = live.tasks[name]
         has_hold = number < len(task.items) and task.items[number].recovery is not None
         return (live.row.id, task.vertex.order, number) if has_hold else None
@@ -570,7 +591,11 @@ class IndexedState(EligibilitySource):
         self._enqueue_granted(live, live.mark_feasible(name, self._runnable_items(live, name)))
 
     def set_infeasible_requests(self, live: LiveWorkflow, name: str, numbers: frozenset[int]) -> None:
-        """Record which per-item requests of a task are infeasible, and assign the task's `max_parallel` slots again."""
+        """Record which of a task's per-item resource requests can never run, and reassign its `max_parallel` slots.
+
+        Here, `numbers` identifies requests, not items. Marking the whole task as infeasible releases its slots, and
+        marking it as feasible again hands them out anew.
+        """
         self._enqueue_granted(live, live.mark_infeasible(name)[1:])  # only the items of other tasks
         live.infeasible_requests[name] = numbers
         self.set_infeasible(live, name, is_infeasible=False)
@@ -599,20 +624,22 @@ class IndexedState(EligibilitySource):
             self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, False, joins=bool(numbers)))
 
     def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
+        """Create queue entries for a task's items and add them to `lane`. `_queue.groups.Entry` lists the fields."""
         if numbers:
             task = live.tasks[name]
             order = task.vertex.order
             rank = self.rank(live, name)
-            tail_ms = self.critical_path_ms(live, order)
+            path_ms = self.critical_path_ms(live, order)
             admissions = self.ready_queue.admitted.get(lane.project, 0)
             items = task.items
             self._enter_lane(
                 live,
                 lane,
-                [(rank, live.row.id, -tail_ms, order, number, admissions, items[number].number) for number in numbers],
+                [(rank, live.row.id, -path_ms, order, number, admissions, items[number].number) for number in numbers],
             )
 
     def _enter_lane(self, live: LiveWorkflow, lane: Lane, entries: list[Entry]) -> None:
+        """Add entries to a lane, and record the lane in `live.lanes` so that the workflow's entries can be found."""
         self.ready_queue.push(lane, entries, self)
         if lane not in live.lanes:
             count = len(live.lanes)
@@ -625,6 +652,9 @@ class IndexedState(EligibilitySource):
 
         All workflows with the same project and name as `source` share the estimate, so their pending tasks are all
         repositioned. These tasks keep any priority that they have gained by waiting.
+
+        First find the tasks whose duration or critical path has changed. Then give their queue entries a new rank and
+        critical path, and put them into the lane for their new duration.
         """
         affected: dict[tuple[int, int], LiveWorkflow] = {}
         for workflow, live in self.series[source.series].items():
@@ -634,10 +664,10 @@ class IndexedState(EligibilitySource):
             if live_task is not None and live_task.left > ending_count:
                 orders.append(live_task.vertex.order)
             if live.count_estimate_change():
-                old_tails = live.critical_paths
+                old_paths = live.critical_paths
                 live.critical_paths = []
                 orders += [
-                    order for order, tail_ms in enumerate(old_tails) if tail_ms != self.critical_path_ms(live, order)
+                    order for order, path_ms in enumerate(old_paths) if path_ms != self.critical_path_ms(live, order)
                 ]
             if orders and live.is_waiting():
                 affected.update(((workflow, order), live) for order in orders)
