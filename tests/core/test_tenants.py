@@ -12,7 +12,7 @@ from ffd.core._policy import Policy
 from ffd.core._state.apply import State
 from ffd.core._views import cluster as cluster_views
 from ffd.core._views.why import explain
-from ffd.core.commands import Cancel, RemoveTenant, Retry, SetQuota, SetTenant, TenantSet
+from ffd.core.commands import Cancel, RemoveTenant, Restart, Retry, SetQuota, SetTenant, TenantSet
 from ffd.core.model import Quota
 from ffd.errors import Refusal
 from ffd.testing._builders import gpus, nodes, spec, submit, task
@@ -331,3 +331,13 @@ def test_tenant_moved_under_former_child_survives_restart() -> None:
     assert [node.path for node in cluster.state.tenancy.nodes["t"].chain()] == ["t", "t/a", ""]
     assert not cluster.ledger.compare(cluster.state)
     assert State.load(cluster.ledger.loadable()).tenancy.accounting() == cluster.state.tenancy.accounting()
+
+
+@pytest.mark.parametrize("command", [Retry(workflow=1, task="a"), Restart(workflow=1, task="b")])
+def test_running_workflow_does_not_count_twice_against_workflow_quota(command: Retry | Restart) -> None:
+    cluster = Cluster(nodes(), {"a": Behaviour(exit_code=1), "b": Behaviour(run_ms=3_600_000)})
+    cluster.send(quota("p", workflows=1))
+    cluster.send(submit(spec(task("a"), task("b"), fail_fast=False), project="p"))
+    cluster.run(5_000)
+    assert not isinstance(cluster.send(command)[0], Refusal)
+    assert cluster.state.tenancy.nodes["p"].usage["workflows"] == 1

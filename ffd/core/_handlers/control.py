@@ -180,7 +180,7 @@ def retry(work: StepContext, command: Retry) -> None:
 def _requeue(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
     """Retry the failed items of a running workflow, which `core._workflow.requeue_plan` selects."""
     row = live.row
-    error = refuse_other_round(row, command.if_round) or refuse_by_tenant(work.state, row.project)
+    error = refuse_other_round(row, command.if_round) or refuse_by_tenant(work.state, row.project, is_counted=True)
     if error is None and command.rows is not None:  # The daemon prepared the command for a finished workflow.
         error = Refusal(f"{row.handle} was retried in the meantime", code="conflict", hint="review it and try again")
     if error is not None:

@@ -110,12 +110,13 @@ def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
     )
 
 
-def refuse_by_tenant(state: State, project: str) -> Refusal | None:
+def refuse_by_tenant(state: State, project: str, *, is_counted: bool = False) -> Refusal | None:
     """Return an error if `project` cannot accept another workflow, for one of these reasons:
 
     * The project's tenant or one of its ancestors is disabled (invariant S17).
     * No operator has configured the project, and an ancestor forbids implicit sub-projects.
-    * The tenant or one of its ancestors has used up its `workflows` quota.
+    * The tenant or one of its ancestors has used up its `workflows` quota. This does not apply with `is_counted`,
+      which means that the workflow is unfinished and so already counts toward that quota.
     * The tenant does not exist yet, and creating it would exceed `limits.tenants_count`.
     """
     tenant = nearest(state.tenancy, project)
@@ -136,7 +137,7 @@ def refuse_by_tenant(state: State, project: str) -> Refusal | None:
             hint=f"use a project from `ffd tenant ls`, or ask an administrator to run `ffd tenant set {project}`",
         )
     block = check_quota(tenant, ONE_WORKFLOW)
-    if block is not None:
+    if block is not None and not is_counted:
         return _over_quota(block)
     return refuse_if_too_many_tenants(state, project)
 

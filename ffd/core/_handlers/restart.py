@@ -252,7 +252,7 @@ def _next_definitions(live: LiveWorkflow, review: RestartReview | None, items: I
 
 def _check_can_start(state: State, live: LiveWorkflow, command: Restart, task: Task) -> None:
     """Raise `Refusal` if the task could not start again with the definition `task`."""
-    if refusal := refuse_by_tenant(state, live.row.project):
+    if refusal := refuse_by_tenant(state, live.row.project, is_counted=True):
         raise refusal
     if len(command.without) > MAX_AVOIDED_COUNT:
         raise Refusal(f"a task can avoid at most {MAX_AVOIDED_COUNT} nodes", code="limit", field="without")
