@@ -112,10 +112,10 @@ class LocalSettings(Group, frozen=True, kw_only=True):
     allow_shared_store: bool = False  # allow a shared store; all daemons must use the same machine and state_dir
     secrets_dir: str = ""  # directory with a NAME/KEY file per secret; "" = `secrets` in the user's config directory
     envs_bytes: int = 50 << 30  # unused Python environments are deleted above this total size
-    inputs_bytes: int = 50 << 30  # unused read-only inputs are deleted above this total size
     secrets: tuple[str, ...] = ("*",)  # secret files that workflows may use, e.g. `{tenant}.*`
     hide_unrequested_gpus: bool = False  # a task that omits `gpus` sees no GPUs, instead of all of the daemon's
     containers: str = ""  # the name or path of Apptainer, which then runs each task's `image`; "" = ignore `image`
+    inputs_bytes: int = 50 << 30  # unused read-only inputs are deleted above this total size
 
 
 class Telemetry(Group, frozen=True, kw_only=True):

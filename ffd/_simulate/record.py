@@ -360,7 +360,7 @@ class Recorder:
                 tenant.cancelled_count += 1
         if gang is not None:
             self._record_wait(gang)
-            if self._on_gang is not None:
+            if self._on_gang is not None and event.state != "skipped":
                 self._on_gang(gang, event.state, at_ms)
 
     def _record_wait(self, gang: Gang) -> None:

@@ -257,3 +257,13 @@ def test_tasks_with_gang_roles_can_produce_and_read() -> None:
 def test_mistakes_are_explained(reader: Any, train: Any, message: str) -> None:
     compiled = compile_source(json.dumps(document(reader, train)).encode(), "main.json")
     assert any(message in each.message for each in (*compiled.faults, *compiled.warnings))
+
+
+def test_step_is_a_number_in_shell_arithmetic() -> None:
+    source = document()
+    reader = source["tasks"]["eval"]
+    del reader["command"]
+    reader["run"] = "echo $(( ${{ item.step }} + 1 ))"
+    compiled = compile_source(json.dumps(source).encode(), "main.json")
+    assert compiled.spec is not None
+    assert not [fault for fault in compiled.faults if "not a number" in fault.message]

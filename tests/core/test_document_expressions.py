@@ -72,7 +72,7 @@ def document(shape: type, field: str, siblings: dict[str, Any], value: Any, para
     if shape is RawDocument:
         return {"name": "w", "params": params, "tasks": {"a": {"run": "true"}}, field: value}
     task = {field: value} if shape is RawTask else {NESTED_FIELDS[shape][0]: {**siblings, field: value}}
-    action = {} if field in ("command", "call", "roles") else {"run": "true"}
+    action = {} if field in ("command", "call", "roles", "sbatch") else {"run": "true"}
     return {"name": "w", "params": params, "tasks": {"a": {**action, **task}, "other": {"run": "true"}}}
 
 
@@ -103,14 +103,19 @@ def test_each_field_evaluates_or_rejects_expressions(
         expressions.as_param(SINGLE_EXPRESSION[field]) if field in SINGLE_EXPRESSION else expressions.substitute(value)
     )
     result = compile_document(document(shape, field, siblings, written, expressions.params))
-    at_submit, *later = ROWS
-    assert len(later) == 2
+    at_submit, once_per_task, at_launch, when_read = ROWS
+    if shape is RawDocument:
+        is_evaluated_later = field in when_read
+    elif shape is RawTask:
+        is_evaluated_later = DOTTED.get(field, field) in (*once_per_task, *at_launch)
+    else:
+        is_evaluated_later = f"{listed}.{field}" in at_launch
     if listed in (DOCUMENT_FIELDS if shape is RawDocument else (*TASK_FIELDS, "matrix")):
         assert listed in at_submit and result.by_params
         plain = compile_document(document(shape, field, siblings, value, expressions.params))
         assert without_params(result.spec) == without_params(plain.spec)
         assert Draft7Validator(json_schema()).is_valid(document(shape, field, siblings, written, expressions.params))
-    elif (DOTTED.get(field, field) if shape is RawTask else f"{listed}.{field}") in (*later[0], *later[1]):
+    elif is_evaluated_later:
         assert result.spec is not None, result.faults
         assert not any("${{" in text for text in literal_strings(msgspec.to_builtins(result.spec)))
     else:
@@ -118,12 +123,14 @@ def test_each_field_evaluates_or_rejects_expressions(
 
 
 def test_reference_lists_exactly_the_fields_that_accept_expressions() -> None:
-    at_submit, once_per_task, at_launch = ROWS
+    at_submit, once_per_task, at_launch, when_read = ROWS
+    assert when_read == ["outputs"]
     assert list(dict.fromkeys(at_submit)) == list(
         dict.fromkeys((*DOCUMENT_FIELDS, *TASK_FIELDS, "matrix", *ROLE_FIELDS))
     )
     assert set(once_per_task) == set(SINGLE_EXPRESSION)
-    assert set(at_launch) == {"run", "command", "env", "files", "workdir", "artifacts", "inputs", *DEPENDENT_FIELDS}
+    independent = {"run", "command", "sbatch", "env", "files", "workdir", "artifacts", "inputs"}
+    assert set(at_launch) == {*independent, *DEPENDENT_FIELDS}
 
 
 @pytest.mark.parametrize("field", DEPENDENT_FIELDS)

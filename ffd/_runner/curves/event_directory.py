@@ -159,7 +159,7 @@ class EventDirectory:
         if (origin := self._origin(path)) is None:
             self._ignored.add(path)
             return
-        head, created_s = _head(path), _created_s(path)
+        head, created_s = _head(path), creation_time_s(path)
         offset = old_version[0] if old_version and head == old_head and version[0] >= old_version[0] else 0
         if created_s is None and not is_final:
             return
@@ -252,7 +252,7 @@ def _head(path: str) -> bytes:
         return file.read(HEAD_BYTES)
 
 
-def _created_s(path: str) -> float | None:
+def creation_time_s(path: str) -> float | None:
     """Return the time of a file's first event, 0 if that is damaged, or None if it is incomplete."""
     with open(path, "rb", buffering=0) as file:
         for event in EventFile().read(file.fileno(), os.fstat(file.fileno()).st_size):

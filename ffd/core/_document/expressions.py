@@ -188,6 +188,8 @@ def _is_one_word(program: Program, task: Task, base: Scope, enums: Values) -> bo
     """
     if program.type in _SINGLE_WORD_TYPES:
         return True
+    if task.follows_checkpoints and program.source == "item.step":
+        return True
     if not program.only_slot or not program.inputs:
         return False
     name = program.inputs[0].name

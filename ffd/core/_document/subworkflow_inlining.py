@@ -595,7 +595,7 @@ def as_cel(value: Any, binding: Mapping[str, Any]) -> str:
     are replaced by their values in `binding`.
     """
     if isinstance(value, dict) and set(value) == {"$cel"}:
-        parts = list(value["$cel"])
+        parts: list[str] = list(value["$cel"])
         for index, part in enumerate(parts):
             if index % 2 and any(name in binding for name in references(part)):
                 parts[index] = renamed(part, lambda name: _literal(binding[name]) if name in binding else name)

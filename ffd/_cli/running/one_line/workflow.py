@@ -33,7 +33,8 @@ TASK, ARTIFACT = "main", "files"
 ACTIVATION = ("PATH", "VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONPATH", "LD_LIBRARY_PATH")
 RETRY = {"window": "1h"}
 NAME_CHARS = 40
-SCRIPTS = (".py", ".sh", ".sbatch", ".slurm")
+SCRIPTS = (".py", ".sh")
+JOB_SCRIPTS = (*SCRIPTS, ".sbatch", ".slurm")
 
 
 class Destination(NamedTuple):
@@ -137,9 +138,13 @@ def _header(job: Job, is_local: bool) -> dict[str, Any]:
 
 def _name(job: Job) -> str:
     """Name the workflow after the first script or `-m` module in the command, or else after the program."""
+    extensions = JOB_SCRIPTS if job.sbatch else SCRIPTS
     pairs = zip(("", *job.command), job.command, strict=False)
-    word = next((word for before, word in pairs if before == "-m" or word.endswith(SCRIPTS)), job.command[0])
-    stem = re.sub(r"\.(py|sh|sbatch|slurm)$", "", os.path.basename(word)).lower()
+    word = next((word for before, word in pairs if before == "-m" or word.endswith(extensions)), job.command[0])
+    stem = os.path.basename(word)
+    if stem.endswith(extensions):
+        stem = stem.rpartition(".")[0]
+    stem = stem.lower()
     return re.sub(r"[^a-z0-9_]+", "-", stem).lstrip("0123456789_-")[:NAME_CHARS].rstrip("_-") or "command"
 
 

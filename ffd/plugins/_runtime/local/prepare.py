@@ -306,9 +306,9 @@ def _task_variables(launch: Launch, inherited: dict[str, str], image: Container 
     """Combine a task's inherited variables, its `env` and its IDs. A container inherits from its image instead."""
     variables: dict[str, str] = {}
     if image:
-        declared = _expand_self_references(launch, dict.fromkeys(launch.env, IMAGE_VALUE))
+        declared = expand_self_references(launch, dict.fromkeys(launch.env, IMAGE_VALUE))
     else:
-        declared = _expand_self_references(launch, inherited)
+        declared = expand_self_references(launch, inherited)
         variables |= inherited
     variables |= grace_env(launch)
     variables |= declared
@@ -381,7 +381,7 @@ def _secret_variables(here: HostContext, launch: Launch) -> dict[str, str]:
     return {**values, **launch.secret_values, "FFD_SECRET_NAMES": ",".join(launch.confidential_secrets())}
 
 
-def _expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:
+def expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:
     """Replace self-references in the task's variables with the inherited values, as in `PATH=/opt/bin:$PATH`.
 
     Both `$NAME` and `${NAME}` are expanded, but only in the value of NAME itself.

@@ -12,7 +12,7 @@ from ffd.core.effects import Launch
 from ffd.core.spec import _INHERIT_ENV
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local.environment import whole_environment
-from ffd.plugins._runtime.local.prepare import _expand_self_references, replica_path, run_dir_of
+from ffd.plugins._runtime.local.prepare import expand_self_references, replica_path, run_dir_of
 
 
 class Setup(NamedTuple):
@@ -39,7 +39,7 @@ def set_up(launch: Launch, runs_dir: str, credential_variables: Collection[str])
 
     environ = launch.submitter_env or os.environ
     variables = whole_environment(credential_variables, environ) | slurm_settings(environ)
-    variables |= _expand_self_references(launch, variables)
+    variables |= expand_self_references(launch, variables)
     variables |= launch.identity()
     variables |= {"PWD": directory, "FFD_OUTPUT": f"{prefix}.output", "FFD_RUN_DIR": run_dir}
     variables.pop(_INHERIT_ENV, None)

@@ -18,7 +18,7 @@ from functools import partial
 import msgspec
 
 from ffd._runner.curves.earlier_attempts import earlier_extremes
-from ffd._runner.curves.event_directory import EventDirectory, Places, _created_s
+from ffd._runner.curves.event_directory import EventDirectory, Places, creation_time_s
 from ffd._runner.curves.last_values import LastValues
 from ffd._runner.curves.log_lines import LogLines
 from ffd._runner.curves.reader import NICENESS
@@ -43,7 +43,7 @@ class JobEvents(EventDirectory):
         self._old.clear()
 
     def _origin(self, path: str) -> str | None:
-        created_s = _created_s(path) or os.path.getmtime(path)
+        created_s = creation_time_s(path) or os.path.getmtime(path)
         if created_s < self._started_s:
             return None
         return "job"
