@@ -28,6 +28,7 @@ from ffd.core import effects as ef
 from ffd.core._decision import Decision
 from ffd.core._invariants import InvariantViolation, check
 from ffd.core._limits import Limits
+from ffd.core._scheduler.review import SCHEDULE_TIMER
 from ffd.core._state.apply import State
 from ffd.core._step import step
 from ffd.core.commands import Accepted, AnyCommand, Approve, Submit
@@ -206,6 +207,8 @@ class World:
         first = exits[0] if exits else None
         if feeds and (first is None or feeds[0][0] < first):
             first = feeds[0][0]
+        if first is None and self._armed_count == 1 and timers[0][2] == SCHEDULE_TIMER and not self.state.workflows:
+            return None  # A review of the empty queue must not lengthen the simulation.
         return timers[0][0] if timers and (first is None or timers[0][0] < first) else first
 
     def _step(self) -> None:
