@@ -9,6 +9,7 @@ import json
 import logging
 import re
 import sys
+import time
 from pathlib import Path
 
 import anyio
@@ -148,12 +149,16 @@ def test_stack_is_logged_while_the_event_loop_is_blocked(monkeypatch: pytest.Mon
         async with anyio.create_task_group() as group:
             group.start_soon(telemetry.watch_loop, SystemClock(), log)
             await anyio.lowlevel.checkpoint()
-            while not log.calls:
-                pass
+            while not any("in block_loop" in call.kwargs["stack"] for call in log.calls):
+                reports_count = len(log.calls)
+                deadline_s = time.monotonic() + 0.2
+                while len(log.calls) == reports_count and time.monotonic() < deadline_s:
+                    pass
+                await anyio.sleep(0.02)  # A busy machine can stall the loop earlier, and a stall is reported only once.
             group.cancel_scope.cancel()
 
     asyncio.run(block_loop())
-    assert "in block_loop" in log.calls[0].kwargs["stack"]
+    assert {call.args for call in log.calls} == {("the event loop is blocked",)}
 
 
 def test_log_is_json_lines_or_escaped_text_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
