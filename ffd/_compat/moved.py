@@ -1207,6 +1207,11 @@ RENAMED: dict[str, dict[str, str]] = {
         "CapacityArrays.tight": "non_gpu_bottlenecks",
     },
     "ffd.core._scheduler.cycle": {
+        "ModelLimits": "ffd.core._role_request:ModelLimits",
+        "Resources": "ffd.core.spec:Resources",
+        "TenantTree": "ffd.core._quota.tenant_tree:TenantTree",
+        "forbids_backfill": "ffd.core._scheduler.backfill:forbids_backfill",
+        "next_unprotected_ms": "ffd.core._scheduler.victim_rules:next_unprotected_ms",
         "BackfillPlacement.lasting": "unreserved",
         "Beside": "BackfillPlacement",
         "Cycle.is_loosened": "needs_rerun",
@@ -1364,6 +1369,8 @@ RENAMED: dict[str, dict[str, str]] = {
         "Rehearsal": "DryRun",
     },
     "ffd.core._state.indexes": {
+        "RoleRequest": "ffd.core._role_request:RoleRequest",
+        "by_rank": "ffd.core._role_request:by_rank",
         "Current": "AttemptLookup",
         "FEW_COUNT": "LANE_PRUNE_THRESHOLD",
         "Found": "ItemLookup",
@@ -2325,6 +2332,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "builders": "_builders",
     },
     "ffd.testing._ledger": {
+        "msgspec": "msgspec:",
         "Ledger.fold": "replayed",
     },
     "ffd.testing._mixes": {

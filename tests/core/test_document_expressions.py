@@ -63,6 +63,9 @@ def field_cases() -> list[Any]:
             siblings = {name: sibling for name, sibling in siblings.items() if name != EXCLUDES.get(field)}
             if field in CONTAINERS:
                 continue
+            if shape is RawDocument and field == "outputs":  # Its sample already contains an expression.
+                cases.append(pytest.param(shape, field, field, siblings, {"n": 1}, id="RawDocument.outputs"))
+                continue
             listed = NESTED_FIELDS[shape][0] if shape in NESTED_FIELDS else field
             cases.append(pytest.param(shape, listed, field, siblings, value, id=f"{shape.__name__}.{field}"))
     return cases

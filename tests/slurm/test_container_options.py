@@ -19,7 +19,14 @@ def wrap(directory, program, variables):
     if program != "singularity":
         (directory / "singularity").symlink_to(program)
     launch = SimpleNamespace(
-        image=str(directory), resources=gpus(1), base_dir="", checkpoint_path="", volumes=(), env={}, secrets={}
+        image=str(directory),
+        resources=gpus(1),
+        base_dir="",
+        checkpoint_path="",
+        volumes=(),
+        env={},
+        secrets={},
+        kept_dirs=(),
     )
     container = Container(Images(f"{directory}/singularity", str(directory)), launch, {}, {})
     return container.wrap(("true",), "/", variables, ())
