@@ -323,7 +323,7 @@ class Ledger:
         return {task.name: task for task in (*spec.tasks, *spec.finally_tasks)}
 
     def _producer(self, workflow: int, name: str) -> str:
-        """Return the dependency whose checkpoints the task reads while both run, or ""."""
+        """Return the task with `checkpoint.each` whose checkpoints the task `name` reads, or "" if there is none."""
         return self._dags[workflow].vertices[name].producer if workflow in self._dags else ""
 
     def _is_finally(self, workflow: int, name: str) -> bool:

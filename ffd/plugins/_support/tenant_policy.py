@@ -57,7 +57,11 @@ def expand_tenant(rule: str, project: str) -> str:
 
 
 def with_adjusted_tasks(spec: Spec, project: str, capabilities: Capabilities) -> Spec:
-    """Apply the runtime's `adjust_task` function to each task. Return `spec` itself if there is no such function."""
+    """Return the workflow `spec` with the changes that the runtime makes to each task.
+
+    For example, Kubernetes can add the settings for a fast network. Return `spec` itself if the runtime has no
+    `adjust_task` function.
+    """
     adjust = capabilities.adjust_task
     if adjust is None:
         return spec

@@ -90,10 +90,11 @@ def _remove_if_unused(directory: Path) -> bool:
 
 
 def _remove_kept_elsewhere(directory: Path, name: str) -> None:
-    """Delete the checkpoints that `checkpoint.each` has kept outside the workflow's directory.
+    """Delete the checkpoints that `checkpoint.each` has kept outside the workflow's `directory`.
 
-    They are kept as hard links, which must be on the same file system as the originals. If that is another file system,
-    `directory/name` contains a symbolic link to their directory. Do nothing for any other `name`.
+    `name` is an entry of `directory`. It holds kept checkpoints only if it ends in `KEPT_SUFFIX`. They are hard links,
+    which cannot cross file systems, so the entry may instead contain a symbolic link to a directory on another one.
+    This function deletes that other directory.
     """
     if name.endswith(KEPT_SUFFIX):
         with contextlib.suppress(OSError):

@@ -336,9 +336,11 @@ class TaskFunction:
             sys.exit(f"ffd: error: {error}")
 
     def with_files(self, /, **arguments: Any) -> Any:
-        """Call the function in a task, converting between `File` or `Pickled` values and its inputs and artifacts.
+        """Call the function inside a running task, and return the task's outputs by name.
 
-        If the return annotation allows None or a dict, such a value becomes the output `result` too.
+        `File` and `Pickled` arguments arrive as paths, and are converted first. Results of these types become
+        artifacts. A returned dict normally gives one output per key, and None gives no output. If the return annotation
+        is `Any` or a union and the task declares only the output `result`, that output gets the whole value.
         """
         hints = hints_of(self._function)
         own_name = getattr(self._function, "__name__", "a task")
@@ -385,7 +387,11 @@ def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
 
 
 def _read_only_arguments(option: Any, hints: Mapping[str, Any], task: str) -> list[str]:
-    """Return the names of the arguments that a task's `read_only` option selects."""
+    """Return the names of the arguments that a task's `read_only` option selects.
+
+    `option` is False, a list of names, or True for all `File` and `Pickled` arguments. `hints` has the function's
+    annotations. An invalid option raises AuthoringError, which mentions the name `task`.
+    """
     if option is False:
         return []
     names = [name for name, hint in hints.items() if name != "return" and (holds_files(hint) or holds_pickles(hint))]
@@ -401,7 +407,7 @@ def _read_only_arguments(option: Any, hints: Mapping[str, Any], task: str) -> li
 
 
 def merged_options(fields: Mapping[str, Any], options: Mapping[str, Any], task: str) -> dict[str, Any]:
-    """Override a task's fields with the keywords of `options(...)`."""
+    """Return a task's `fields`, overridden by the keywords of `options(...)`. `task` is its name, for errors."""
     return _without_none(merge_fields(_plain_fields(fields, task), _plain_fields(options, task)))
 
 
@@ -547,7 +553,8 @@ def load_pickles(hint: Any, path: str | None, where: str) -> Any:
 def store_pickles(result: Any, hints: Mapping[str, Any], places: Mapping[str, str], function: str) -> dict[str, Any]:
     """Write the parts of `result` that are annotated as `Pickled` to files, and return the other parts by name.
 
-    `hints` has the annotations of the task's function. `pickle_files.store` describes `places` and `function`.
+    `hints` has the annotations of the task's function. `function` is its name, for error messages. `places` has the
+    path of each artifact, under the key `FFD_ARTIFACT_<name>`.
     """
     from ffd.sdk._authoring import pickle_files
 

@@ -55,7 +55,10 @@ def names_of(uris: Any, tasks: Mapping[str, tuple[int, dict[str, Any]]]) -> Any:
 
 
 def searched_names(tasks: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return the name of each output and artifact of the tasks, and of the tasks in their inline sub-workflows."""
+    """Return the name of each output and artifact of the tasks, and of the tasks in their inline sub-workflows.
+
+    The daemon searches these names when a parent workflow reads an output that a sub-workflow does not declare.
+    """
     names: list[str] = []
     for fields in tasks:
         names += [*fields.get("outputs", ()), *fields.get("artifacts", ())]

@@ -35,7 +35,10 @@ class AuthoringError(Refusal):
 
 
 def refuse_pickled(value: Any, hint: str = "return what the workflow needs as another key of a TypedDict") -> None:
-    """Refuse an operation on a pickled result, which would act on its URI and not on the object."""
+    """Raise AuthoringError if `value` stands for a pickled result. `hint` is the error's advice.
+
+    Call this before an operation on a placeholder, which would act on the pickle's URI and not on the object.
+    """
     if isinstance(value, Placeholder) and kind_of(value) is PICKLED:
         raise AuthoringError(f"`{cel(value)}` is pickled, so only a task can look into it", hint=hint)
 

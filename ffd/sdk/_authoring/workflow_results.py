@@ -37,7 +37,7 @@ class Results:
         declared: The results that the function returned.
         ignored: The reason for each returned value that a document cannot express.
         searched: The outputs of its tasks, which the daemon finds by name.
-        is_opaque: Whether the function returned another kind of object, whose attributes the parent may expect.
+        is_opaque: Whether a document cannot express the return value at all, as with an instance of a custom class.
     """
 
     def __init__(self) -> None:
@@ -47,7 +47,10 @@ class Results:
         self.is_opaque = False
 
     def outputs(self, tasks: Mapping[str, tuple[int, dict[str, Any]]]) -> dict[str, str]:
-        """Return the document's `outputs`, including the names of files."""
+        """Return the document's `outputs` field, which has an expression for each returned result.
+
+        A file `model` also gets the output `model_filename`. `tasks` has each task's line number and fields, by name.
+        """
         sources: dict[str, str] = {}
         for name, value in self.declared.items():
             sources[name] = value.source
@@ -165,7 +168,7 @@ class WorkflowStep(Step):
         return Value(f"{prefix}outputs.{name}", inner.is_file, kind)
 
     def _argument_or_output(self, name: str) -> Value:
-        """Return the placeholder for a name that is not among the workflow's `Results`.
+        """Return the placeholder for `step[name]` if `name` is not a known result of the sub-workflow.
 
         In `trial.map(k=ks).succeeded["k"]`, the name is an argument of `map`, and gives the values of `k` whose
         sub-workflows succeeded. Any other name is treated as an output, which the daemon looks up.

@@ -109,7 +109,8 @@ class Workflow:
     def _include(self, parent: Draft, named_files: Sequence[str]) -> dict[str, Any]:
         """Build this workflow's document as a sub-workflow of `parent`, and register it in `parent.documents`.
 
-        By default, it shares the parent's code snapshot. `_run` describes `named_files`.
+        By default, it shares the parent's code snapshot. `named_files` lists the file parameters that get a second
+        parameter for the file's name.
         """
         from ffd.sdk._authoring.workflow_results import WorkflowStep
 
@@ -174,7 +175,10 @@ class Workflow:
 
 
 class WorkflowCall:
-    """A workflow with the fields of the task that includes it. `Workflow` describes the methods."""
+    """The result of `Workflow.options(...)`: a workflow that is ready to be added as a sub-workflow.
+
+    `fields` has the options, such as `needs`. The methods work like those of `Workflow`.
+    """
 
     def __init__(self, included: Workflow, fields: Mapping[str, Any]) -> None:
         self._included = included

@@ -105,7 +105,10 @@ def chunks_of(root: str, entries: list[Entry]) -> Iterator[list[Span]]:
 def upload_entries(
     client: Blobs, root: str, entries: list[Entry], progress: Callable[[int, int], None] | None = None
 ) -> Stored:
-    """Store the entries that `scan_tree` has found below `root`."""
+    """Upload the entries that `scan_tree` has found below `root`, and return the content's digest and size.
+
+    After each chunk, `progress` is called with the bytes done and the total bytes.
+    """
     with file_errors("read", root):
         total, hasher, is_plain = sum(entry.size for entry in entries), hashlib.sha256(), entries[0].kind == FILE
 
@@ -142,10 +145,11 @@ def store_chunks(client: Blobs, sources: Iterable[tuple[bytes, Callable[[], byte
 
 
 def scan_tree(root: str, checkpoint: CheckpointLink | None = None, skipped: list[str] | None = None) -> list[Entry]:
-    """List a tree in a fixed order, with each directory before its contents.
+    """List the tree below `root` in a fixed order, with each directory before its contents.
 
-    The link `checkpoint` counts as an ordinary directory. If `skipped` is a list, the entries that cannot be stored are
-    added to it instead of raising an error.
+    `checkpoint` is the symbolic link to the task's checkpoint directory, which is listed as an ordinary directory.
+    Special files and other links that leave the tree raise Refusal. If `skipped` is a list, their paths are added to it
+    instead.
     """
     entries, pending = [], [""]
     while pending:

@@ -153,6 +153,6 @@ class CurvePreview(Preview):
 
 
 def _feeds_output(metric: str, output: str) -> bool:
-    """Return whether a sweep's objective, such as `loss_test_min`, comes from a metric, such as `Loss/test`."""
+    """Return whether a task's `output` is named after `metric`, as `loss_test_min` is after `Loss/test`."""
     name = re.sub(r"[^a-z0-9_]", "_", metric.lower())
     return output in (name, f"{name}_min", f"{name}_max")

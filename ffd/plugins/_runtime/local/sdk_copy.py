@@ -60,6 +60,8 @@ class SdkCopy:
 
         Skip this if `_may_set_python_path` forbids it. The shim is always added for a task with an image, for a
         function that runs under Ray, and if ffd runs from a bundle.
+
+        `root` is the directory that holds the SDK's copies.
         """
         is_needed = has_image or self._is_bundle or (launch.launcher == "ray" and launch.function)
         if is_needed or _may_set_python_path(root, launch, env):
@@ -71,7 +73,11 @@ class SdkCopy:
         env["PYTHONPATH"] = os.pathsep.join(filter(None, (env.get("PYTHONPATH"), directory)))
 
     def add_stack_hook(self, root: str, launch: Launch, env: dict[str, str]) -> None:
-        """Put the hook's directory first on PYTHONPATH in `env`, if this machine needs the hook."""
+        """Put the hook for `ffd stack` first on PYTHONPATH in the task's environment `env`.
+
+        Do nothing if this machine does not need the hook, or if `_may_set_python_path` forbids it. `root` is the
+        directory that holds the SDK's copies.
+        """
         if self._has_hook and _may_set_python_path(root, launch, env):
             directory = f"{os.path.dirname(self.install(root))}/hook"
             env["PYTHONPATH"] = os.pathsep.join(filter(None, (directory, env.get("PYTHONPATH"))))
@@ -82,6 +88,9 @@ def _may_set_python_path(root: str, launch: Launch, env: dict[str, str]) -> bool
 
     A task that would have no PYTHONPATH and that mentions the variable is left alone, because it may depend on the
     variable being unset, as in `${PYTHONPATH:-src}`.
+
+    `root` is the directory that holds the SDK's copies. If its path contains a colon, the result is False. A task with
+    `code` counts as having a PYTHONPATH.
     """
     if os.pathsep in root:
         return False

@@ -57,9 +57,9 @@ class Stops:
     def __init__(self, children: Callable[[], list[int]]) -> None:
         self.paused: dict[int, list[process_tree.ProcessStat]] = {}  # by Apptainer's PID, its container's processes
         self._children = children
-        self._stop_files: dict[int, str] = {}
-        self._stops: dict[int, Stop] = {}
-        self._expects_sigterm_until_s = 0.0
+        self._stop_files: dict[int, str] = {}  # for every replica, by its main PID
+        self._stops: dict[int, Stop] = {}  # only for the replicas that have got SIGTERM
+        self._expects_sigterm_until_s = 0.0  # Until this monotonic time, all replicas count as stopping.
 
     def add(self, replica: int, stop_file: str) -> None:
         self._stop_files[replica] = stop_file
@@ -69,7 +69,10 @@ class Stops:
         self._stops.pop(replica, None)
 
     def send(self, replica: int, number: int) -> None:
-        """Send a signal to a replica's process group, and to the descendants that have left the group."""
+        """Send a signal to a replica's process group, and to the descendants that have left the group.
+
+        SIGTERM starts the grace period, and skips some helper processes (see `_terminate`). SIGKILL ends that period.
+        """
         tree = self._tree(replica)
         if number == signal.SIGTERM:
             self._terminate(replica, tree)
@@ -83,11 +86,14 @@ class Stops:
 
         Remember the program's processes, so that `is_stopping` can wait for them. Pause Apptainer's parent processes
         first, to keep the image mounted. `resume_finished` lets them continue.
+
+        `tree` has all of the replica's PIDs. Processes with FFD_SPARED=1, such as Ray's servers, do not count as part
+        of the program.
         """
         parents, helpers = _apptainer_processes(tree)
         apptainer = (*parents, *helpers)
         program = [pid for pid in tree if pid not in apptainer and not process_tree.is_spared(pid)]
-        self._stops[replica] = Stop(program, math.inf)
+        self._stops[replica] = Stop(program, math.inf)  # no deadline, because the daemon sends SIGKILL
         tees = {process.pid for process in self._stops[replica].processes if process.is_tee()}
         if not parents and not tees:
             _signal_group(replica, program, signal.SIGTERM)
@@ -110,13 +116,18 @@ class Stops:
         """
         for replica in self._stop_files.keys() - self._stops.keys():
             self._stops[replica] = Stop(self._tree(replica), until_s)
-        self._expects_sigterm_until_s = 0.0
+        self._expects_sigterm_until_s = 0.0  # The signal that `expect_sigterm` announced has arrived.
         for stop_file in filter(None, self._stop_files.values()):
             with contextlib.suppress(OSError):
                 open(stop_file + process_tree.SHUTDOWN_SUFFIX, "wb").close()
 
     def is_stopping(self, replica: int) -> bool:
-        """Return whether a process of the replica may still be using the grace period."""
+        """Return whether a process of the replica may still be using the grace period.
+
+        A replica that has not got SIGTERM counts only while that signal is expected from Slurm. Otherwise, it counts
+        until its signaled processes exit or its deadline passes. The deadline is ignored if the stop file exists,
+        because the daemon will send SIGKILL. Without /proc, as on macOS, the process group is checked instead.
+        """
         expects_sigterm = time.monotonic() < self._expects_sigterm_until_s  # first, because the signal resets it
         stop = self._stops.get(replica)
         if stop is None:
@@ -151,7 +162,8 @@ class Stops:
 
         The search starts from the main process, the orphans in its session and the processes that have got SIGTERM.
         """
-        orphans = process_tree.read_processes(pid for pid in self._children() if pid not in self._stop_files)
+        main_pids = self._stop_files.keys()
+        orphans = process_tree.read_processes(pid for pid in self._children() if pid not in main_pids)
         roots = [replica, *(orphan.pid for orphan in orphans if orphan.session == replica)]
         if stop := self._stops.get(replica):
             roots += [process.pid for process in stop.processes if process.is_running()]
@@ -163,8 +175,8 @@ class Stops:
 
 
 def _signal_group(group: int, tree: list[int], number: int) -> None:
-    """Signal a process group, and those processes of `tree` that are outside it."""
-    outside_group = [pid for pid in tree if group_of(pid) not in (group, 0)]
+    """Send the signal `number` to a process group, and to the PIDs in `tree` that are outside the group."""
+    outside_group = [pid for pid in tree if group_of(pid) not in (group, 0)]  # 0: the process no longer exists
     with contextlib.suppress(OSError):
         os.killpg(group, number)
     _signal_each(outside_group, number)
@@ -178,7 +190,7 @@ def _signal_each(pids: list[int], number: int) -> None:
 
 def _group_exists(group: int) -> bool:
     try:
-        os.killpg(group, 0)
+        os.killpg(group, 0)  # Signal 0 only checks that the group can be signaled.
     except OSError:
         return False
     return True

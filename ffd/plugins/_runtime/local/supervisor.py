@@ -133,7 +133,7 @@ class Connection:
         if not data:
             raise EOFError
         *lines, self.receive_buffer = (self.receive_buffer + data).split(b"\n")
-        return [_decode(line.decode())[0] for line in lines]
+        return [_decode(line.decode())[0] for line in lines]  # `_decode` returns (JSON value, end position).
 
 
 class Supervisor:
@@ -143,11 +143,16 @@ class Supervisor:
     """
 
     def __init__(self, listener: socket.socket) -> None:
+        """Set up the event loop and the signal handlers. `listener` is the socket to which daemons connect.
+
+        A replica is identified by its *record name*, the name of its record file. `ignored` lists the signals that this
+        process ignores, which `fork` must reset for a replica.
+        """
         listener.setblocking(False)
         self.listener = listener
         self.connections: dict[int, Connection] = {}
         self.pids: dict[str, int] = {}  # PIDs of running replicas, by record name.
-        self.names: dict[int, str] = {}
+        self.names: dict[int, str] = {}  # The inverse of `pids`.
         self.marks: dict[str, bytes] = {}  # Markers of the replicas that are not subreapers, by record name.
         self.ending: dict[str, Ending] = {}  # Exited replicas that may still have leftover processes.
         self.file_pool = FilePool()
@@ -157,7 +162,7 @@ class Supervisor:
         self._logs: dict[str, str] = {}  # Log paths of the replicas whose exit is not reported yet, by record name.
         self._stops = stops.Stops(self.children)
         self._filters = log_pipes.FilterWaits(self._pipes, self.children, self._stops.is_stopping)
-        self.wakeup, write_end = os.pipe()
+        self.wakeup, write_end = os.pipe()  # Each signal writes to this pipe, which wakes the event loop.
         for fd in (self.wakeup, write_end):
             os.set_blocking(fd, False)
         signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
@@ -167,14 +172,18 @@ class Supervisor:
         signal.signal(signal.SIGTERM, self._on_sigterm)
         signal.signal(signal.SIGCONT, lambda *_: self._stops.expect_sigterm())
         self.ignored = [number for number in signal.valid_signals() if signal.getsignal(number) == signal.SIG_IGN]
-        self.adopts = adopt_orphans()
+        self.adopts = adopt_orphans()  # Whether the system lets this process be a subreaper.
         self.children_file = open_children_file()
         self.root = os.open(".", os.O_RDONLY | os.O_CLOEXEC)
         self.poll.register(self.wakeup, select.POLLIN)
         self.poll.register(listener, select.POLLIN)
 
     def _on_sigterm(self, number: int, frame: object) -> None:
-        """Keep running, but treat the current replicas as interrupted if they exit within `_SHUTDOWN_S`."""
+        """Handle SIGTERM as a sign that the machine is shutting down, but keep running.
+
+        A current replica that exits within `_SHUTDOWN_S` is reported as interrupted. It may have been stopped halfway,
+        whatever its exit code.
+        """
         self.interrupted_until_s = dict.fromkeys(self.pids, time.monotonic() + _SHUTDOWN_S)
         self._stops.note_sigterm(time.monotonic() + _SHUTDOWN_S)
 
@@ -240,9 +249,9 @@ class Supervisor:
         for connection in self.connections.values():
             if connection.send_buffer and not connection.is_full and connection.due_s < due_s:
                 due_s = connection.due_s
-        for _, _, check_at_s, _ in self._filters.waiting.values():
+        for _, _, check_at_s, _ in self._filters.waiting.values():  # exited replicas with processes to wait for
             due_s = min(due_s, check_at_s)
-        if self._stops.paused:
+        if self._stops.paused:  # Apptainer is paused, and must continue once its container's processes have exited.
             due_s = min(due_s, time.monotonic() + log_pipes.RECHECK_S)
         if due_s == math.inf:
             return None
@@ -285,8 +294,8 @@ class Supervisor:
         name = str(request["name"])
         path = f"live/{name}"
         is_from_pool = self.file_pool.link_to(path)
-        record = -1
-        output = -1
+        record = -1  # the descriptor of the record file, once it is open
+        output = -1  # the descriptor of the pipe to which the replica prints, if any
         try:
             record = claim(path, request["boot_id"])
             if record < 0:
@@ -296,7 +305,7 @@ class Supervisor:
                 os.close(os.open(request["log"], os.O_WRONLY | os.O_CREAT, 0o600))
             if request.get("is_piped"):
                 output = request["output"] = self._pipes.open(request["log"])
-            is_subreaper = self.adopts and request.get("adopts", False)
+            is_subreaper = self.adopts and request.get("adopts", False)  # supported here, and requested
             try:
                 if is_subreaper:
                     pid = self.fork(record, request, adopts=True)
@@ -316,7 +325,7 @@ class Supervisor:
             stop_file = request["env"].get("FFD_STOP_FILE", "")
             self._stops.add(pid, stop_file)
             if not is_subreaper:
-                self.marks[name] = MARK + os.fsencode(stop_file)
+                self.marks[name] = MARK + os.fsencode(stop_file)  # identifies the replica's orphans
             self.delay_refill(LOW_POOL_IDLE_MS)
             connection.queue_json(f'{{"name":{_quote(name)},"told":"started","pid":{pid}}}', START_REPORT_DELAY_MS)
             try:
@@ -419,6 +428,7 @@ class Supervisor:
         """Handle every child that has exited.
 
         A replica's exit is postponed while an output filter, such as `tee`, is running or a stop is in progress.
+        In that case, `_filters.begin` returns True, and `run` handles the exit later.
         """
         try:
             os.read(self.wakeup, READ_BYTES)
@@ -446,18 +456,18 @@ class Supervisor:
             os.killpg(ended.pid, signal.SIGKILL)
         except OSError:
             pass
-        self.delay_refill(0)
+        self.delay_refill(0)  # If spare files are running out, create more without delay.
         name = self.names.pop(ended.pid)
         self._stops.remove(ended.pid)
         log = self._logs.get(name, "")
         self._pipes.drain(log)  # Whoever sees the exit must also see the complete log.
-        is_interrupted = time.monotonic() < self.interrupted_until_s.pop(name, 0)
-        lines = f"{ended.word} {ended.status}\n"
+        is_interrupted = time.monotonic() < self.interrupted_until_s.pop(name, 0)  # by a shutdown of the machine
+        lines = f"{ended.word} {ended.status}\n"  # such as "exit 0" or "signal 9"
         if is_interrupted:
             lines = f"interrupted\n{lines}"
         if lost_bytes := self._pipes.lost_bytes.get(log):
             lines = f"lost {lost_bytes}\n{lines}"
-        is_free = append_to_record(f"live/{name}", lines.encode())
+        is_free = append_to_record(f"live/{name}", lines.encode())  # True if no process holds the record's lock
         ended.reap()
         del self.pids[name]
         self.marks.pop(name, None)
@@ -470,6 +480,7 @@ class Supervisor:
         when the daemon reuses them. This method does not wait. It runs again whenever a child process exits.
 
         A newly found orphan could come from any exited replica, so all unreported replicas wait for it.
+        `ending.rest` has the PIDs of the killed processes for which a replica still waits.
         """
         if not self.ending:
             return
@@ -490,9 +501,9 @@ class Supervisor:
         """Complete a replica's log, and queue its `ended` message for every connected daemon."""
         log = self._logs.pop(name, "")
         self._pipes.drain(log)
-        is_free = ending.is_free or is_unlocked(f"live/{name}")
+        is_free = ending.is_free or is_unlocked(f"live/{name}")  # No process holds the record file's lock.
         is_free_json = "true" if is_free else "false"
-        outcome = f'"is_free":{is_free_json},"{ending.word}":{ending.status}'
+        outcome = f'"is_free":{is_free_json},"{ending.word}":{ending.status}'  # `word` is "exit" or "signal".
         if ending.is_interrupted:
             outcome += ',"is_interrupted":true'
         if lost_bytes := self._pipes.lost_bytes.pop(log, 0):
@@ -513,7 +524,8 @@ class Supervisor:
     def is_left_behind(self, pid: int) -> bool:
         """Return whether an orphaned process was left by a replica that has exited, so that it is safe to kill.
 
-        Return False if the process may belong to a replica that is still running.
+        Return False if the process may belong to a replica that is still running, or if it gets time to finish. An
+        output filter such as `tee` gets that time, and so does a process in the grace period of a stop.
 
         Running replicas that are subreapers keep their own orphans. `self.marks` has the `MARK` variables of the other
         running replicas, and the orphan's variable is compared with them.
@@ -546,11 +558,11 @@ class Ending:
     __slots__ = ("is_free", "is_interrupted", "rest", "status", "word")
 
     def __init__(self, word: str, status: int, is_free: bool, is_interrupted: bool = False) -> None:
-        self.is_interrupted = is_interrupted
-        self.word = word
+        self.is_interrupted = is_interrupted  # by a shutdown of the machine
+        self.word = word  # "exit" or "signal"
         self.status = status
-        self.is_free = is_free
-        self.rest: set[int] = set()
+        self.is_free = is_free  # No process holds the record file's lock.
+        self.rest: set[int] = set()  # the PIDs of leftover processes
 
 
 class Demand:
@@ -567,7 +579,11 @@ class Demand:
         self.last_request_s = -math.inf  # The monotonic time of the last request.
 
     def record_request(self) -> None:
-        """Count one request for a spare file or directory, and update the pool's target size."""
+        """Count one request for a spare file or directory, and update the pool's target size.
+
+        The target, `wanted_count`, grows to the largest burst of requests so far, up to `max_count`. A pause of
+        `IDLE_MS` ends a burst.
+        """
         now_s = time.monotonic()
         if now_s - self.last_request_s >= IDLE_MS / 1000:
             self.burst_count = 0
@@ -590,6 +606,10 @@ class FilePool:
     """
 
     def __init__(self) -> None:
+        """Take over the spare files that an earlier supervisor left, and remove all other entries of the pool.
+
+        A spare file has a number as its name, is empty, and has no second hard link.
+        """
         os.makedirs(POOL_DIR, mode=0o700, exist_ok=True)
         self.available: list[str] = []
         self.used: list[str] = []  # Pool entries that are now linked to their final paths.
@@ -612,7 +632,7 @@ class FilePool:
         return len(self.available) < MIN_POOL_SIZE
 
     def make(self) -> None:
-        """Add one empty file to the pool."""
+        """Add one empty file to the pool. If that fails, stop refilling the pool until a file is next requested."""
         self.made_count += 1
         path = f"{POOL_DIR}/{self.made_count}"
         try:
@@ -628,7 +648,7 @@ class FilePool:
         Return False if the pool is empty, the path exists, its directory is missing, or the file system has no hard
         links. The caller then falls back to creating the file when it opens the path.
         """
-        self.is_stuck = False
+        self.is_stuck = False  # If refilling the pool has failed, allow another try.
         self.demand.record_request()
         if not self.available:
             return False
@@ -657,12 +677,14 @@ def claim(path: str, boot_id: str) -> int:
 
     Return -1 if the record is locked or the replica was already started or stopped. After a successful claim, the
     replica counts as started even if the supervisor is killed before it creates the process.
+
+    `boot_id` identifies the machine's current boot. It is recorded so that a daemon can detect a reboot.
     """
     record = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(record, fcntl.LOCK_EX | fcntl.LOCK_NB)
         contents = os.read(record, READ_BYTES)
-        if contents and any(word in contents for word in SPENT):
+        if contents and any(word in contents for word in SPENT):  # already started or stopped
             raise BlockingIOError
         os.write(record, b"boot %s\nstart\n" % boot_id.encode())
     except BlockingIOError:
@@ -753,7 +775,7 @@ def main(root: str) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return IN_USE
-    log_pipes.announce_capacity()
+    log_pipes.announce_capacity()  # Tell daemons for how many replicas this process can copy output.
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     with contextlib.suppress(FileNotFoundError):
         os.unlink(SOCKET)

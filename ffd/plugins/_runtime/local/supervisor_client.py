@@ -165,6 +165,7 @@ class SupervisorClient(asyncio.Protocol):
     # --------------------------------------------------------------------------------------- asyncio.Protocol callbacks
 
     def data_received(self, data: bytes) -> None:
+        """Decode each complete line. Pass an answer to `ask` to its callback, and any other message to the runtime."""
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         for message in map(_decode, lines):
             if message.told == "asked":
@@ -174,7 +175,10 @@ class SupervisorClient(asyncio.Protocol):
                 self._on_message(message)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Wake the callers of `drained`. Call the `lost` callback, unless `close` ended the connection."""
+        """Handle the end of the connection, and wake the callers that wait for room in the send buffer.
+
+        If `close` ended the connection, let it return. Otherwise, notify the runtime.
+        """
         self._transport = None
         self._writable.set()
         if self._closed is not None:
@@ -241,12 +245,13 @@ def start_supervisor(root: str) -> None:
         (os.POSIX_SPAWN_OPEN, 1, log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600),
         (os.POSIX_SPAWN_DUP2, 1, 2),
     ]
+    # The last argument is the limit on open files with which the daemon was started.
     argv = [sys.executable, "-I", "-S", _PROGRAM, root, str(INHERITED_FILES_COUNT)]
     env = {name: os.environ[name] for name in INHERITED if name in os.environ}
     pid = os.posix_spawn(sys.executable, argv, env, file_actions=actions, setsigmask=())
     _, status = os.waitpid(pid, 0)
     code = os.waitstatus_to_exitcode(status)
-    if code not in (0, IN_USE):
+    if code not in (0, IN_USE):  # IN_USE means that another supervisor is already running.
         lines = Path(log).read_text(encoding="utf-8", errors="replace").strip().splitlines()
         reason = lines[-1] if lines else f"exit code {code}"
         raise PluginError(f"the process supervisor failed to start: {reason}")

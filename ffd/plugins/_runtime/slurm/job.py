@@ -71,8 +71,8 @@ class Job:
     def granted_size(self) -> protocol.Size:
         """The job's requested size, corrected for the GPU model that Slurm has granted.
 
-        A job may accept any GPU model. If all workers that have connected report the pool's own model,
-        `takes_any_model` is cleared, so that the job can also serve tasks that need this model.
+        For example, a job in a pool of H100 nodes may ask for any model. If all of its connected workers report H100s,
+        the result has `takes_any_model=False`, so that the job can also serve tasks that need an H100.
         """
         size = self.request.size
         nodes = [each.hello.node for each in self.workers.values() if each.hello]

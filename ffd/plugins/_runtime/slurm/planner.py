@@ -93,14 +93,17 @@ def key_of(waiting: _BatchWaiting) -> GroupKey:
 class Refusals:
     """The groups of pending gangs for which Slurm has refused or delayed a job.
 
-    A group in `groups` gets no job for now. A group in `crowded` or `oversized` asks for a smaller job. A group in
-    `any_model` asks for any GPU model instead of the pool's own ("usual") model.
+    Attributes:
+        groups: The groups that get no job for now.
+        crowded: Those that ask for a smaller job, because a larger one had to wait.
+        oversized: Those that ask for a smaller job, because a larger one was refused.
+        any_model: Those that ask for any GPU model, because a job for their pool's usual model had to wait.
     """
 
     groups: set[GroupKey] = field(default_factory=set)
-    crowded: set[GroupKey] = field(default_factory=set)  # a larger job had to wait
-    oversized: set[GroupKey] = field(default_factory=set)  # a larger job was refused
-    any_model: set[GroupKey] = field(default_factory=set)  # a job for the usual GPU model had to wait
+    crowded: set[GroupKey] = field(default_factory=set)
+    oversized: set[GroupKey] = field(default_factory=set)
+    any_model: set[GroupKey] = field(default_factory=set)
 
     def add(self, waiting: _BatchWaiting, size: Size, pool: Pool) -> None:
         """Note that Slurm has refused a job as too large."""
@@ -179,7 +182,7 @@ def _with_suitable_model(jobs: list[Holding], waiting: _BatchWaiting, has_choice
     accept any model.
 
     `has_choice` means that the gangs could get a new job for any model. They then ignore a queued job for the usual
-    model, unless that job `is_old` and was not submitted for another group.
+    model, unless it has waited so long that its place is worth keeping. Even then, they ignore another group's job.
     """
     usual = [job for job in jobs if not job.size.takes_any_model]
     if not waiting.accepts_substitutes:

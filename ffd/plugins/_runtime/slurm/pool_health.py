@@ -159,7 +159,10 @@ class PoolHealth:
             self._change_offer(job, max_time_ms=time_ms)
 
     def require_model(self, job: Job, reason: str) -> None:
-        """Make later jobs in this job's pool name their GPU model, instead of accepting any model."""
+        """Make later jobs in this job's pool name their GPU model, instead of accepting any model.
+
+        Call this when a job for any model was refused or has failed. `reason` is its error, for the daemon's log.
+        """
         pool = self._pools[job.request.size.node.name]
         if pool.any_model.groups:
             _log.warning(

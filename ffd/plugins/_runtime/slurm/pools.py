@@ -37,7 +37,10 @@ class AnyModel(NamedTuple):
     total_nodes_count: int = 0
 
     def has_substitute_for(self, part: Node) -> bool:
-        """Return whether a host with another GPU model than the pool's has the GPUs, CPUs and memory of `part`."""
+        """Return whether a job would also fit on a host whose GPU model differs from the pool's.
+
+        `part` has the GPUs, CPUs and memory that the job needs on each node.
+        """
         others = (group.node for group in self.groups if not group.is_usual)
         return any(
             node.gpu_count >= part.gpu_count

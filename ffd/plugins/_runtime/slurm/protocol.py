@@ -92,7 +92,8 @@ class Request(msgspec.Struct, frozen=True):
     def node_on(self, host: str) -> Node:
         """Return the job's resources on `host` as a `Node`, with that host's GPU model.
 
-        If the job may have got another model than its pool's, the label `SUBSTITUTE_LABEL` names the pool's model.
+        A job that accepts any model can get a host whose model is unknown or differs from its pool's. The node then has
+        the label `SUBSTITUTE_LABEL`, whose value is the pool's model.
         """
         node = self.size.node
         group = next((each for each in self.host_groups if host in each.hosts), None)

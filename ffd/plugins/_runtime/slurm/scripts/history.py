@@ -41,6 +41,7 @@ class History(msgspec.Struct):
     Attributes:
         cluster: The cluster that the script has chosen, or "".
         submitted_s: The submit time, which is accurate to within `tolerance_s`.
+        rows: The latest row of each element seen so far, by its label, such as `12_3`.
         knows_all: Whether `rows` has every element.
         is_queued: Whether the latest listing had an element that has not ended.
         lost: Why the result will never be known, or "".

@@ -53,7 +53,7 @@ class Record(msgspec.Struct):
 
     Attributes:
         started_s: The Unix time from which the job may have written files, or 0 until it has started.
-        readers_count: The number of wrapper processes that have read its metrics.
+        readers_count: The number of wrapper processes that have read its metrics. A restarted wrapper adds one.
         doubt: Why its output files may have another job's lines, or "".
     """
 
@@ -109,7 +109,11 @@ class ScriptJob:
         self._waiting_text = ""
 
     def launch(self, launch: Launch, credentials: Credentials) -> None:
-        """Start the attempt, or report its state again."""
+        """Handle the core's request to launch the attempt.
+
+        The request can be repeated, for example after a daemon restart. If the job has already started or ended, report
+        that again.
+        """
         self._launch = self._launch or launch
         self._credentials = credentials
         self._has_request.set()

@@ -31,8 +31,8 @@ class Followed:
     """A job that the poller keeps up to date.
 
     Attributes:
-        stop: Set if the job must be cancelled.
-        polled: Set after each poll.
+        stop: An event that the caller sets to have the job cancelled.
+        polled: An event that the poller sets after each poll.
         misses_count: The number of polls in a row at which neither squeue nor sacct had the job's state.
     """
 

@@ -16,7 +16,10 @@ from ffd.plugins._runtime.local.prepare import expand_self_references, replica_p
 
 
 class Setup(NamedTuple):
-    """The directory and variables with which sbatch runs. `metrics` is described in `ReadMetrics`."""
+    """The directory and variables with which sbatch runs.
+
+    `metrics` has the task's settings for reading metrics, such as its TensorBoard directory.
+    """
 
     directory: str
     variables: dict[str, str]
@@ -24,7 +27,11 @@ class Setup(NamedTuple):
 
 
 def set_up(launch: Launch, runs_dir: str, credential_variables: Collection[str]) -> Setup:
-    """Create the attempt's files on the shared file system. Raise Unstartable or OSError if that is impossible."""
+    """Create the attempt's files below `runs_dir`, on the shared file system, and return how to run sbatch.
+
+    `credential_variables` names the variables that the job must not inherit. Raise Unstartable if the task's directory,
+    arguments or variables are invalid, and OSError if a file cannot be created.
+    """
     prefix = replica_path(runs_dir, launch.attempt, 0)
     run_dir = run_dir_of(runs_dir, launch)
     os.makedirs(run_dir, mode=0o700, exist_ok=True)

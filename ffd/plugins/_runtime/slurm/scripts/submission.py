@@ -63,7 +63,7 @@ def read_job(path: str) -> History | None:
 
 
 class Submission:
-    """One attempt's call of sbatch, with files that start with `prefix` on the daemon's disk."""
+    """One attempt's call of sbatch, which prints to `<prefix>.stdout` and `<prefix>.stderr` on the daemon's disk."""
 
     def __init__(self, prefix: str) -> None:
         self.stdout = f"{prefix}.stdout"
@@ -97,7 +97,10 @@ class Submission:
             raise
 
     async def answer(self) -> History | Failure:
-        """Wait for the answer of sbatch, which an earlier daemon may have started."""
+        """Wait for the answer of sbatch, which an earlier daemon may have started.
+
+        Return a new `History`, which has the job's ID, or a `Failure` if sbatch printed no ID.
+        """
         while self._is_running() and read_job(self.stdout) is None:
             await asyncio.sleep(CHECK_S)
         deadline_s = time.monotonic() + EXIT_S

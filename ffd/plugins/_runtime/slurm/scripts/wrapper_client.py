@@ -28,11 +28,12 @@ class ReadMetrics(msgspec.Struct, tag=True):
     """A request to read an attempt's new metric values, and to send them to the daemon.
 
     Attributes:
-        metrics: As in `Staging.metrics`, but with `tensorboard` as an absolute path.
+        metrics: The task's settings for reading metrics, with `tensorboard` as an absolute path.
         paths: The job's output files.
         since_s: Files from before this Unix time belong to another job.
         doubt: Why the files may contain another job's lines, or "". If set, their metrics must not become outputs.
-        earlier_readers_count: How many wrapper processes have read these files before.
+        earlier_readers_count: How many wrapper processes have read these files before. The new reader's points
+            must replace theirs.
     """
 
     variables: dict[str, str]
