@@ -9,6 +9,9 @@ scheduled drain counts as an expiry too. If a node expires in two hours:
 
 Durations are declared in the workflow file or learned from earlier runs (see `_workflow.duration_estimates`). The nodes
 of a batch system have stricter rules, because a gang can get a new allocation instead (see `_cluster.batch_pools`).
+
+`live` is the task's workflow. `fit` names the pool of batch nodes that the task would use, and that pool's GPU model is
+the task's *usual* model. A *substitute* is a node with another model, taken because the usual one was busy.
 """
 
 from __future__ import annotations
@@ -54,7 +57,11 @@ class NodeNeeds(NamedTuple):
 
 
 def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
-    """Return how much time a node must have left for a task and, on a batch system, how many GPUs it may have."""
+    """Return how much time a node must have left for a task and, on a batch system, how many GPUs it may have.
+
+    The GPU limit keeps a small task from prolonging a large, costly allocation. It does not apply to a short task, or
+    to one that must run near another task.
+    """
     capacity = state.capacity
     duration_ms = estimate_ms(state, live, task)
     if not capacity.batch_pools:
@@ -65,7 +72,8 @@ def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
     live_task = live.tasks[task.name]
     must_run_near_task = bool(task.gang.topology_with)
     is_recovering = any(key[0] == live.row.id and key[1] == live_task.vertex.order for key in state.recovering)
-    is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(live_task.items) <= 1  # an estimate may be from a trial run
+    # Trust only the timeout here, because an estimate may come from a brief test run.
+    is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(live_task.items) <= 1
     gpus_count: int | None = None
     if not must_run_near_task and not is_short:
         gpus_count = max_gpus_count(fit.pool, ask_of(task), fit.gang)
@@ -100,7 +108,11 @@ def is_eligible_for_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -
 
 
 def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
-    """Return whether a task must stay off a node's GPUs although its request allows any model."""
+    """Return whether a task must stay off a node's GPUs although its request allows any model.
+
+    A substitute is wrong for a task that accepts no substitutes. Once the task has failed on a substitute
+    (`needs_usual_model`), every model but the usual one is wrong.
+    """
     if is_substitute(node):
         return leaves_model_open(task) and not accepts_substitutes(live, task, fit)
     if live.tasks[task.name].row.needs_usual_model:
@@ -112,7 +124,8 @@ def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) 
 def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
     """Keep placement searches in the `with` block off the expiring nodes that do not meet the task's needs.
 
-    Yield whether any node was excluded.
+    A node is excluded if it ends too early. On a batch system, it can also have too many GPUs or the wrong GPU model.
+    Only the tasks meant for the login node run there, and they run nowhere else. Yield whether any node was excluded.
     """
     capacity = state.capacity
     needs = node_needs(state, live, task)
@@ -150,7 +163,11 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
 def reserve_before_expiry(
     state: State, entry: Entry, shape: Shape, domains: frozenset[str], models: tuple[str, ...] | None, now_ms: int
 ) -> Reservation | None:
-    """Compute the earliest reservation on nodes that will not expire before the gang finishes, or return None."""
+    """Compute the earliest reservation on nodes that will not expire before the gang finishes, or return None.
+
+    `entry` is the gang's queue entry and `shape` its resource request. `domains` and `models` can restrict it to
+    certain topology domains, such as racks, and GPU models. Each further search omits the nodes that expired too early.
+    """
     if not state.capacity.expiring:
         return reserve(state, entry, shape, domains, models, now_ms)
     live = state.workflows[entry[ENTRY_WORKFLOW]]

@@ -4,6 +4,9 @@ Reservations are stored by resource request (shape), so a shape has one preempti
 whole grace period, a sweep of 64 gangs within its nominal quota would wait for 64 grace periods in a row. Once the
 victims have been stopping for a second, further gangs therefore preempt too. Each of their reservations is stored under
 its own copy of the shape. Whichever gang is first in the lane when the victims have ended uses the reservation.
+
+A *lane* is one project's queue of similar gangs. If the queue is not ordered by fair share (`state.is_fair`), projects
+share their lanes and no further gangs preempt.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from ffd.core._state.apply import State
 
 MAX_PARALLEL_PREEMPTIONS: Final = 128  # in the whole cluster; each one slows down every placement
 SLOW_STOP_MS: Final = 1_000
+_MAX_SCANNED_ENTRIES: Final = 4 * MAX_PARALLEL_PREEMPTIONS  # per heap, with a margin for outdated entries
 
 
 def is_preempting(state: State, shape: Shape) -> bool:
@@ -39,8 +43,13 @@ def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidat
     lane_preemptions = [found for found in preemptions if found.lane is lane]
     if not lane_preemptions and not is_preempting(state, lane.kind.shape):
         return head, 0
-    if len(preemptions) >= MAX_PARALLEL_PREEMPTIONS or not state.is_fair or lane.count <= len(lane_preemptions):
+    if len(preemptions) >= MAX_PARALLEL_PREEMPTIONS:
         return None, 0
+    if not state.is_fair:
+        return None, 0
+    if lane.count <= len(lane_preemptions):
+        return None, 0  # Every gang in the lane already has a preemption.
+    # Victims that stop quickly are worth waiting for, so find out how long those for this request have been stopping.
     stop_times_ms: list[int] = []
     for preemption in preemptions:
         if preemption.ask == lane.kind.shape.ask:
@@ -52,12 +61,13 @@ def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidat
     if now_ms < due_ms:
         return None, due_ms
     # The front of a heap holds its smallest entries only roughly, but any of the lane's gangs will do.
-    front = (entry for heap in lane.levels.values() for entry in islice(heap, 4 * MAX_PARALLEL_PREEMPTIONS))
+    front = (entry for heap in lane.levels.values() for entry in islice(heap, _MAX_SCANNED_ENTRIES))
     by_item = {item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}
     pending = sorted(by_item.values())
     if len(pending) <= len(lane_preemptions):
         return None, 0
     chosen = pending[len(lane_preemptions)]
+    # `path` and `order` only rank gangs of different lanes, so they are left empty.
     return Candidate(path=(), rank=chosen[0], entry=chosen, order=0, lane=lane), 0
 
 
@@ -69,19 +79,22 @@ def with_storage_key(state: State, found: Reservation, shape: Shape) -> Reservat
     if not is_preempting(state, shape):
         return found._replace(key=shape)
     copy = Shape(shape.task_resources, shape.gang, shape.follows, shape.is_small)
-    copy.kinds_count = 1  # The reservation lasts as long as its lane has pending gangs.
+    copy.kinds_count = 1  # With 0, the copy would seem to have no pending gangs and would lose its reservation.
     return found._replace(key=copy)
 
 
 def preemptor_of(state: State, reservation: Reservation) -> Candidate | None:
     """Return the gang that may use the capacity that a preemption has freed, normally the first in its lane.
 
-    Without fair share, a lane mixes projects and priorities, and its first gang may be the victim itself.
+    Without fair share, a lane mixes projects and priorities, and its first gang may be the victim itself. In that
+    case, prefer the gang for which the reservation was made. Return None if no gang is left, or if the reservation does
+    not come from a preemption.
     """
     lane = reservation.lane
     entry = reservation.entry
     if lane is None:
         return None
     if not state.is_fair and state.is_eligible(entry, lane):
-        return Candidate((), entry[0], entry, 0, lane)
+        # `path` and `order` only rank gangs of different lanes, so they are left empty.
+        return Candidate(path=(), rank=entry[0], entry=entry, order=0, lane=lane)
     return head_of(state, lane)

@@ -37,14 +37,19 @@ class Obligations:
     """
 
     def __init__(self, state: State, enforced: dict[Shape, Reservation], now_ms: int) -> None:
-        self.is_insisting = False
-        self.overridden: list[RecoveryHold] = []
+        """Track what the gang being scheduled must respect. `enforced` holds the reservations by resource request."""
+        self.is_insisting = False  # whether the gang has waited for `patience_ms` within its nominal quota
+        self.overridden: list[RecoveryHold] = []  # the recovery holds whose resources the gang may take
         self._state = state
         self._enforced = enforced  # The cycle keeps this up to date.
         self._now_ms = now_ms
 
     def holds(self, lane: Lane, live: LiveWorkflow) -> list[Hold]:
-        """Return the holds that a gang must respect."""
+        """Return the holds that a gang must respect.
+
+        It may ignore the holds of gangs that it could reclaim from in two cases: it has waited for `patience_ms` within
+        its nominal quota (`is_insisting`), or it is overriding recovery holds (`overridden`).
+        """
         state = self._state
         if not state.ready_queue.holds:
             return []
@@ -68,9 +73,9 @@ class Obligations:
             if shape is lane.kind.shape and is_usable_by(reservation, lane):
                 continue  # This is the gang's own reservation.
             if self.overridden and not reservation.victims:
-                continue
+                continue  # A gang that overrides a recovery hold ignores ordinary reservations.
             if self.is_insisting and overrides_reservation(self._state, lane, live, reservation):
-                continue
+                continue  # The gang has waited for `patience_ms` and could reclaim from the other gang.
             ahead.append(reservation)
         return ahead + [hold.reservation for hold in self.holds(lane, live)]
 
@@ -116,6 +121,7 @@ def is_any_reserved_to_borrow(state: State) -> bool:
         if owner is None:
             continue
         tenant, usage = owner
+        # A gang has a separate guarantee, from `NONE` to `FULL`, under each ancestor of its tenant.
         guarantees = claims_of(tenant, usage)
         would_borrow = any(guarantees.get(ancestor, NONE) < FULL for ancestor in tenant.chain()[1:])
         if would_borrow or tenant.children:
@@ -124,7 +130,10 @@ def is_any_reserved_to_borrow(state: State) -> bool:
 
 
 def _owner_of(state: State, reservation: Reservation) -> tuple[Tenant, Amounts] | None:
-    """Return the tenant and the future usage of the gang that has an ordinary reservation, or None."""
+    """Return the tenant and the future usage of the gang that has an ordinary reservation, or None.
+
+    The result is None for a preemption's reservation, and if the workflow or a reserved node no longer exists.
+    """
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     places = reservation.places
     if reservation.victims or live is None or any(place.node not in state.capacity.nodes for place in places):
@@ -133,7 +142,10 @@ def _owner_of(state: State, reservation: Reservation) -> tuple[Tenant, Amounts] 
 
 
 def _could_reclaim(state: State, lane: Lane, live: LiveWorkflow, owner: Tenant, usage: Amounts) -> bool:
-    """Return whether a gang in `lane` has a stronger quota guarantee than the tenant `owner` has for `usage`."""
+    """Return whether a gang in `lane` has a stronger quota guarantee than the tenant `owner` has for `usage`.
+
+    `owner` is the tenant of another pending gang, and `usage` is what that gang would use once it had started.
+    """
     ancestor = common_ancestor(live.tenant, owner)
     guarantee = claims_of(owner, usage).get(ancestor, NONE)
     return best_claims(state, lane.kind.shape, live.tenant).get(ancestor, NONE) > guarantee
@@ -149,7 +161,10 @@ def choose_victims_around_holds(
 ) -> Reservation | None:
     """Choose victims as `choose_victims` does, but leave the starving gangs their nodes and quota.
 
-    If there are no victims elsewhere, the gang may use the nodes of the holds that it overrides.
+    If there are no victims elsewhere, the gang may use the nodes of the holds that it overrides. Return None if
+    there are still no victims, or if the gang would take quota from a hold that it must respect.
+
+    A nonempty `domains` restricts the gang to those topology domains. `block` is the quota that blocks it, if any.
     """
     holds = binding_holds(state, candidate.lane, live.row.priority)
     firm_holds = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]

@@ -17,6 +17,9 @@ Terms: a gang's *guarantee*, or *claim*, says how firmly nominal quotas cover it
 is to preempt a gang with a weaker guarantee. A `Victim` tuple starts with the rule that allows its preemption, which is
 `LENT` for reclaim, and ends with its attempt. A `Solution` is (victims, placement of the pending gang). `runs_count` is
 how often the pending gang has run before.
+
+A gang has one guarantee, from `NONE` to `FULL`, under each ancestor of its tenant. Two gangs are compared under their
+common ancestor. `shape` is a gang's resource request, and a *lane* is one project's queue of similar gangs.
 """
 
 from __future__ import annotations
@@ -91,6 +94,7 @@ def choose_victims(
     solutions: list[Solution] = []
     candidates = _release_candidates(state, shape, live.tenant)
     # Other projects cannot help with the project's own quota, unless the gang can switch to another GPU model.
+    # `is_pool` means that the quota belongs to an ancestor of the project.
     is_local = block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
     staying = stopping_to_recover(state)  # These attempts free nothing, because their retries keep the nodes.
     for models in _model_groups(state, shape, live.tenant, domains):
@@ -107,6 +111,7 @@ def choose_victims(
     rule_by_victim = {attempt: rule for rule, _, _, _, attempt in chosen}
     victim_ids = tuple(sorted(rule_by_victim))
     stopping = _stopping_attempts(state, places, is_quota=block is not None)
+    # The gang can start when all of these attempts have ended.
     counts_on = (*victim_ids, *(attempt for attempt in stopping if attempt not in staying))
     start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
     return Reservation(
@@ -194,16 +199,18 @@ def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> A
 def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset[str]) -> list[Models]:
     """Return the sets of GPU models that need separate searches, because the gang's quotas differ between them.
 
-    The result [None] means one search that may use any model.
+    For example, with separate quotas for A100 and H100, there is one search for each model. A third search covers both
+    if the gang may mix them. The result [None] means one search that may use any model.
     """
     models = quota_models(state, shape, tenant)
     if not models:
         return [None]
     if type(shape.ask) is RoleRequest:
+        # The gang's roles have different requests, so search each way to give every role one model.
         scopes = Scopes(state.capacity, shape.ask, shape.gang, domains, None, ANY_MIXING, is_future=True)
-        fixed, is_spread = scopes.model_limits()
-        combinations: list[Models] = list(fixed[:_MAX_MODEL_COMBINATIONS])
-        if is_spread:
+        assignments, may_role_mix_models = scopes.model_limits()
+        combinations: list[Models] = list(assignments[:_MAX_MODEL_COMBINATIONS])
+        if may_role_mix_models:
             combinations.append(models)
         return combinations
     size = shape.sizes()[-1]  # the fewest replicas that the gang accepts
@@ -212,9 +219,10 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     possible = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
     if shape.gang.roles and is_placed_by_role(state.capacity, shape.ask, shape.gang, domains, possible):
         return [*((model,) for model in possible), models]
+    # Each choice is a set of nodes on which the whole gang could run.
     choices = model_choices(state.capacity, shape.ask, shape.gang, size, domains, possible)
     by_choice = [groups.models_in(choice) for choice in choices]
-    # A model that is in no choice is too small, or would mix unequal GPUs although another model has enough equal ones.
+    # Skip the models that are in no choice, for example because they have too few GPUs.
     separate: list[Models] = [(model,) for model in models if any(model in each for each in by_choice)]
     may_mix_models = size > 1 and any(len(each) > 1 for each in by_choice)
     if may_mix_models:
@@ -223,7 +231,7 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
 
 
 def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_count: int) -> bool:
-    """Check that the preemption respects `victims_count` and cannot start a loop (invariant L7).
+    """Check that the preemption stays within the limit on victims and cannot start a loop (invariant L7).
 
     `runs_count` is how often the preempting gang has run before. These rules prevent loops:
 
@@ -248,10 +256,12 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
         if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
             return False
         usage = amounts_on(ask, len(places), models)
+        # Compare the started gang's guarantees with those that each victim would have when it is queued again.
         preemptor_claims = claims_of(tenant, usage)
         state.tenancy.charge(tenant, usage)
         for rule, _, _, _, attempt in victims:
-            if rule in (FAIR_SHARE, RECOVERY) or runs_count:
+            could_loop = rule in (FAIR_SHARE, RECOVERY) or runs_count > 0
+            if could_loop:
                 workflow, _, _, released = simulation.allocation_of(attempt)
                 claims = claims_of(workflow.tenant, released)
                 if rule == LENT:
@@ -283,6 +293,7 @@ def _release_candidates(state: State, shape: Shape, tenant: Tenant) -> ReleaseCa
         for resource, quota in level.row.quotas.items():
             if resource not in shape.asked or resource.startswith("gpus") or quota.bound is None:
                 continue
+            # `reserve` is idle quota that is not lent out. `bound` is the nominal quota plus the borrowing limit.
             needed = level.usage.get(resource, 0) + level.reserve.get(resource, 0) + shape.asked[resource]
             if needed > quota.bound:
                 return ReleaseCandidates(state, shape.ask, is_any=True)
@@ -293,10 +304,14 @@ def _release_candidates(state: State, shape: Shape, tenant: Tenant) -> ReleaseCa
 
 
 def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
-    """Check cheaply whether a gang of the workflow `live` may be entitled to preempt, before searching for victims."""
+    """Check cheaply whether a gang of the workflow `live` may be entitled to preempt, before searching for victims.
+
+    A gang can preempt by reclaim, by fair share, to replace a failed node, or by priority within its own project.
+    """
     if may_preempt_other_projects(state, shape, live.tenant):
         return True
-    if shape.owner is not None and state.policy.recovery_preemption != "off":
+    is_recovering = shape.owner is not None
+    if is_recovering and state.policy.recovery_preemption != "off":
         return True
     return state.policy.preempt == "all" and state.allocations.has_lower_priority(live.row.priority, live.tenant.path)
 
@@ -309,6 +324,7 @@ def may_preempt_other_projects(state: State, shape: Shape, tenant: Tenant) -> bo
     if not tenant.has_quota:
         return False
     is_lent = any(_has_borrower(state, ancestor) for ancestor in tenant.chain()[1:])
+    # Even if nobody borrows, tasks without GPUs may hold CPUs or memory that the gang could reclaim.
     may_have_victims = is_lent or not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)
     return may_have_victims and bool(best_claims(state, shape, tenant))
 
@@ -318,11 +334,13 @@ def _has_borrower(state: State, parent: Tenant) -> bool:
     allocations = state.allocations
     queue = state.ready_queue
     if allocations.of(parent.path):
-        return True
+        return True  # Work submitted to `parent` itself is outside all of its children's quotas.
     if not parent.lent:
-        return False
+        return False  # No child uses more than its nominal quota.
+    # `queue.borrowers` caches the answers until the allocations or the tenant settings change.
     versions = allocations.version, state.tenancy.rules_count
-    if queue.journal.is_open:  # Results from a dry run must not be reused.
+    is_dry_run = queue.journal.is_open
+    if is_dry_run:  # Its results must not be reused.
         queue.borrowers = {}
         queue.borrowers_at = (NEVER, NEVER)
     elif queue.borrowers_at != versions:
@@ -374,7 +392,8 @@ def patience_deadline_ms(state: State, lane: Lane, entry: Entry, now_ms: int) ->
     The period counts from when the gang was queued or became entitled to preempt, whichever is later. It is not renewed
     when the expected start slips. A recovering gang does not wait, because its other nodes would be idle meanwhile.
     """
-    if lane.kind.shape.owner is not None:
+    is_recovering = lane.kind.shape.owner is not None
+    if is_recovering:
         return now_ms
     live = state.workflows[entry[ENTRY_WORKFLOW]]
     queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
@@ -392,11 +411,13 @@ def defer_preemption_until_ms(
     now_ms: int,
     deadline_ms: int | None = None,
 ) -> int:
-    """Decide whether a gang without a forecast of its start should wait for running attempts instead of preempting.
+    """Decide whether a gang with no expected start time should wait for running attempts instead of preempting.
 
     The gang should wait if the attempts expected to end by the deadline would free enough quota and capacity. In that
     case, return the time at which the first of them should end. Otherwise return 0. The default deadline is
     `patience_ms` from now.
+
+    A nonempty `domains` restricts the gang to those topology domains, such as racks. `block` is not used.
     """
     candidates = _release_candidates(state, shape, tenant)
     allocations = state.allocations
@@ -455,7 +476,7 @@ def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
     more only if the extra usage would not entitle another tenant's pending gang to preempt it in turn.
     """
     larger_sizes = range(promised + 1, shape.gang.replicas + 1)
-    models = quota_models(state, shape, tenant) or ("",)
+    models = quota_models(state, shape, tenant) or ("",)  # "" stands for any GPU model.
 
     def is_unsafe(size: int) -> bool:
         return not all(is_safe_from_reclaim(state, tenant, shape.ask, size, (model,)) for model in models)
@@ -469,11 +490,12 @@ def is_safe_from_reclaim(
 ) -> bool:
     """Return whether a tenant could start these replicas without any pending gang being entitled to reclaim from them.
 
-    `models` holds the GPU models of the replicas, as in `amounts_on`.
+    `ask` is the resource request of the replicas, and `models` holds their GPU models, as in `amounts_on`.
     """
     if not state.tenancy.has_quotas:
         return True
     claims = claims_of(tenant, amounts_on(ask, replicas, models))
+    # Under each ancestor, the rivals are the children with pending gangs, except the child that contains `tenant`.
     own_side = tenant
     for ancestor in tenant.chain():
         guarantee = claims.get(ancestor, NONE)
@@ -492,12 +514,14 @@ def is_safe_from_reclaim(
 def _has_stronger_claim(state: State, branch: Branch, ancestor: Tenant, guarantee: int) -> bool:
     """Return whether a pending gang in `branch` has a guarantee above `guarantee` among the tenants below `ancestor`.
 
-    An elastic gang counts at its minimum size, which it will eventually accept.
+    `branch` is the part of the ready queue that holds similar gangs of one tenant and its descendants. An elastic gang
+    counts at its minimum size, which it will eventually accept.
     """
     shape = branch.kind.shape
     lane = branch.lane
     if lane is not None and branch.tenant.has_quota:
         claims = best_claims(state, shape, branch.tenant, shape.gang.min_replicas or shape.gang.replicas)
+        # A lane has no head if all of its entries are outdated, for example after a cancellation.
         if claims.get(ancestor, NONE) > guarantee and lane.head(state, None) is not None:
             return True
     return any(_has_stronger_claim(state, child, ancestor, guarantee) for child in branch.children.values())

@@ -14,6 +14,8 @@ which take turns. Neither can use up the other's searches, so every postponed la
 
 A lane is *postponed* if it needed a search when none was left. A *check* examines a lane after the cycle has gone
 through the queue, and may lead to a search. `lane` and `live` are the queue and the workflow of the pending gang.
+
+`shape` is the gang's resource request. A dry run (`_uses_cache` is False) ignores the cache and the rate limits.
 """
 
 from __future__ import annotations
@@ -46,7 +48,8 @@ class VictimSearchBudget:
         self.left_count = MAX_SEARCHES_PER_CYCLE if state.policy.preempt != "off" else 0
         self.failed = FailedVictimSearches(state)
         self._state = state
-        self._uses_cache = not state.ready_queue.journal.is_open
+        is_dry_run = state.ready_queue.journal.is_open
+        self._uses_cache = not is_dry_run
         self._rate = state.ready_queue.front_search_rate
         self._was_rate_limited = False
         self._checks_count = 0
@@ -60,7 +63,7 @@ class VictimSearchBudget:
 
         Return False if a similar search has failed, has run in this cycle or is deferred, or if the gang may not
         preempt. If only the budget is lacking, also record the lane as postponed. This call starts the lane's
-        `patience_ms` period when its gang may preempt, and can reset the period when it may not.
+        `patience_ms` period when its gang may preempt, and resets it otherwise, unless a later check is scheduled.
         """
         state = self._state
         shape = lane.kind.shape
@@ -176,7 +179,10 @@ class VictimSearchBudget:
         """Record that a search found no victims, and decide when to search again.
 
         `has_yielded` means that only a reservation was in the way. `has_excluded_nodes` means that the search left out
-        nodes that a similar gang might use.
+        nodes that a similar gang might use. In both cases, and while a hold exists, only this lane counts as failed.
+
+        If `min_runtime_ms` still protects an attempt from preemption, search again when that protection ends. `block`
+        is the quota that blocks the gang, or None if it lacks capacity.
         """
         if has_yielded:
             self.record_yield(lane)
@@ -200,7 +206,7 @@ class VictimSearchBudget:
         shape = lane.kind.shape
         priority = live.row.priority
         self.failed.add(live.tenant, shape, priority)
-        self._searched.pop((live.tenant, shape, priority), None)
+        self._searched.pop((live.tenant, shape, priority), None)  # Other lanes may still search in this cycle.
         if self._uses_cache:
             shape.record_failed_search((lane, priority), self._versions(), self._state.allocations.version)
 
@@ -218,6 +224,7 @@ class VictimSearchBudget:
         is_exhausted = self._was_rate_limited or (not self.left_count and self._state.policy.preempt != "off")
         if not is_exhausted:
             return {}
+        # A lane that has left the ready queue is no longer attached to its branch.
         return {lane: None for lane in (*news, *self._postponed) if lane.branch.lane is lane}
 
     def _versions(self) -> tuple[int, int, int]:
@@ -237,6 +244,7 @@ class VictimSearchBudget:
         self.failed.add(live.tenant, shape, live.row.priority)
         if shape.ask.has_gpus and self._uses_cache:
             depends_on_any = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=is_without_room)
+            # With `ANY_STAMP`, the cached failure stays valid when tasks without GPUs start or end.
             stamp = state.allocations.version if depends_on_any else ANY_STAMP
             shape.record_failed_search((live.tenant.path, live.row.priority), self._versions(), stamp)
 
@@ -257,7 +265,8 @@ class FailedVictimSearches:
 
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
         """Record that a gang with this tenant, request and priority found nothing to preempt."""
-        if shape.owner is not None and self._state.policy.recovery_preemption != "off":
+        is_recovering = shape.owner is not None
+        if is_recovering and self._state.policy.recovery_preemption != "off":
             self._has_recovering = True
         self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
         if not tenant.has_quota:
@@ -269,7 +278,8 @@ class FailedVictimSearches:
         """Return whether a new gang of the workflow `live` could be preempted by a gang that found no victims earlier.
 
         This is possible if the new gang has a lower priority in the same project, if its tenant will be borrowing, or
-        if it raises its tenant's share while preemption by fair share is on.
+        if it raises its tenant's share while preemption by fair share is on. It is always possible if an earlier
+        gang may preempt to replace a failed node.
         """
         priority = live.row.priority
         state = self._state
@@ -291,11 +301,13 @@ def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *
 
     If they cannot, a failed search need not be repeated whenever one of those tasks starts or ends.
 
-    Tasks without GPUs always matter if they count against a quota that the gang needs. They matter in two more cases if
-    a search ran and could not make room for the gang (`is_without_room`):
+    `is_without_room` is True if a search ran and failed, and False if the gang was not entitled to preempt. Tasks
+    without GPUs matter in these cases:
 
-    * A node is short of another resource, such as memory.
-    * The gang must run near another task.
+    * Preemption by fair share is on.
+    * The gang was not entitled to preempt, and its tenant has a quota.
+    * They count against a quota that the gang needs.
+    * The search failed, and the gang must run near another task or a node is short of a resource such as memory.
     """
     if state.policy.fair_share_preemption:
         return True  # They count toward shares.

@@ -8,6 +8,9 @@ project `b`, which is later in the queue, submits an urgent task that could pree
 
 The rule does not apply to quota reclaim, to a gang with a hold, or to a reservation without a start time. Nor does it
 apply if a late reservation keeps several placements, and the victims vacate one that the urgent task does not use.
+
+A *lane* is one project's queue of similar gangs. A reservation is *late*, or postponed, if the tasks on its nodes
+overran their estimates. If it then moves to other nodes, its earlier placements stay reserved too (`also_kept`).
 """
 
 from __future__ import annotations
@@ -122,7 +125,7 @@ def _heads(state: State, shape: Shape, reservation: Reservation, excluded: Lane)
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return []
-    project = live.tenant.path if state.is_fair else ""
+    project = live.tenant.path if state.is_fair else ""  # Without fair share, all lanes belong to the root tenant.
     branches = state.ready_queue.branches.get(project, {}).values()
     lanes = [branch.lane for branch in branches if branch.kind.shape is shape and branch.lane is not excluded]
     heads = [head_of(state, lane) for lane in lanes if lane is not None]
@@ -148,6 +151,7 @@ def _delayed(
     The gang would start at `start_at_ms`, after the attempts in `ended` have released their resources.
     """
     ends_at_ms = start_at_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
+    # Treat `ended` as gone when each reservation starts. `ahead` already lists the `also_kept` placements separately.
     overlapping_in_time = [
         reservation._replace(counts_on=(*reservation.counts_on, *ended), also_kept=())
         for reservation in ahead

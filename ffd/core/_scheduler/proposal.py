@@ -30,10 +30,12 @@ class Proposal:
     def __init__(
         self, attempt: AttemptId, places: tuple[Place, ...], lane: Lane, promise: Reservation | None = None
     ) -> None:
+        """Propose to start a gang at `places` or, if the reservation `promise` is given, to preempt its victims."""
         self.attempt = attempt
         self.places = places
         self.lane = lane
         self.reservation = promise
+        # The cycle sets these two if the gang may take resources from recovery holds.
         self.changes_holds = False
         self.ended_holds: tuple[AttemptId, ...] = ()
         self.victims: tuple[AttemptId, ...] = promise.victims if promise is not None else ()
@@ -42,7 +44,7 @@ class Proposal:
 def verify(state: State, proposal: Proposal) -> bool:
     """Return whether a scheduler proposal can safely be applied now.
 
-    The task instance must be ready and allowed to run. A proposal to start a gang must be within quota, and every
+    The item must be ready and allowed to run. A proposal to start a gang must be within quota, and every
     replica must fit on its assigned node. In a proposal to preempt, every victim must be launching or running.
     """
     attempt = proposal.attempt
@@ -51,12 +53,14 @@ def verify(state: State, proposal: Proposal) -> bool:
         return False
     live, task, item = target
     if item.state != "ready" or item.number + 1 != attempt.attempt:
+        return False  # The item is no longer waiting to start this attempt.
+    if live.row.state != "running" or live.is_aborted(attempt.task):
         return False
-    if live.row.state != "running" or live.is_aborted(attempt.task) or not live.tenant.is_open:
-        return False
+    if not live.tenant.is_open:
+        return False  # The tenant or one of its ancestors is disabled.
     if proposal.victims:
         return all(_can_be_stopped(state, victim) for victim in proposal.victims)
-    vertex = task.vertex_of(attempt.item)
+    vertex = task.vertex_of(attempt.item)  # the task's definition in the DAG, as it applies to this item
     request = vertex.ask
     if live.tenant.has_quota:
         usage = vertex.held(len(proposal.places), state.models_of(proposal.places, request))

@@ -91,7 +91,8 @@ def head_of(state: State, lane: Lane) -> Candidate | None:
     if head is None:
         return None
     rank, entry = head
-    return Candidate((), rank, entry, 0, lane)
+    # `path` and `order` only rank gangs of different lanes, so they are left empty.
+    return Candidate(path=(), rank=rank, entry=entry, order=0, lane=lane)
 
 
 def _is_single_project(state: State) -> bool:
@@ -163,7 +164,7 @@ def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[i
 def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     """Return an object that computes how much priority the gangs in `lane` have gained by waiting.
 
-    Return None if priority aging is disabled.
+    Return None if priority aging is disabled, or if the queue is not ordered by fair share.
     """
     policy = state.policy
     if not state.is_fair or not policy.aging_points_count:
@@ -174,7 +175,8 @@ def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
 def _update_heap(state: State, branch: Branch) -> None:
     """Update the heap that orders a tenant's child tenants, by pushing a sort key for each new or changed child.
 
-    The heap is rebuilt if it has accumulated too many outdated entries.
+    `branch.fresh` lists these children. A child that `is_stale` is already in the heap, and needs a new entry only if
+    its key has changed. Old entries stay in the heap, so it is rebuilt when it is over twice as large as necessary.
     """
     for child in branch.fresh:
         key = _key(child, _cached_share(state, child.tenant))
@@ -234,7 +236,10 @@ def borrows(tenant: Tenant, asked: frozenset[str]) -> bool:
 
 
 def refresh(state: State) -> None:
-    """Update the queue order after changes to usage, weights, quotas or cluster capacity."""
+    """Update the queue order after changes to usage, weights, quotas or cluster capacity.
+
+    Discard what is cached for the changed tenants, and reconsider the lanes that did not fit if capacity has changed.
+    """
     if _is_single_project(state):
         return  # The changes stay recorded until the tenant order matters again.
     if state.ready_queue.blocked_lanes:
@@ -244,7 +249,7 @@ def refresh(state: State) -> None:
         branches = state.ready_queue.branches.get(tenant.path)
         if branches is not None:
             for branch in branches.values():
-                if branch.is_known:
+                if branch.is_known:  # It has a cached sort key or quota result.
                     branch.invalidate()
 
 
@@ -272,12 +277,13 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
     branch.is_known = True
     lane.branch.is_known = True
     if block.is_full:
+        # The quota leaves no room for this request anywhere under its tenant.
         branch.is_closed = True
-    elif subtree is None:
+    elif subtree is None:  # The lane belongs to the quota's own tenant.
         branch.is_own_closed = True
-    elif subtree.tenant.reserve.get(block.resource):
-        lane.branch.is_own_closed = True  # Other tenants in the subtree may still use their withheld quota.
-        branch.refused.append(lane.branch)
+    elif subtree.tenant.reserve.get(block.resource):  # The subtree has idle quota that it does not lend.
+        lane.branch.is_own_closed = True  # Other tenants in the subtree may still use that quota.
+        branch.refused.append(lane.branch)  # `refused` branches reopen when the quota's tenant changes.
     else:
         subtree.is_closed = True
         subtree.is_known = True
@@ -286,7 +292,7 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
             # Later siblings borrow too. A sibling with no nominal quota for this resource must borrow that resource.
             borrowers = (child for child in branch.children.values() if child.key and child.key[KEY_BORROWS])
             if not any(child.tenant.has_unused_quota(block.resource) for child in borrowers):
-                branch.closed_pool = block.resource
+                branch.closed_pool = block.resource  # Skip all children that borrow.
     return True
 
 

@@ -108,7 +108,7 @@ def has_holds_left(state: State, progress: _Progress | None, holds_count: int, u
     """Return whether a gang may have one more hold.
 
     The first `MAX_HOLDS_IN_A_ROW` holds are allowed unless holds are disabled. For a further hold, the gang must have
-    made progress, and its period (see `period_end_ms`) must end after `until_ms`.
+    made progress, and its period (see `period_end_ms`) must end after `until_ms`, the earliest time of its restart.
 
     `holds_count` is the number of the gang's holds in a row. It is used only if `progress` is None.
     """
@@ -164,14 +164,15 @@ def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId)
     item = live.tasks[attempt_id.task].items[attempt_id.item]
     task = live.spec_of(attempt_id.task, attempt_id.item)
     progress = item.last_progress
-    if item.recovery is not None:  # The item already has a hold.
+    if item.recovery is not None:  # The item already has a hold, which `holds_count` includes.
         earlier_count = progress.holds_count - 1 if progress else 0
         return _idle_end_ms(state, progress, item.recovery.since_at_ms, earlier_count)
     attempt = item.live
     if attempt is None:
         return 0
     if not item.restarted_from and attempt.stop_cause is not None and not is_held_cause(attempt.stop_cause):
-        return 0
+        return 0  # The attempt is already stopping for a reason that frees its nodes.
+    # Predict the progress after the restart, which stops the attempt like a preemption.
     progress = progress_after(task, item, attempt, Cause("preempted"), state.policy, state.now_ms)
     holds_count = 0 if has_made_progress(item, attempt, state.now_ms) else item.recoveries_count
     if not has_holds_left(state, progress, holds_count, state.now_ms):
@@ -181,9 +182,10 @@ def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId)
 
 
 def _idle_end_ms(state: State, progress: _Progress | None, since_ms: int, earlier_count: int) -> int:
-    """Return the time until which a hold may keep nodes idle, which is normally `period_end_ms`.
+    """Return when a hold ends if it does not get the full `recovery_ms`, for example because its gang is paused.
 
-    Each of the first `MAX_HOLDS_IN_A_ROW` holds gets at least `MAX_BACKOFF_MS` or `recovery_ms`, whichever is less.
+    It normally ends with the gang's period. But each of the first `MAX_HOLDS_IN_A_ROW` holds lasts at least
+    `MAX_BACKOFF_MS` or `recovery_ms`, whichever is less.
 
     `since_ms` is the start of the hold. `earlier_count` is the number of holds before it since the last progress.
     """
@@ -207,16 +209,19 @@ def stopping_to_recover(state: State) -> list[AttemptId]:
             continue
         task = live.dag.tasks[attempt_id.task]
         cause = attempt.stop_cause
-        if cause.kind == "leader-done" or not may_use_hold(live, task.name, item):
+        if cause.kind == "leader-done":
+            continue  # The attempt has succeeded, and only its remaining replicas are stopping.
+        if not may_use_hold(live, task.name, item):
             continue
         has_progressed = has_made_progress(item, attempt, state.now_ms)
         progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
         left_ms = window_left_ms(task, progress, state.now_ms)
         has_retry = will_retry(task, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms)
         has_retry = has_retry or has_failed_on_suspect(task, item, attempt, cause, state.now_ms)
-        is_retried = cause.kind in REQUEUED_CAUSES or (has_retry and task.retry.backoff_ms <= MAX_BACKOFF_MS)
+        # A requeued item, as after a drain, needs no retry. A long backoff would leave the nodes idle.
+        reruns_soon = cause.kind in REQUEUED_CAUSES or (has_retry and task.retry.backoff_ms <= MAX_BACKOFF_MS)
         holds_count = 0 if has_progressed else item.recoveries_count
-        if is_retried and has_holds_left(state, progress, holds_count, state.now_ms):
+        if reruns_soon and has_holds_left(state, progress, holds_count, state.now_ms):
             found.append(attempt_id)
     return found
 
@@ -260,8 +265,11 @@ def set_aside(state: State, holds: Sequence[RecoveryHold], avoided: Sequence[str
 
 
 def occupy(state: State, hold: RecoveryHold) -> None:
-    """Take a hold's resources out of the free capacity until the current dry run ends."""
-    if type(hold.ask) is RoleRequest:
+    """Take a hold's resources out of the free capacity until the current dry run ends.
+
+    Also keep new work off the nodes that the gang may still need, such as a busy replacement for a lost node.
+    """
+    if type(hold.ask) is RoleRequest:  # The replicas have different requests.
         state.capacity.allocate(hold.places, hold.ask)
     else:
         state.capacity._allocate_by_node(hold.by_node, hold.ask)

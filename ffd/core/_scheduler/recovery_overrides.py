@@ -6,6 +6,8 @@
 
 Overriding is the last resort, which a cycle tries after it has gone through the queue. The pending gang first uses free
 resources, and preempts other gangs if it may.
+
+A *lane* is one project's queue of similar gangs. A recovering gang has its own hold and overrides no others.
 """
 
 from __future__ import annotations
@@ -42,7 +44,10 @@ def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, lis
     for lane in list(state.ready_queue.lanes.values()):
         # Reclaiming needs a quota, and priority counts only within a project. Without fair share, lanes mix projects.
         may_be_entitled = lane.branch.tenant.has_quota or lane.branch.tenant in tenants or not state.is_fair
-        if not may_be_entitled or lane.kind.shape.owner is not None or _is_preempting(state, lane):
+        if not may_be_entitled:
+            continue
+        is_recovering = lane.kind.shape.owner is not None
+        if is_recovering or _is_preempting(state, lane):
             continue
         candidate = head_of(state, lane)
         if candidate is None:
@@ -66,7 +71,8 @@ def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[lis
     The first lists the holds of gangs with a lower priority. The second lists the holds of gangs with a weaker quota
     guarantee. The caller must check `patience_ms` for the second list.
     """
-    if lane.kind.shape.owner is not None or state.policy.preempt == "off":
+    is_recovering = lane.kind.shape.owner is not None
+    if is_recovering or state.policy.preempt == "off":
         return [], []
     holds = active_holds(state)
     outranked = [hold for hold in holds if _has_lower_priority(state, hold, live)]
@@ -85,7 +91,10 @@ def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[lis
 
 
 def _has_lower_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) -> bool:
-    """Return whether the workflow `live` could preempt the hold's gang by priority if that gang were running."""
+    """Return whether the workflow `live` could preempt the hold's gang by priority if that gang were running.
+
+    A task with `preemptible: false` is protected, but only if its gang alone fits in its project's nominal quota.
+    """
     if state.policy.preempt != "all" or hold.live.tenant is not live.tenant:
         return False
     is_protected = not hold.task.preemptible and covers(state.tenancy.tenant(hold.live.row.project), {}, hold.usage)
@@ -104,7 +113,7 @@ def _is_blocked(state: State, lane: Lane, live: LiveWorkflow, holds: Sequence[Re
     """
     shape = lane.kind.shape
     if state.capacity.version in (shape.blocked_at, lane.blocked_at):
-        return True
+        return True  # The gang did not fit, and the free capacity has not changed since.
     with quota_set_aside(state, holds):
         return check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1]) is not None  # at its smallest size
 
@@ -126,9 +135,11 @@ def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHo
     """
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
     shape = candidate.lane.kind.shape
+    # The suffix separates these failures from those of ordinary searches, which share the cache.
     cache_key = (f"{live.tenant.path} with {len(kept)} holds", live.row.priority)
     versions = state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
-    uses_cache = not state.ready_queue.journal.is_open
+    is_dry_run = state.ready_queue.journal.is_open
+    uses_cache = not is_dry_run
     if uses_cache and shape.has_search_failed(cache_key, versions, state.allocations.version):
         return None
     if is_preempting(state, shape) or not may_preempt(state, shape, live):
