@@ -6,6 +6,8 @@
 The attempt is stopped as if it were preempted, so the restart does not count against the retry limit. All checks run
 before the first event, so a refused restart stops nothing. The first three events are committed together, so after a
 failover, the new leader only has to finish stopping the attempt.
+
+`command.spec` is the new workflow file, and `review` describes what it changes. Both are None without a new file.
 """
 
 from __future__ import annotations
@@ -55,7 +57,11 @@ Items = dict[AttemptId, Item]  # by the ID of each item's latest attempt
 
 
 def restart(work: StepContext, command: Restart) -> None:
-    """Stop a task's attempts and run them again, with an updated workflow file if the command has one."""
+    """Stop a task's attempts and run them again, with an updated workflow file if the command has one.
+
+    With `command.pause`, also suspend the workflow, so that the task waits for `ffd resume`. A nonzero
+    `command.if_round` refuses the command if the workflow has been retried since the client looked at it.
+    """
     live = target_workflow(work, command, command.workflow, command.if_round)
     if live is None:
         return
@@ -77,6 +83,7 @@ def restart(work: StepContext, command: Restart) -> None:
     name = command.task
     warnings = list(_warnings(work, live, command, items))
     grace_ms = work._program_grace_ms(live.dag.tasks[name])
+    # The time until which the task keeps its nodes, or 0 if it gives them up.
     held_until_ms = min([restart_keeps_nodes(work.state, live, attempt) for attempt in items], default=0)
     if needs_other_gpus(live.dag.tasks[name].resources, updated.resources):
         held_until_ms = 0
@@ -121,7 +128,7 @@ def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: Res
     """Switch the workflow to the updated definition, and set the timers of its pending items again."""
     diff = review.diff
     task = live.tasks[command.task]
-    if task.vertex.is_timed:
+    if task.vertex.is_timed:  # The task may have timers, whose deadlines the update can change.
         for number, item in enumerate(task.items):
             if item.state != "backoff" and item.state not in TERMINAL:
                 work.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, number, item.number)))
@@ -145,7 +152,7 @@ def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: Res
     )
     work.contents.clear()  # The cached contents of `files` were rendered from the old definition.
     check_workflow_feasibility(work, live)
-    watch_all(work, live)
+    watch_all(work, live)  # Sets the timers from the new definition.
 
 
 # --------------------------------------------------------------------------------------------------------------- checks
@@ -190,12 +197,15 @@ def _select_items(live: LiveWorkflow, command: Restart) -> Items:
     if command.spec is not None and command.item >= 0 and len(task.items) > 1:
         hint = f"restart the whole task, {task_ref}"
         raise Refusal("an updated workflow file applies to all items", field="item", hint=hint)
-    if task.row.state in TERMINAL or (task.items and command.item >= 0 and task.items[command.item].state in TERMINAL):
+    selects_one_item = bool(task.items) and command.item >= 0
+    if task.row.state in TERMINAL or (selects_one_item and task.items[command.item].state in TERMINAL):
         raise Refusal(f"{ref} has already ended", code="conflict", hint=retry_hint)
     items: Items = {}
     for number, item in enumerate(task.items):
-        if command.item not in (-1, number) or item.state in TERMINAL or item.number <= task.row.attempts_before:
+        if command.item not in (-1, number) or item.state in TERMINAL:
             continue
+        if item.number <= task.row.attempts_before:
+            continue  # It has had no attempt since the task was created or last reset.
         if item.live is not None and item.live.stop_cause is not None and item.live.stop_cause.kind in FINAL_CAUSES:
             raise Refusal(f"an attempt of {ref} is finishing", code="conflict", hint="wait until it has ended")
         items[AttemptId(live.row.id, name, number, item.number)] = item
@@ -206,7 +216,11 @@ def _select_items(live: LiveWorkflow, command: Restart) -> Items:
 
 
 def _check_update(state: State, live: LiveWorkflow, command: Restart, review: RestartReview) -> None:
-    """Raise `Refusal` if the sender may not make the update, or if it cannot be made at this moment."""
+    """Raise `Refusal` if the sender may not make the update, or if it cannot be made at this moment.
+
+    `review.gates` names the tasks whose manual approval the update affects. The sender must be allowed to approve each
+    of them. The gang roles of all unfinished tasks must also still fit the cluster.
+    """
     for name in review.gates:
         approvers = live.dag.with_templates().tasks[name].approve
         if not may_approve(approvers, command):
@@ -230,7 +244,11 @@ def _check_update(state: State, live: LiveWorkflow, command: Restart, review: Re
 
 
 def _next_definitions(live: LiveWorkflow, review: RestartReview | None, items: Items) -> list[Task]:
-    """Return the distinct task definitions that the items will run with. Raise `Refusal` if an expression fails."""
+    """Return the distinct task definitions that the items will run with. Raise `Refusal` if an expression fails.
+
+    Items have different definitions if expressions compute their resource requests (`request_fields`). Only the first
+    `CHECKED_ITEMS_COUNT` items are examined.
+    """
     if review is not None:
         live = LiveWorkflow(replace(live.row, params=review.diff.params), review.diff.dag, live.tenant, live.tasks)
     definitions: list[Task] = []
@@ -240,7 +258,7 @@ def _next_definitions(live: LiveWorkflow, review: RestartReview | None, items: I
         try:
             if vertex.spec.request_fields:
                 vertex = vertex.variant(item_request(live, attempt.task, attempt.item))
-            for role in role_tasks(vertex.spec):
+            for role in role_tasks(vertex.spec):  # Render only to find errors.
                 render_task_or_role(live, role, vertex.has_expressions, attempt.item, shared_files)
         except (ExprError, InvalidScalar) as error:
             message = f"{live.handle}/{attempt.task} could not start again: {error.message}"
@@ -251,7 +269,12 @@ def _next_definitions(live: LiveWorkflow, review: RestartReview | None, items: I
 
 
 def _check_can_start(state: State, live: LiveWorkflow, command: Restart, task: Task) -> None:
-    """Raise `Refusal` if the task could not start again with the definition `task`."""
+    """Raise `Refusal` if the task could not start again with the definition `task`.
+
+    `command.without` names the nodes to avoid. The task must fit on the other nodes, unless its batch pool (such as a
+    Slurm partition) can supply a replacement.
+    """
+    # The workflow is already counted toward the `workflows` quota, so that quota cannot refuse it.
     if refusal := refuse_by_tenant(state, live.row.project, is_counted=True):
         raise refusal
     if len(command.without) > MAX_AVOIDED_COUNT:

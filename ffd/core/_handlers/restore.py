@@ -27,7 +27,11 @@ RESTORED = Cause("preempted", "the database was restored from a backup")  # this
 
 
 def commits_lost(work: StepContext, report: _CommitsLost) -> None:
-    """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes."""
+    """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes.
+
+    An active attempt that the runtime no longer has ends at once. One that has set outputs is stopped. Neither uses up
+    a retry. All other attempts continue.
+    """
     state = work.state
     if report.store_id and state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, state.next_workflow))
@@ -40,8 +44,8 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
         ev.NumbersSkipped(
             next_workflow=max(next_workflow + MARGIN_COUNT, MIN_WORKFLOW, work.now_ms),
             first_number=_next_block(run_number) + 1,
-            attempt_floor=_next_block(attempt_number),
-            survivors=None,
+            attempt_floor=_next_block(attempt_number),  # New attempts get numbers above this.
+            survivors=None,  # All items keep their checkpoint directories.
             lost=report.description,
         )
     )
@@ -55,5 +59,9 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
 
 
 def _next_block(highest: int) -> int:
-    """Return the first multiple of `BLOCK_COUNT` above `highest` plus the margin, e.g. 1000 for 7 and 2000 for 600."""
+    """Return the run or attempt number after which numbering can safely continue.
+
+    `highest` is the highest number known to be used. Add `MARGIN_COUNT` for unrecorded numbers, and go up to the next
+    multiple of `BLOCK_COUNT`. For example, 7 gives 1000, and 600 gives 2000.
+    """
     return ((highest + MARGIN_COUNT) // BLOCK_COUNT + 1) * BLOCK_COUNT

@@ -25,16 +25,20 @@ def failure_of(gang: Gang, attempt: Attempt, rank: int, cause: Cause | None, at_
     """Return the gang's failure that results from a replica's exit, or None.
 
     `cause` is None if the replica exited with 0. That is still a failure if it is a service that the gang needs.
+
+    `at_ms` is the time of the exit, or 0 if it is unknown. `tail` is the end of the replica's log.
     """
     role = gang.role_of(rank)
     stop = attempt.stop_cause
-    if role is None or (role.is_service and stop is not None and stop.kind == "leader-done"):
+    if role is None:
         return None
+    if role.is_service and stop is not None and stop.kind == "leader-done":
+        return None  # ffd stopped the service because the other roles had succeeded.
     # Reports can arrive out of order, so this exit may have happened before the failure that stopped the gang.
     precedes_stop = stop is None or 0 < at_ms < attempt.failed_at_ms
     if cause is None and role.is_service and precedes_stop:
         message = "the service exited with code 0 while the task still needed it"
-        cause = Cause("error", message, rank, 0, tail=tail, node=attempt.places[rank].node)
+        cause = Cause("error", message, rank, exit_code=0, tail=tail, node=attempt.places[rank].node)
     if cause is None:
         return None
     return with_role_name(gang, cause)
@@ -51,6 +55,7 @@ def has_succeeded(gang: Gang, attempt: Attempt) -> bool:
     """Return whether all gang roles other than services have finished. Call this only if no replica has failed."""
     for role in gang.roles:
         ranks = gang.ranks_of(role.name)
+        # With mpi or ray, only the first replica runs the program.
         deciding = ranks[:1] if role.launcher in LED_LAUNCHERS else ranks
         if not role.is_service and not all(rank in attempt.exited for rank in deciding):
             return False

@@ -15,7 +15,7 @@ def join_launches(task: Task, parts: Sequence[Launch]) -> Launch:
     """Combine the launch requests of a task's gang roles into one request for the whole gang.
 
     `parts` has one request per role, in the order of `task.gang.roles`. The result lists the input artifacts of all
-    roles, once per path. Its other task-wide fields come from the role that `lead_index` selects.
+    roles, once per path. Its other task-wide fields come from the lead role: the first that is not a service.
     """
     gang = task.gang
     lead = lead_index(task.gang)

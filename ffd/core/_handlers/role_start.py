@@ -54,8 +54,10 @@ def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str
     log. Otherwise return `cause`. A failure more specific than `error`, such as `oom`, is always kept.
     """
     stop = attempt.stop_cause
-    if stop is None or stop.kind != "timeout" or stop.rank != rank or attempt.running_at_ms:
+    if stop is None or stop.kind != "timeout" or stop.rank != rank:
         return cause
+    if attempt.running_at_ms:
+        return cause  # All replicas had started, so this was not the start timeout.
     if cause is None or cause.kind == "error":
         return replace(stop, tail=tail)
     return cause
@@ -69,8 +71,12 @@ def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
     """
     role = task.gang.role_of(rank)
     stop = attempt.stop_cause
-    if role is None or stop is None or stop.kind != "timeout" or attempt.running_at_ms:
+    if role is None:
         return None
+    if stop is None or stop.kind != "timeout":
+        return None
+    if attempt.running_at_ms:
+        return None  # All replicas had started, so this was not the start timeout.
     replica = f"replica {rank - task.gang.ranks_of(role.name).start} of gang role {role.name}"
     return Cause("launch", f"{replica} did not start {_within_text(task, attempt)}")
 

@@ -33,11 +33,16 @@ def spared_ranks(task: Task, attempt: Attempt) -> tuple[int, ...]:
 def stop_spared_services(
     work: StepContext, attempt_id: AttemptId, task: Task, item: Item, attempt: Attempt, exited_rank: int
 ) -> None:
-    """Stop the services of a stopping attempt if `exited_rank` was the last replica that could need them."""
+    """Stop the services of a stopping attempt if `exited_rank` was the last replica that could need them.
+
+    The services get what is left of the grace period, which began at `item.since_at_ms`.
+    """
     role = task.gang.role_of(exited_rank)
     cause = attempt.stop_cause
-    if role is None or role.is_service or cause is None:
+    if role is None or role.is_service:
         return
+    if cause is None:
+        return  # The attempt is not stopping.
     if _stops_services_last(task, attempt) and not spared_ranks(task, attempt):
         elapsed_ms = max(0, work.now_ms - item.since_at_ms)
         grace_ms = max(0, attempt.stop_grace_ms - elapsed_ms)
@@ -48,7 +53,9 @@ def stop_spared_services(
 def _stops_services_last(task: Task, attempt: Attempt) -> bool:
     """Return whether the attempt has services, and other programs that are getting time to save a checkpoint."""
     cause = attempt.stop_cause
-    if cause is None or cause.kind == "leader-done" or task.checkpoint is None:
+    if cause is None or cause.kind == "leader-done":
+        return False  # The attempt is not stopping, or its programs have already succeeded.
+    if task.checkpoint is None:
         return False
     has_services = any(role.is_service for role in task.gang.roles)
     return has_services and attempt.running_at_ms > 0 and attempt.stop_grace_ms > 0

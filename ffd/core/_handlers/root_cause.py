@@ -44,6 +44,7 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
     if cause.tail and cause == replace(known, tail=cause.tail):
         return True  # The same cause now has its log.
     if known.rank < 0 or known.kind not in PRECEDENCE:  # No replica's failure caused the stop.
+        # The start timeout blamed a service's readiness probe, but a replica never started at all.
         is_unstarted = known.kind == "timeout" and cause.kind == "launch" and not attempt.running_at_ms
         return is_unstarted or (known.kind in SYMPTOMS and cause.kind in INTERRUPTIONS)
     position = _position(cause)
@@ -51,8 +52,10 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
     if position != known_position:
         return position < known_position
     if known.message.endswith(NOTHING_SAVED_SUFFIX) != cause.message.endswith(NOTHING_SAVED_SUFFIX):
-        return known.message.endswith(NOTHING_SAVED_SUFFIX)  # One rank can save after the others have exited.
+        # Prefer the failure that does not say "saved no checkpoint": a rank can save after the others have exited.
+        return known.message.endswith(NOTHING_SAVED_SUFFIX)
     if cause.exit_code == known.exit_code > 0:  # A launcher can take longer to exit than the peers of its worker.
+        # Prefer a log with an error of its own to a log that only reports a lost peer.
         if explains(cause.tail, known.tail):
             return True
         if explains(known.tail, cause.tail):
@@ -64,7 +67,11 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
 
 
 def _position(cause: Cause) -> int:
-    """Return the cause's index in `PRECEDENCE`. A cause with a lower index is more likely the root cause."""
+    """Return the cause's index in `PRECEDENCE`. A cause with a lower index is more likely the root cause.
+
+    An `output` failure counts as an `error`. An error without an exit code or signal means that the program never ran,
+    so it has the separate position `UNSTARTED`.
+    """
     if cause.kind not in ("error", "output"):
         return PRECEDENCE.index(cause.kind)
     has_status = cause.exit_code >= 0 or cause.signal > 0

@@ -29,12 +29,13 @@ def next_number(state: State, command: Submit) -> int | Refusal:
         return Refusal("the workflow's last run number must be read again", code="conflict", field=OUTDATED_FIELD)
     if last is None:
         last = command.last_number
-    return max(last + 1, state.first_number)
+    return max(last + 1, state.first_number)  # A restore raises `first_number` above the lost runs.
 
 
 def names_found(work: StepContext, report: _NamesFound) -> None:
     """Raise the last run numbers in memory to the numbers in the report, which are keyed by `project/name`.
 
+    The daemon sends this report when it finds workflows in the archive, so that their numbers are not used again.
     Respond with a `Refusal` if names have been unloaded since the daemon read the numbers.
     """
     state = work.state
@@ -53,7 +54,7 @@ def unload_names(work: StepContext, report: _TooManyNames) -> None:
     Among these names, each project keeps the name with the highest run number. The core therefore still knows every
     project and the highest run number, which it needs to avoid reusing numbers after a data loss.
     """
-    numbers = work.state.numbers
+    numbers = work.state.numbers  # the last run number of each label (`project/name`), least recently used first
     oldest = list(islice(numbers, report.count))
     kept_by_project = {label.rpartition("/")[0]: label for label in sorted(oldest, key=lambda label: numbers[label])}
     for label in kept_by_project.values():

@@ -37,10 +37,10 @@ class StepContext:
     def __init__(self, state: State, now_ms: int) -> None:
         self.state = state
         self.now_ms = now_ms
-        self._at_ms: TimestampMs = now_ms
+        self._at_ms: TimestampMs = now_ms  # the same time, in the type that `State.apply` takes
         self.events: list[AnyEvent] = []
         self.effects: list[AnyEffect] = []
-        self.answers: list[tuple[int, Answer | FfdError | None]] = []
+        self.answers: list[tuple[int, Answer | FfdError | None]] = []  # (input index, response)
         self.done_count = 0  # number of events whose handlers have run
         self.orders: dict[AttemptId, Launch] = {}  # launch requests that are built but not yet emitted as effects
         self.contents: dict[tuple[int, str], dict[str, str]] = {}  # file contents shared by all items of a task

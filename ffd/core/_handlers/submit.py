@@ -53,12 +53,12 @@ def submit(work: StepContext, command: Submit) -> None:
         work.answer(number)
         return
     state.prebuilt = command.draft  # data built in advance, so that the next events are quicker to apply
-    if command.spec_digest not in state.dags:
+    if command.spec_digest not in state.dags:  # Workflows with the same definition share one stored copy.
         work.emit(SpecAdded(command.spec_digest, spec))
     dag = state.dags[command.spec_digest]
     workflow = state.next_workflow
     requested_priority = spec.priority if command.priority is None else command.priority
-    tenant = nearest(state.tenancy, command.project)
+    tenant = nearest(state.tenancy, command.project)  # for a new project, its closest existing ancestor
     priority = min(requested_priority, max_priority(tenant))
     work.emit(
         WorkflowAccepted(
@@ -92,6 +92,7 @@ def submit(work: StepContext, command: Submit) -> None:
 def check_fit(state: State, command: Submit) -> None:
     """Raise the `Refusal` that `submit` would give if a task's gang roles can never fit the cluster.
 
+    The API calls this in advance, because a dry run or a new schedule never reaches `submit`.
     Skip the check if the idempotency key is already known, because `submit` then creates no workflow.
     """
     if key_scope(command) in state.keys:
@@ -103,6 +104,8 @@ def check_fit(state: State, command: Submit) -> None:
 def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     """Return warnings about tasks that can never run with the current nodes and quotas.
 
+    Also warn about a task that needs GPUs whose memory is filled by programs outside ffd.
+
     Tasks with the same resource request share one warning. At most `WARNINGS_COUNT` distinct resource requests are
     checked.
     """
@@ -110,11 +113,11 @@ def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     warnings = []
     for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT):
         if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
-            continue
-        block = permanent_quota_block(state.tenancy, tenant, gang_ask(ask, gang), gang.min_replicas or gang.replicas)
+            continue  # One replica that requests no resources can run anywhere.
+        quota = permanent_quota_block(state.tenancy, tenant, gang_ask(ask, gang), gang.min_replicas or gang.replicas)
         reason = ""
-        if block:
-            reason = block.text()
+        if quota:
+            reason = quota.text()
         elif state.nodes:
             reason = infeasible_reason(state, tasks[0])
         if reason:
@@ -127,7 +130,11 @@ def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
 
 
 def _needs_filled_gpus(state: State, task: Task) -> bool:
-    """Return whether the task can only run by using GPUs whose memory programs outside ffd have filled."""
+    """Return whether the task can only run by using GPUs whose memory programs outside ffd have filled.
+
+    Compare the gang at its smallest size with all other GPUs, busy or idle. Amounts are in thousandths of a GPU
+    (millis).
+    """
     if not state.capacity.filled:
         return False
     gang = task.gang

@@ -50,16 +50,16 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
         return
     path = command.tenant
     tenant = work.state.tenancy.nodes.get(command.tenant)
-    row = tenant.row if tenant else UNDECLARED
+    row = tenant.row if tenant else UNDECLARED  # `UNDECLARED` holds the default settings.
     weight_millis = row.weight_millis if command.weight_millis is None else command.weight_millis
     enabled = row.enabled if command.enabled is None else command.enabled
-    declared = tenant is not None and tenant.declared
+    declared = tenant is not None and tenant.declared  # configured by an operator, not just created by a submission
     if not declared or (weight_millis, enabled) != (row.weight_millis, row.enabled):
         work.emit(TenantChanged(path, weight_millis, enabled, command.by))
     if command.parent is not None and _parent(work, path) != command.parent:
         work.emit(TenantMoved(path, command.parent, command.by))
     rules = {}
-    for name in TENANT_RULES:
+    for name in TENANT_RULES:  # the remaining settings, such as `max_priority`
         requested = getattr(command, name)
         rules[name] = getattr(row, name) if requested is None else requested
     if any(getattr(row, name) != value for name, value in rules.items()):
@@ -82,7 +82,8 @@ def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
     if weight is not None and not 1 <= weight <= WEIGHT_MILLIS_MAX:
         message = f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight / 1000:g}"
         return Refusal(message, field="weight")
-    for name, most in (("max_priority", UNDECLARED.max_priority), ("max_run_ms", RUN_MS_MAX)):
+    highest_priority = UNDECLARED.max_priority  # The default setting allows every priority.
+    for name, most in (("max_priority", highest_priority), ("max_run_ms", RUN_MS_MAX)):
         value = getattr(command, name)
         if value is not None and not 0 <= value <= most:
             return Refusal(f"{name} must be from 0 to {most}, got {value}", field=name)
@@ -191,21 +192,22 @@ def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
 
 def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
     """Return a refusal if the tenant is the root, is unknown, is in use or has configured descendants."""
-    nodes = work.state.tenancy.nodes
-    node = nodes.get(path)
+    tenants = work.state.tenancy.nodes
+    tenant = tenants.get(path)
     if path == "":
         return Refusal("the root tenant / cannot be removed", field="tenant")
-    if node is None:
+    if tenant is None:
         return Refusal(f"tenant {path!r} not found", code="not_found", field="tenant")
-    if node.usage:
-        count = node.usage.get("workflows", 0)
+    if tenant.usage:
+        count = tenant.usage.get("workflows", 0)
         return Refusal(
             f"cannot remove tenant {path}: it has {count} active workflow{'' if count == 1 else 's'}",
             code="conflict",
             field="tenant",
             hint=f"block new workflows with `ffd tenant set {path} --disable`, and try again when none are active",
         )
-    descendants = sorted(other.path for other in nodes.values() if other.declared and node in other.chain()[1:])
+    # `declared` means configured by an operator, and `chain()[1:]` lists a tenant's ancestors.
+    descendants = sorted(other.path for other in tenants.values() if other.declared and tenant in other.chain()[1:])
     if descendants:
         return Refusal(
             f"cannot remove tenant {path}: it contains the tenant {descendants[0]}",
@@ -250,5 +252,6 @@ def _done(work: StepContext, command: AnyTenantCommand) -> None:
     """Remember the command's idempotency key, if it has one, and respond with success."""
     scope = key_scope(command)
     if scope:
-        work.emit(KeyRemembered(scope, command.payload_digest, 0, work.state.key_slot_for(scope)))
+        no_workflow = 0  # A key normally records the ID of the workflow that its command concerned.
+        work.emit(KeyRemembered(scope, command.payload_digest, no_workflow, work.state.key_slot_for(scope)))
     work.answer(TenantSet(command.tenant))

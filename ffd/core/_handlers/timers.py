@@ -39,8 +39,9 @@ def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
         return
     live, _, item = current
     if item.state != "ready" or item.number != attempt.attempt:
-        return
+        return  # The item has left the queue since the timer was set.
     queue_ms = live.dag.tasks[attempt.task].timeouts.queue_ms
+    # This is None while the wait does not count: during a suspension, or while `max_parallel` blocks the item.
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + queue_ms):
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
@@ -66,8 +67,9 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
         return
     live, _, item = current
     if item.state != "ready" or item.number != attempt.attempt:
-        return
+        return  # The item has left the queue since the timer was set.
     wait_ms = live.dag.tasks[attempt.task].gang.wait_ms
+    # This is None while the wait does not count: during a suspension, or while `max_parallel` blocks the item.
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + wait_ms):
         work.state.allow_smaller_gang(live, attempt.task, attempt.item)
@@ -130,7 +132,7 @@ def _step_timer(work: StepContext, report: reports.TimerFired) -> None:
     if item.state != "running" or not step_ms:
         return
     if not report.active_at_ms:
-        check_first_step(work, report.timer.attempt, item, step_ms)
+        check_first_step(work, report.timer.attempt, item, step_ms)  # Only warns if the first step is late.
     due_at_ms = (report.active_at_ms or work.now_ms) + step_ms
     if _is_due(work, report.timer, due_at_ms):
         _time_out(work, report.timer.attempt, live, Cause("timeout", f"{_STALLED} for {duration_text(step_ms)}"))
@@ -141,14 +143,14 @@ def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: 
 
 
 def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
-    """Fail a workflow that has exceeded its timeout. Its `finally` tasks still run.
-
-    Do nothing if it has reached its `finally` tasks, or if its result (`verdict`) is decided and it has no tasks that
-    are meant to run after a failure.
-    """
+    """Fail a workflow that has exceeded its timeout. Its `finally` tasks still run."""
     live = work.state.workflows.get(report.timer.attempt.workflow)
-    if live is None or live.row.finalizing or (live.row.verdict and not live.failure_handlers):
+    if live is None:
         return
+    if live.row.finalizing:
+        return  # It has reached its `finally` tasks.
+    if live.row.verdict and not live.failure_handlers:
+        return  # Its result is already decided, and it has no tasks that are meant to run after a failure.
     if _is_due(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
         text = f"the workflow ran longer than {duration_text(live.dag.spec.timeout_ms)}"
         if live.row.cause:
@@ -168,9 +170,13 @@ def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
-    """Let a quarantined node take work again, on probation, when its quarantine period is over."""
+    """Let a node take work again when its quarantine is over.
+
+    A quarantine closes a node to new work after failures. Afterwards the node is on probation: its next failure
+    quarantines it again, and its next success clears it.
+    """
     node = report.timer.attempt.task  # A node's timer stores the node name in this field.
-    mark = work.state.health.mark(node)
+    mark = work.state.health.mark(node)  # the node's health record
     if mark.quarantine == "closed" and _is_due(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
         work.emit(ev.NodeOnProbation(node))
 

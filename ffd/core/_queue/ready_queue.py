@@ -272,10 +272,10 @@ class ReadyQueue:
                 lane.branch.offer()
 
     def is_reviewed(self, allocations_version: int) -> bool:
-        """Return whether the queue and the allocations are unchanged since `mark_reviewed` was last called.
+        """Return whether the scheduler can skip its periodic check (review) of the pending gangs.
 
-        A review is the scheduler's periodic check of all lanes (see `_scheduler.review`). `allocations_version` is the
-        current `Allocations.version`. The result is also False if a new review has been requested.
+        It can if the queue and the allocations are unchanged since `mark_reviewed`, and no new review has been
+        requested. `allocations_version` is the current value of the change counter `Allocations.version`.
         """
         return self.reviewed_version == allocations_version and self.reviewed_stamp == self.stamp
 

@@ -111,11 +111,14 @@ def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock
             borrows = True
             withheld_change = reserve - node.withheld(resource)
             continue
-        bound = quota.bound
+        bound = quota.bound  # the nominal quota plus the borrowing limit, or None for no limit
         withheld = reserve if borrows else 0
         if bound is not None and used + requested + withheld > bound:
-            return QuotaBlock(node.path, resource, used, quota.nominal, bound, requested, withheld, node is not tenant)
+            return QuotaBlock(
+                node.path, resource, used, quota.nominal, bound, requested, withheld, is_pool=node is not tenant
+            )
         borrows = used + requested > quota.nominal
+        # A tenant withholds its own idle unlent quota or its children's total, whichever is larger.
         withheld_change = max(reserve, quota.unlent - used - requested) - node.withheld(resource)
     return None
 
@@ -194,6 +197,9 @@ def possible_usages(tenancy: TenantTree, ask: Resources, replicas: int, models: 
     """List the total resources that a pending gang would use with each choice among the GPU `models`.
 
     Without `models`, there is one result, which names no model.
+
+    Unequal roles can use several models at once. If `models` is a `ModelLimits`, which gives the allowed amount of each
+    model, there is one result with those amounts. Otherwise there is one for each of the `model_combinations`.
     """
     if type(ask) is not RoleRequest or not models:
         return [amounts_on(ask, replicas, (model,)) for model in models or ("",)]
@@ -244,12 +250,18 @@ def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, r
 
 
 def exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
-    """Return a quota of the tenant or an ancestor that `requested` would exceed even at zero usage, or None."""
+    """Return a quota of the tenant or an ancestor that `requested` would exceed even at zero usage, or None.
+
+    A quota's `bound` is its nominal amount plus its borrowing limit. Quota that other tenants do not lend (`kept`) is
+    ignored here.
+    """
     for node in tenant.chain():
         quota = node.row.quotas.get(resource)
         if quota is not None and quota.bound is not None and requested > quota.bound:
             used = node.usage.get(resource, 0)
-            return QuotaBlock(node.path, resource, used, quota.nominal, quota.bound, requested, 0, node is not tenant)
+            return QuotaBlock(
+                node.path, resource, used, quota.nominal, quota.bound, requested, kept=0, is_pool=node is not tenant
+            )
     return None
 
 
@@ -274,7 +286,8 @@ def other_models(
     if type(ask) is not RoleRequest:
         return [(model,) for model in allowed or tenancy.models_for(ask) if model != blocked]
     limits = allowed.millis if isinstance(allowed, ModelLimits) else None
-    combinations = model_combinations(tenancy, ask, sum([count for _, count in ask.parts]))[0]
+    replicas = sum([count for _, count in ask.parts])
+    combinations = model_combinations(tenancy, ask, replicas)[0]  # each maps GPU models to amounts
     choices: list[tuple[str, ...]] = [
         ModelLimits(millis)
         for millis in sorted(combinations, key=lambda millis: millis.get(blocked, 0))

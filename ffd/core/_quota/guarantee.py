@@ -106,9 +106,13 @@ def _strength_at(
 ) -> int:
     """Return the strength, from `NONE` to `FULL`, of the guarantee that the tenant `level` gives to a gang.
 
-    `level` is the gang's `project` or an ancestor of it. `usage` is what the gang needs. `used` is what `level` uses,
-    which includes the gang unless `is_pending` is set. `inherited` is the strength computed for the level below, and is
-    returned unchanged if no quota of `level` applies to the gang.
+    Args:
+        project: The tenant that owns the gang.
+        level: `project` or one of its ancestors.
+        used: The total resources in use by `level`.
+        usage: The resources of the gang alone.
+        inherited: The result for the level below. It is returned if no quota of `level` applies to the gang.
+        is_pending: Whether the gang has yet to start, so that `used` does not include it.
     """
     strength = inherited
     for resource, quota in level.row.quotas.items():

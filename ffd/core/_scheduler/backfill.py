@@ -22,6 +22,8 @@ Reservations are not stored. The scheduler recomputes them after a restart.
 
 Terms: an *ordinary* reservation has no victims. A reservation is *enforced* once it has taken effect, so that other
 gangs must not delay it. Changes made inside a `trial()` block are simulated, and are undone when the block ends.
+A *shape* is a gang's resource request, and a *lane* is one project's queue of similar gangs of one shape.
+A reservation's `counts_on` lists the attempts that must end before its gang can start.
 """
 
 from __future__ import annotations
@@ -94,6 +96,8 @@ def reserve(
 
     The search simulates the end of running attempts, in their expected order, until the gang fits. Return None if the
     gang would not fit even after all of them have ended. `domains` and `models` restrict the nodes as in `find_places`.
+
+    `entry` identifies the gang in the ready queue.
     """
     candidates = ReleaseCandidates(state, shape.ask)
     size = shape.sizes()[-1]  # the fewest replicas that the gang accepts
@@ -181,7 +185,8 @@ def backfill_deadline_ms(state: State, reservations: list[Reservation]) -> int:
 def can_estimate_start(state: State, reservation: Reservation) -> bool:
     """Return whether a reservation that has no start time could now be given one.
 
-    This is the case once every attempt that the reservation waits for has been told to stop.
+    This is the case once every attempt that the reservation waits for has been told to stop, because a stopping
+    attempt ends within its grace period.
     """
     if reservation.start_at_ms != FOREVER_MS:
         return False
@@ -340,7 +345,7 @@ def reserved_usage(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
     assert found.lane is not None
     models = state.models_of(found.places, found.ask)
     usage = amounts_on(found.ask, len(found.places), models)
-    if not state.is_fair:  # All projects share the lane, so only the workflow identifies the tenant.
+    if not state.is_fair:  # Fair share is off, so all projects share the lane. Ask the workflow instead.
         live = state.workflows.get(found.entry[ENTRY_WORKFLOW])
         if live is not None:
             return live.tenant, usage
@@ -365,7 +370,10 @@ def find_unreserved_places(
     domains: frozenset[str],
     models: tuple[str, ...] | None,
 ) -> tuple[Place, ...] | None:
-    """Find a placement that avoids the nodes of all enforced reservations, or return None."""
+    """Find a placement that avoids the nodes of all enforced reservations, or return None.
+
+    `size` is the number of replicas. `domains` (such as racks) and GPU `models` restrict the nodes as in `find_places`.
+    """
     with state.capacity.trial() as trial:
         enforced = _enforced_placements(state, reservations)
         reserved_nodes = dict.fromkeys(place.node for reservation in enforced for place in reservation.places)

@@ -29,6 +29,10 @@ Terms: a *candidate* is a pending gang with its lane. A *proposal* is a decision
 Resources that are *set aside* temporarily count as used. `shape.sizes()` lists the replica counts that a gang accepts,
 largest first, so `sizes()[-1]` is its minimum. `shape.owner` is set only for a gang with a recovery hold. If
 `blocked_at` equals `capacity.version`, the request is known not to fit. A `name` argument is the gang's task name.
+
+A *shape* is a resource request, and a *lane* is one project's queue of similar gangs of one shape. A `block` is a quota
+that keeps a gang from starting. `_ahead` knows the reservations and holds that a gang must respect. `_work_left` is the
+remaining work budget. Raising `ready_queue.stamp` makes later cycles reconsider the gangs that were held back.
 """
 
 from __future__ import annotations
@@ -120,9 +124,10 @@ class Cycle:
     """
 
     def __init__(self, state: State, now_ms: int) -> None:
+        """Remove outdated reservations, and list the gangs that this cycle will try."""
         self.is_done = True
         self.needs_rerun = False
-        self._has_held_back = False
+        self._has_held_back = False  # whether a gang that fits had to wait for a reservation
         self._has_excluded_nodes = False  # whether expiring nodes are excluded for the current gang
         self._has_proposed = False
         self._are_holds_set_aside = False  # whether all recovery holds are set aside in the capacity index
@@ -134,7 +139,7 @@ class Cycle:
         # Cleared whenever the cycle makes a proposal or adds a reservation.
         self._placement_cache: dict[Shape, BackfillPlacement] = {}
         self._search_budget = VictimSearchBudget(state)
-        self._completed_preemptions = expire_reservations(state, now_ms)
+        self._completed_preemptions = expire_reservations(state, now_ms)  # those whose victims have all ended
         # The reservations that the next gang must respect: all preemption reservations, plus the backfill reservations
         # of gangs visited earlier in this cycle.
         self._enforced = dict(self._completed_preemptions)
@@ -147,7 +152,7 @@ class Cycle:
         self._preemption_checks = self._search_budget.lanes_to_check()[::-1]
         holds = active_holds(state)[::-1] if state.recovering else []
         self._recovering = [hold.key for hold in holds if not hold.has_grown]
-        self._grown = [hold.key for hold in holds if hold.has_grown]
+        self._grown = [hold.key for hold in holds if hold.has_grown]  # gangs that need more replicas than they had
         self._starving = list(state.ready_queue.holds)[::-1]
         self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
 
@@ -183,13 +188,13 @@ class Cycle:
         if proposal is not None:
             self._work_left -= ADMISSION_UNITS
             self._has_proposed = True
-            self.needs_rerun = self.needs_rerun or self._has_held_back
+            self.needs_rerun = self.needs_rerun or self._has_held_back  # A held-back gang may now be able to start.
             self._placement_cache.clear()
             if proposal.lane.kind.shape.owner is not None:  # The gang has a recovery hold.
                 proposal.changes_holds = True
             if not proposal.victims:
                 self._before_admission(proposal)
-            self._ahead.is_insisting = False  # `_insist` leaves this set for `_before_admission`.
+            self._ahead.is_insisting = False  # The right to ignore borrowers' reservations was for this gang only.
         return proposal
 
     def _next_around_holds(self) -> Proposal | None:
@@ -216,7 +221,11 @@ class Cycle:
         return proposal
 
     def _next_in_order(self) -> Proposal | None:
-        """Try gangs in queue order until one yields a proposal. Gangs that have preempted or are starving go first."""
+        """Try gangs in queue order until one yields a proposal. Gangs that have preempted or are starving go first.
+
+        At the end of the queue, try preemption for gangs that were skipped. If the work budget runs out first, clear
+        `is_done` and return None.
+        """
         while self._work_left > 0:
             proposal = self._admit_preemptor() or self._admit_starving()
             if proposal is not None:
@@ -233,7 +242,8 @@ class Cycle:
     def _before_admission(self, proposal: Proposal) -> None:
         """Update the scheduler's bookkeeping for a gang that is about to start.
 
-        Stop enforcing the reservation that the gang uses up, and unblock the tasks that must run near the gang.
+        Stop enforcing the reservation that the gang uses up, and release the holds that it uses or overrides. Unblock
+        the tasks that must run near the gang (its followers).
 
         The new gang may also be a preemption victim for a pending gang that found none earlier. In that case, request
         another cycle.
@@ -256,6 +266,9 @@ class Cycle:
 
         The main loop can miss these gangs. It skips a newly queued gang if an identical request is already known to be
         blocked. However, the new gang may have a higher priority or more quota, which entitles it to preempt.
+
+        A gang that lacks quota or capacity tries to preempt. Any other gang that is within a nominal quota
+        (`best_claims`) tries to start despite the reservations of gangs that would borrow (`_insist`).
         """
         state = self._state
         while self._preemption_checks and self._search_budget.allow_check():
@@ -282,15 +295,17 @@ class Cycle:
     def _insist(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Proposal | None:
         """Propose a start or a preemption for a gang that is within its nominal quota but is held back.
 
-        Return None until the gang has waited for `patience_ms`. Then, if it must respect holds, first try to preempt,
-        which may spare them. Otherwise, or if that fails, try to start it despite the reservations and holds of gangs
-        that would be borrowing (see `precedence`).
+        Return None until the gang has waited for the policy's `patience_ms`. Then try these steps in order:
+
+        1. If the gang must respect holds of starving gangs, preempt, which may leave those holds intact.
+        2. Start it despite the reservations and holds of gangs that would borrow quota. `is_insisting` turns this on,
+           and stays set after a success until `next` has recorded the start.
         """
         lane = candidate.lane
         own = self._enforced.get(lane.kind.shape)
         if own is not None and own.victims and is_usable_by(own, lane):
             return None  # It is waiting for its victims to stop.
-        self._search_budget.note_entitled(lane, self._now_ms)
+        self._search_budget.note_entitled(lane, self._now_ms)  # Starts the wait, unless it has begun.
         deadline_ms = patience_deadline_ms(self._state, lane, candidate.entry, self._now_ms)
         if self._now_ms < deadline_ms:
             self._search_budget.wait(lane, workflow, deadline_ms)
@@ -320,6 +335,10 @@ class Cycle:
         """Propose starting a gang whose preemption victims have all ended, ahead of the normal queue order.
 
         Otherwise the victims or similar gangs could take the freed capacity and be preempted again (invariant L7).
+
+        An elastic gang gets more replicas than it preempted for only if that does not expose it to preemption
+        (`safe_size`). Prefer the best placement. Use the freed nodes if there is none, or if it would delay an earlier
+        gang.
         """
         while self._completed_preemptions:
             shape = next(iter(self._completed_preemptions))
@@ -343,6 +362,8 @@ class Cycle:
 
         First try to start the gang without the nodes of the recovery holds that come after its own, then with those
         nodes, and only then by preemption.
+
+        Each key identifies an item that has a recovery hold, and begins with its workflow ID. The last key goes first.
         """
         state = self._state
         while keys:
@@ -368,7 +389,11 @@ class Cycle:
         return None
 
     def _override_holds(self) -> Proposal | None:
-        """Propose giving the resources of a recovering gang to a gang that could have preempted it while it ran."""
+        """Propose giving the resources of a recovering gang to a gang that could have preempted it while it ran.
+
+        `overridden` lists the recovery holds that such a gang may ignore. If their resources are not enough, it may
+        also preempt running attempts. The proposal names the holds that end as a result.
+        """
         state = self._state
         for candidate, overridden in overriding_gangs(state, self._now_ms):
             is_postponed = self._search_budget.is_postponed(candidate.lane, self._preemption_checks)
@@ -386,7 +411,11 @@ class Cycle:
         return None
 
     def _preempt_beside_holds(self, candidate: Candidate) -> Proposal | None:
-        """Propose a preemption for a gang that needs more resources than the recovery holds that it overrides."""
+        """Propose preempting running attempts for a gang that cannot start even on the held resources that it may take.
+
+        `_override_holds` calls this after it has chosen the recovery holds that the gang may take resources from. The
+        gang must still respect the other holds. Return None if there are no suitable victims.
+        """
         lane = candidate.lane
         reservation = victims_beside(self._state, candidate, self._ahead.recovery_holds(lane), self._now_ms)
         if reservation is None:
@@ -396,7 +425,10 @@ class Cycle:
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 
     def _admit_starving(self) -> Proposal | None:
-        """Propose starting a gang that has a hold, ahead of the normal queue order (invariant L8)."""
+        """Propose starting a gang that has waited so long that it has a hold, ahead of the queue (invariant L8).
+
+        Release the hold instead if its lane is empty, or if its project has a pending gang of much higher priority.
+        """
         state = self._state
         while self._starving:
             lane = self._starving.pop()
@@ -451,7 +483,7 @@ class Cycle:
         state = self._state
         is_retry = candidate.entry[ENTRY_ATTEMPT] > 0 or item_of(state, candidate).avoided is not None
         may_exclude_nodes = is_retry or len(state.capacity.expiring) > 0
-        with self._without_expiring_nodes(candidate) if may_exclude_nodes else ANYWHERE:
+        with self._without_expiring_nodes(candidate) if may_exclude_nodes else ANYWHERE:  # `ANYWHERE` does nothing.
             proposal, block, lacks_capacity = self._try_admit(candidate)
             if proposal is None:
                 return self._handle_blocked(candidate, block, lacks_capacity)
@@ -473,7 +505,7 @@ class Cycle:
         task = workflow.spec_of(name, candidate.entry[ENTRY_ITEM])
         has_holds = bool(state.recovering) and not self._are_holds_set_aside
         hold: RecoveryHold | None = own_hold(state, candidate.lane)
-        avoided = hold.avoided if hold is not None else ()
+        avoided = hold.avoided if hold is not None else ()  # nodes that the recovering gang must stay off
         with (
             exclude_expiring_nodes(state, workflow, task, self._now_ms) as has_expiring,
             exclude_suspect(state, workflow, task, candidate.entry[ENTRY_ITEM], self._now_ms) as has_suspect,
@@ -481,7 +513,7 @@ class Cycle:
         ):
             self._has_excluded_nodes = has_expiring or has_suspect or has_holds
             if has_suspect:
-                review_at_expiry(state, item_of(state, candidate))
+                review_at_expiry(state, item_of(state, candidate))  # Try again when it stops avoiding the hardware.
             yield
         self._has_excluded_nodes = False
 
@@ -521,6 +553,7 @@ class Cycle:
                     state.ready_queue.block(shape if is_shape_wide else lane, state.capacity.version)
                 continue
             ends_at_ms = self._now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
+            # The gang may use reserved nodes only if it will end before they are needed.
             places = options.places if ends_at_ms <= options.until_ms else options.unreserved
             if places is not None:
                 block = self._ahead.quota_block(candidate, places)
@@ -536,6 +569,9 @@ class Cycle:
         """Try to place the gang on another GPU model, because the quota `block` rules out its first choice.
 
         This happens when the remaining quota for that model is reserved for a gang that is preempting others.
+
+        `size` is the number of replicas, and `models` lists the GPU models that quotas allow, or is None for all. Only
+        a placement that delays no reservation (`unreserved`) is accepted.
 
         Return (placement, None) on success, and (None, `block`) otherwise.
         """
@@ -557,13 +593,16 @@ class Cycle:
     def _cached_placement(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None
     ) -> BackfillPlacement | None:
-        """Return the gang's placement options, from the cache if possible, or None if the gang does not fit."""
+        """Return the gang's placement options, from the cache if possible, or None if the gang does not fit.
+
+        The arguments are those of `_search_placement`. The cache has one entry per shape, so it is bypassed whenever
+        gangs of one shape could get different results. Quotas on GPU models, a choice of sizes, excluded nodes, holds,
+        a right to ignore reservations (`is_insisting`) and a preemption in progress can each cause that.
+        """
         state = self._state
         shape = candidate.lane.kind.shape
         if shape.blocked_at == state.capacity.version and not self._ahead.overridden:
             return None
-        # The result can be cached only if it is the same for every gang of this shape, whatever its project or
-        # duration.
         is_shape_wide = (
             models is None
             and len(shape.sizes()) == 1
@@ -622,7 +661,7 @@ class Cycle:
         shape = candidate.lane.kind.shape
         workflow, name = self._task_of(candidate)
         if block is not None:
-            if not close(state, candidate.lane, block):
+            if not close(state, candidate.lane, block):  # `close` skips the similar gangs under the same quota.
                 self._heads.drop()  # All projects share one lane, so the items behind this gang wait too.
         elif shape.blocked_at == state.capacity.version:  # No gang with this request fits.
             self._skipped_shapes.add(shape)
@@ -632,7 +671,7 @@ class Cycle:
             else:
                 candidate.lane.kind.held_at = (state.capacity.version, state.ready_queue.stamp)
             self._has_held_back = True
-            self._heads.drop()
+            self._heads.drop()  # Skip similar gangs for the rest of the cycle.
         if block is not None or lacks_capacity:
             proposal = self._try_preempt(candidate, workflow, name, block)
             if proposal is not None:
@@ -665,7 +704,7 @@ class Cycle:
         """
         state = self._state
         shape = candidate.lane.kind.shape
-        self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
+        self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT  # The search may visit every allocation.
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         models = allowed_models(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
         reservation = reserve_before_expiry(state, candidate.entry, shape, domains, models, self._now_ms)
@@ -677,7 +716,9 @@ class Cycle:
     def _ensure_reservation_slot(self, shape: Shape) -> bool:
         """Make room for a new reservation if possible, and return whether there is room.
 
-        If the slots available to `shape` are all taken, remove a reservation whose gang is further back in the queue.
+        `max_reservations` limits the number of reservations (see `reservation_slots`). At the limit, remove one whose
+        gang is further back in the queue. Such a reservation is not in `_enforced`, because the cycle has not reached
+        it.
         """
         state = self._state
         if has_free_slot(state, shape):
@@ -714,7 +755,7 @@ class Cycle:
         candidate = preemptor
         workflow, name = self._task_of(candidate)
         if not self._search_budget.begin(lane, workflow, self._now_ms):
-            return None
+            return None  # The gang may not preempt, a search would be pointless, or the budget is used up.
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
         deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
@@ -744,9 +785,9 @@ class Cycle:
             return None
         self._search_budget.record_success(lane)
         self.needs_rerun = self.needs_rerun or shape in state.reservations
-        reservation = with_storage_key(state, reservation, shape)
+        reservation = with_storage_key(state, reservation, shape)  # Each preemption of a shape needs its own key.
         self._enforced[reservation.key or shape] = reservation
-        if lane.count > 1:  # The lane's other gangs may need to preempt too.
+        if lane.count > 1:  # The lane's other gangs may need to preempt too, in a later cycle.
             self._search_budget.check_again(lane, workflow, self._now_ms + 1)
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 

@@ -21,6 +21,7 @@ OVERDUE_DIVISOR = 4  # An overdue attempt is expected to continue for another qu
 MIN_OVERDUE_MS = 60_000
 MIN_STOPPING_MS = 1_000
 SPARE_COUNT = 64  # A list is rebuilt when it has this many entries more than twice the number of allocations.
+_ENTRIES_PER_INSERTION = 8  # Inserting one entry costs about as much as sorting this many.
 
 
 def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
@@ -39,11 +40,11 @@ def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]
     else:
         ends = allocations.ends
         running_count = len(allocations)
-    if len(ends.entries) > 2 * running_count + SPARE_COUNT:
+    if len(ends.entries) > 2 * running_count + SPARE_COUNT:  # Most entries are outdated, so rebuild the list.
         ends.invalidate_all()
     added = allocations.take_outdated(ends)
     entries = ends.entries
-    if len(added) * 8 > len(entries):  # One sort is faster than this many insertions.
+    if len(added) * _ENTRIES_PER_INSERTION > len(entries):  # One sort is faster than this many insertions.
         entries += (_end(state, *allocation, now_ms) for allocation in added)
         entries.sort()
     else:

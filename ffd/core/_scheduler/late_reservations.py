@@ -68,18 +68,22 @@ def expire_reservations(state: State, now_ms: int) -> dict[Shape, Reservation]:
             postponed = postpone(state, shape, reservation, now_ms)
         if postponed is not None:
             state.reservations[shape] = postponed
-            state.ready_queue.stamp += 1
+            state.ready_queue.stamp += 1  # Makes the scheduler reconsider the gangs that were held back.
         elif is_expired or not is_wanted:
             if reservation.victims:
                 state.tenancy.touch(reservation.lane.project)  # Other tenants can now use the reserved quota.
                 state.allocations.gpu_version += 1  # Failed victim searches may succeed with the freed capacity.
             del state.reservations[shape]
-            state.ready_queue.stamp += 1
+            state.ready_queue.stamp += 1  # Makes the scheduler reconsider the gangs that were held back.
     return completed
 
 
 def has_pending_gang(state: State, reservation: Reservation) -> bool:
-    """Return whether a gang still waits in the lane of a preemption reservation. Other reservations give False."""
+    """Return whether any gang is still waiting to use the resources that a preemption has reserved.
+
+    Any gang from the same queue (lane) as the gang that preempted counts. Return False for a reservation that was not
+    created by preemption.
+    """
     return reservation.lane is not None and head_of(state, reservation.lane) is not None
 
 
@@ -99,8 +103,8 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
         return None
     delayed = _delay_on_same_nodes(state, found, nodes, now_ms)
     if delayed is None and not any(map(state.is_live, found.counts_on)):
-        return None
-    also_kept = found.also_kept
+        return None  # The attempts that it waited for have ended, so another gang has taken the nodes.
+    also_kept = found.also_kept  # earlier placements that stay reserved, each with the attempts that it waits for
     late_nodes = found.late_nodes
     if delayed is not None:
         also_kept = ((found.places, found.counts_on), *also_kept)

@@ -64,6 +64,7 @@ def find_places(
     """
     by_role = type(ask) is RoleRequest
     if not by_role and gang.roles and replicas == gang.replicas:
+        # Roles with equal requests are placed separately too, if no set of equal GPUs could hold them all.
         by_role = is_placed_by_role(space, ask, gang, domains, models)
     if by_role:
         with PlacingRoles(space):
@@ -87,7 +88,12 @@ def find_places(
 
 
 def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...]) -> bool:
-    """Return whether the replicas are on one node, or else have equal GPUs and can reach each other through RDMA."""
+    """Return whether the nodes in `places` are alike enough to run one gang, whose replicas each request `ask`.
+
+    They need equal GPUs if the gang uses GPUs, and a common RDMA network if it uses RDMA. A single node always
+    qualifies. Nodes of one *kind* report the same hardware, but their GPUs count as equal only if the runtime
+    has identified them (`is_known`).
+    """
     fit_index = fit_index_of(space)
     groups = fit_index.groups
     kind_of = fit_index.arrays.kind_of
@@ -116,6 +122,8 @@ def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[st
 
     `vectors` says how many replicas fit on each node. Try the gang's topology constraint first. If that fails and the
     constraint is only a preference, use any nodes.
+
+    A nonempty `domains` names the racks or other topology domains that satisfy the constraint.
     """
     if vectors.total < replicas:
         return None
@@ -123,7 +131,7 @@ def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[st
         return tuple(vectors.places(vectors.best(), 1))
     counts = _place_in_topology(vectors, gang, replicas, domains)
     if counts is None and not gang.topology_required:
-        counts = on_fewest_nodes(vectors, None, replicas)
+        counts = on_fewest_nodes(vectors, None, replicas)  # None allows all nodes.
     if counts is None:
         return None
     places: list[Place] = []
@@ -136,6 +144,9 @@ def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: 
     """Choose nodes that satisfy the gang's topology constraint, such as `same-rack`, or return None.
 
     A preferred constraint is treated as required here. The caller can then try again without the constraint.
+
+    The result lists (node index, number of replicas). `vectors` says how many replicas fit on each node. A nonempty
+    `domains` names the racks, nodes or other domains to choose from. `ANY` and `COMPACT` ignore it.
     """
     topology = gang.topology
     if topology == ANY:
