@@ -175,7 +175,7 @@ def step(
     state.keeps_rows = keeps_rows
     state.ready_queue.has_input_backlog = _has_backlog
     if now_ms < state.now_ms:  # The clock was set back, so no time passes in the state until it has caught up.
-        # These rate limits refill as time passes, so they would otherwise stay exhausted until then.
+        # The rate limits on searches for work to preempt refill with time, so they would stay exhausted until then.
         state.ready_queue.front_search_rate.refill()
         state.ready_queue.check_search_rate.refill()
     state.now_ms = max(state.now_ms, now_ms)
@@ -188,9 +188,9 @@ def step(
         work.meter = Meter()
         HANDLE[type(message)](work, message)
         _dispatch_events(work)
-    work.input_index = -1
+    work.input_index = -1  # What follows belongs to no input.
 
-    # Continue the work that large workflows have postponed.
+    # Continue the work that large workflows have postponed. `work.budget` limits the tasks and items per step.
     while state.deferred_work or state.deferred_frees:
         completion.resume_deferred_work(work)
         _dispatch_events(work)
@@ -258,6 +258,7 @@ def _schedule(work: StepContext) -> bool:
     while all_verified and state.wants_cycle():
         if work_count >= state.limits.cycle_work_count:
             return False
+        # Mark the queue and the free capacity as seen. A later change to either makes `wants_cycle` true again.
         state.ready_queue.is_dirty = False
         state.ready_queue.seen_version = state.capacity.version
         # `state.now_ms` never decreases, so overdue reservations stay overdue if the clock moves backward.
@@ -277,6 +278,7 @@ def _schedule(work: StepContext) -> bool:
         # A resource request (shape) whose `kinds_count` is 0 has no pending items left to use its reservation.
         if cycle.needs_rerun or any(not shape.kinds_count for shape in state.reservations):
             state.ready_queue.is_dirty = True  # dropping an unneeded reservation may allow a new one
+        # `preemption_checks` keeps the groups of pending gangs (lanes) that still need a search for work to preempt.
         if not cycle.is_done:
             state.ready_queue.is_dirty = True  # the next step continues where this cycle stopped
             state.ready_queue.preemption_checks.update(cycle.postponed_lanes())
@@ -298,7 +300,10 @@ def _set_schedule_timer(work: StepContext) -> None:
 
 
 def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
-    """Carry out a scheduling decision: either preempt its victims, or admit its attempt."""
+    """Carry out a scheduling decision: either preempt its victims, or admit its attempt.
+
+    Only a decision to preempt has a `reservation`. The attempt is then admitted later, once the victims have ended.
+    """
     state = work.state
     if proposal.reservation is not None:
         register_preemption(state, proposal.reservation)
@@ -310,6 +315,7 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
         attempt = proposal.attempt
         places = proposal.places
         is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
+        # Both are the time spent pending: for the record of the longest wait, and for `timeout.queue`, respectively.
         waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
         queued_ms = queue_timeouts.queued_ms(work, attempt)
         # After a restore from a backup, skip the numbers that lost attempts may have used.

@@ -236,7 +236,10 @@ class WorkflowForgotten(Event, frozen=True, gc=False):
 
 
 class TtlChanged(Event, frozen=True, gc=False):
-    """A user set the workflow's `ttl`. If the workflow has ended, `WorkflowForgotten` follows."""
+    """A user set how long the workflow is kept after its end (`ttl`).
+
+    A finished workflow is loaded only for this change, so `WorkflowForgotten` follows and unloads it.
+    """
 
     workflow: int
     ttl_ms: int
@@ -244,7 +247,10 @@ class TtlChanged(Event, frozen=True, gc=False):
 
 
 class RemovalRequested(Event, frozen=True, gc=False):
-    """A user asked to delete a finished workflow, which therefore expires now. `WorkflowForgotten` follows."""
+    """A user asked to delete a finished workflow. It expires now, and the retention job deletes it later.
+
+    The workflow is loaded only for this change, so `WorkflowForgotten` follows and unloads it.
+    """
 
     workflow: int
     by: str
@@ -329,7 +335,7 @@ class ItemsRequeued(Event, frozen=True, gc=False):
     Attributes:
         items: The indices of the items that are ready again, by task.
         waiting: The downstream tasks that had ended without starting, and that wait for their dependencies again.
-        cause: The workflow's `cause` without the retried failures.
+        cause: The failure that the workflow still has apart from the retried items, if any.
     """
 
     workflow: int
@@ -532,7 +538,10 @@ class AttentionCleared(Event, frozen=True, gc=False):
 
 
 class FirstStepSeen(Event, frozen=True, gc=False):
-    """An attempt reported its first training step, or the record of that step (`first_step`) was updated."""
+    """An attempt reported its first training step, which shows whether it resumed from a checkpoint.
+
+    A later event for the same attempt corrects the step's number.
+    """
 
     attempt: AttemptId
     first_step: _FirstStep

@@ -223,7 +223,8 @@ class _AttentionChecked(Report, frozen=True, gc=False):
 class _StepSeen(Report, frozen=True, gc=False):
     """An attempt's program has reported a training step.
 
-    `step` is the step's number, or `STEP_UNKNOWN` or `STEP_NOT_COMPARABLE` from `_workflow.attention`.
+    `step` is the step's number. 0 (`STEP_UNKNOWN`) says nothing about where the attempt resumed. -1
+    (`STEP_NOT_COMPARABLE`) means that the program does not count from the beginning of the training.
     """
 
     attempt: AttemptId

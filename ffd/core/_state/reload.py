@@ -36,6 +36,7 @@ def load_ended(rows: Rows, limits: Limits) -> State:
         # `adopt_tasks` decodes the other specs: small ones, and those in the compact form that starts with `MARK`.
         if len(blob) > LARGE_BYTES and not blob.startswith(MARK):
             state.dags[digest] = Dag(_decode_spec_incrementally(blob))
+    # Load the workflows and their tasks, then the items, and finally rebuild each task's item counters.
     state.adopt_tasks(rows)
     while rows.items:
         count = min(BATCH_SIZE, len(rows.items))

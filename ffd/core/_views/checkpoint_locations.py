@@ -31,6 +31,8 @@ def checkpoint_locations(
     """Describe where the checkpoints of the task `name` are, for up to `LISTED_COUNT` items that have run.
 
     `only` selects a single item by index, and -1 selects all. Successful items count only with `with_succeeded`.
+
+    `root` is the directory or volume in which the runtime keeps checkpoints.
     """
     task = live.tasks[name]
     numbers = [

@@ -98,9 +98,10 @@ def hang_warning(task: Task, item: Item, step: int, stepped_at_ms: int, now_ms: 
 
 
 def has_recovered(item: Item, stall: _Attention, step: int, now_ms: int) -> bool:
-    """Return whether an item with the `no_progress` warning `stall` works again, even without a new checkpoint.
+    """Return whether the item's `no_progress` warning, `stall`, can end without a new checkpoint.
 
-    `step` is the item's latest training step, or -1 if that is unknown.
+    A hang ends when the program reports another step. `step` is the latest one, or -1 if it is unknown. A series of
+    failures ends once an attempt has run for `PROGRESS_MS`, but only if ffd cannot see the program's checkpoints.
     """
     if stall.hung_at_step is not None:
         return step not in (-1, stall.hung_at_step)

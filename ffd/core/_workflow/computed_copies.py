@@ -48,7 +48,10 @@ def run_dag(definition: Dag, expansions: _Expansions, order: tuple[str, ...] = (
 
 
 def grown_dag(dag: Dag, added: _Expansions) -> Dag:
-    """Return a new graph that extends `dag` with the copies in `added`. The existing tasks keep their indexes."""
+    """Return a new graph that extends `dag` with the copies in `added`.
+
+    The new tasks come last in `Dag.names`, so the existing tasks keep their indexes in that list.
+    """
     spec = _with_copies(dag.computed.with_templates, added)
     grown = _build(dag.definition, spec, {**dag.computed.expansions, **added}, dag.names)
     grown.reuse_programs(dag)
@@ -107,9 +110,10 @@ def _without_templates(spec: Spec, templates: dict[str, SubworkflowCopy]) -> Spe
 
 
 def _resolver_needs(template: SubworkflowCopy, main_tasks: dict[str, Task]) -> tuple[Need, ...]:
-    """Return the template's dependencies on tasks that resolve Python environments.
+    """Return the template's dependencies on the tasks that resolve Python requirements into lock files.
 
-    The join task gets these dependencies, so that an abort does not cancel an environment that a failure handler needs.
+    The caller adds these dependencies to the join task. A sub-workflow that handles a failure still needs its lock
+    files, so a failing workflow must not cancel those tasks.
     """
     needs = [need for name in template.tasks if name in main_tasks for need in main_tasks[name].needs]
     return tuple(dict.fromkeys(need for need in needs if main_tasks[need.task].resolves_python))
@@ -167,10 +171,11 @@ def _with_copies(spec: Spec, added: _Expansions) -> Spec:
 def _inserted(
     tasks: Iterable[Task], owners: dict[str, str], new_tasks: dict[str, list[Task]], new_names: dict[str, list[str]]
 ) -> tuple[Task, ...]:
-    """Return `tasks` with the copies' tasks inserted before their templates, and with dependencies on the copies added.
+    """Return `tasks` with the new copies inserted before their templates, and with dependencies on the copies added.
 
-    `owners` maps each template task to its join task, and `new_names` maps it to the names of its copies. `new_tasks`
-    has the tasks to insert, by join task.
+    owners      template task -> its join task    trial_n__fit -> trial
+    new_names   template task -> its copies       trial_n__fit -> [trial_0__fit, trial_1__fit]
+    new_tasks   join task -> the tasks to insert
     """
     result: list[Task] = []
     for task in tasks:
@@ -218,7 +223,10 @@ class _Copier:
         )
 
     def copies(self, computed: _ComputedCopy) -> list[SubworkflowCopy]:
-        """Return the `Spec.subworkflows` entries for the current copy and for the sub-workflows nested in it."""
+        """Return the `Spec.subworkflows` entries for the copy named by `self.prefix` and its nested sub-workflows.
+
+        `computed` describes the list element for which the copy is made.
+        """
         own = replace(self._template, template=None, label=computed.label, generation=computed.generation)
         return [
             replace(

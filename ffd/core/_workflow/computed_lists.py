@@ -49,7 +49,10 @@ class ListEvaluator:
     """
 
     def __init__(self, live: LiveWorkflow, directories: dict[str, tuple[str, int]], live_room: int) -> None:
-        """Prepare to add at most `live_room` tasks. `directories` is the result of `used_directories`."""
+        """Prepare to add at most `live_room` tasks to the run `live`.
+
+        `directories`, from `used_directories`, tells which list element last used each copy's directories.
+        """
         self.expansions: _Expansions = {}
         self.tasks: list[str] = []
         self._live = live
@@ -103,9 +106,10 @@ class ListEvaluator:
     def _new_tasks(
         self, copy: SubworkflowCopy, template: _CopyTemplate, count: int, totals: dict[str, int]
     ) -> list[str]:
-        """Return the task names for `count` copies of a template, and add the copies' sizes to `totals`.
+        """Return the task names for `count` copies of the sub-workflow that `copy` and `template` describe.
 
-        Raise `ExprError` if the copies exceed a limit.
+        `totals` holds the run's usage of each limit, such as `tasks_count`. Add the copies to it, and raise `ExprError`
+        if they exceed a limit.
         """
         dag = self._live.dag
         inside = set(copy.tasks)
@@ -152,7 +156,10 @@ def _value_bytes(copy: _ComputedCopy) -> int:
 
 
 def _variables(values: dict[str, Any]) -> dict[str, Any]:
-    """Convert the result of `fanout.binding` to the values of `item` and `matrix.<key>`."""
+    """Flatten one copy's fan-out values into expression variables.
+
+    For example, `{"item": 1, "matrix": {"lr": 0.1}}` becomes `{"item": 1, "matrix.lr": 0.1}`.
+    """
     matrix = {f"matrix.{key}": value for key, value in values.get("matrix", {}).items()}
     return {"item": values["item"], **matrix}
 
@@ -172,10 +179,10 @@ def _arguments(context: ExprContext, template: _CopyTemplate, index: int) -> dic
 
 
 def used_directories(live: LiveWorkflow) -> dict[str, tuple[str, int]]:
-    """Return (label, generation) of the latest copy under each prefix, including copies that a retry removed.
+    """Return (label, generation) for each prefix that the run has used, even if a retry has removed its copy.
 
-    The label describes the copy's list element. If a retry gives the prefix another label, the generation increases, so
-    that the new copy does not get the old copy's directories.
+    The label describes the latest copy's list element. The generation is a counter that increases when a retry gives
+    the prefix another element, so that the new copy gets new directories.
     """
     current = {copy.prefix: (copy.label, copy.generation) for copy in live.dag.spec.subworkflows if copy.label}
     return {**live.row.removed_copies, **current}
@@ -206,10 +213,10 @@ def _was_expanded(live: LiveWorkflow, join: str) -> bool:
 
 
 def _has_producers(live: LiveWorkflow, dag: Dag, join: str, unexpanded: list[str]) -> bool:
-    """Return whether all producers of the list of `join` exist in the run and can be read now.
+    """Return whether the run has all the tasks that the `foreach` expression of `join` reads.
 
-    `unexpanded` names the joins that have no copies in `dag` yet. A producer that is a sub-workflow cannot be read if
-    it is one of these joins, or downstream of one.
+    `dag` is the graph that a retry is rebuilding, and `unexpanded` names its sub-workflows that have no copies yet.
+    Return False also if the expression reads one of these, or a sub-workflow downstream of one.
     """
     for producer in list_producers(dag.computed.templates[join]):
         if producer not in live.tasks:

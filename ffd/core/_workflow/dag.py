@@ -180,7 +180,7 @@ class Dag:
     )
 
     def __init__(self, spec: Spec, order: tuple[str, ...] = ()) -> None:
-        """Build the graph. The tasks in `order` get the first indexes."""
+        """Build the graph. `order` lists the tasks of the run's previous graph, which stay first in `names`."""
         self.spec = spec
         self.computed = NO_COMPUTED_COPIES
         self._with_templates: Dag | None = None
@@ -244,7 +244,7 @@ class Dag:
         return name in self.computed.templates and name not in self.computed.expansions
 
     def position(self, name: str) -> int:
-        """Return the task's index in `file_order`."""
+        """Return the task's index in the order of the workflow file, with `finally` tasks last."""
         if self._positions is None:
             return self.vertices[name].order
         return self._positions[name]

@@ -418,9 +418,10 @@ def output_values(live: LiveWorkflow, name: str) -> dict[str, Any]:
 
 
 def _with_results(live: LiveWorkflow, name: str, searched: dict[str, Any]) -> dict[str, Any]:
-    """Return the results of the sub-workflow `name`, merged with `searched`, which holds the outputs of its tasks.
+    """Return the outputs of the sub-workflow `name`, including the results that it declares.
 
-    A result replaces an output of the same name. If that result cannot be evaluated, the name is left out.
+    `searched` holds the outputs that the caller has collected from the sub-workflow's tasks. A result replaces an
+    output of the same name. If that result cannot be evaluated, the name is left out.
     """
     join = live.dag.tasks[name]
     context = ExprContext(live, join)

@@ -91,7 +91,11 @@ class LiveTask:
         return max(self.row.attempts_before, max((item.number for item in self.items), default=0))
 
     def view_as(self, vertex: Vertex) -> LiveTask:
-        """Return a task with this task's row and items, but the definition in `vertex`. Do not modify the result."""
+        """Return a view of this task's state under another definition, the graph node `vertex`.
+
+        A retry uses the view to evaluate an updated file's expressions. It shares this task's data, so do not modify
+        it.
+        """
         view = LiveTask(self.row, vertex)
         view.items = self.items
         return view
@@ -258,7 +262,10 @@ class LiveWorkflow:
         return Summary(self.dag.spec.description, len(self.tasks), dict(sorted(counts.items())), self.attention_text())
 
     def attention_text(self, only_task: str = "", only_item: int = -1) -> str:
-        """Name the first item that needs attention, as in `train: loss has been NaN since step 5`, or return ""."""
+        """Name the first item that needs attention, as in `train: loss has been NaN since step 5`, or return "".
+
+        `only_task` and `only_item` restrict the search to a task name and an item index. The defaults match all.
+        """
         first, count = "", 0
         for name, task in self.tasks.items():
             if not task.row.has_needed_attention or only_task not in ("", name):

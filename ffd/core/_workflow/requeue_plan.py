@@ -124,10 +124,12 @@ def _nothing_to_retry(live: LiveWorkflow, reason: str) -> Refusal:
 
 
 def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
-    """Return the downstream tasks of `name`, or [] if that task has not ended.
+    """Return the downstream tasks that a retry of `name` affects, or [] if that task has not ended.
 
-    The search skips the tasks in `known`, and does not continue past a task that has started.
-    The exception is a started task that fans out over the checkpoints of `name`: the search omits it but continues.
+    The search skips the tasks in `known`. It includes a task that has started, but goes no further from there.
+
+    A started task that fans out over the checkpoints of `name` keeps its items. It is therefore left out, and the
+    search goes on to the tasks that depend on it.
     """
     if live.tasks[name].row.state not in TERMINAL:
         return []

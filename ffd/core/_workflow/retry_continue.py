@@ -26,7 +26,10 @@ def has_run_with_checkpoints(task: LiveTask) -> bool:
 
 
 def check_continued_tasks(live: LiveWorkflow, command: Retry, old: Inputs, new: Inputs) -> None:
-    """Raise `Refusal` if one of `command.continue_tasks` does not exist or might not find its checkpoints."""
+    """Raise `Refusal` if one of `command.continue_tasks` does not exist or might not find its checkpoints.
+
+    `old` and `new` hold the workflow's definition and params before and after the retry.
+    """
     for name in command.continue_tasks:
         if name not in live.tasks:
             hint = did_you_mean(name, live.dag.names) or f"run `ffd get {live.handle}` to list its tasks"
@@ -49,7 +52,10 @@ def check_not_reset(live: LiveWorkflow, command: Retry, plan: RetryPlan) -> None
 
 
 def obstacle(live: LiveWorkflow, command: Retry, name: str, old: Inputs, new: Inputs) -> str:
-    """Return why the task's own state or definition prevents it from continuing, or ""."""
+    """Return why the task's own state or definition prevents it from continuing, or "".
+
+    `old` and `new` hold the workflow's definition and params before and after the retry.
+    """
     task = live.tasks[name]
     spec = task.vertex.spec
     if name not in new.dag.tasks:

@@ -116,7 +116,10 @@ def select_tasks(live: LiveWorkflow, diff: SpecDiff, name: str) -> tuple[set[str
 
 
 def named_tasks(dag: Dag, handle: str, name: str) -> list[str]:
-    """Return the task `name` and, if it is a sub-workflow, its main tasks. Raise `Refusal` if it does not exist."""
+    """Return the task `name` and, if it is a sub-workflow, its tasks outside `finally`.
+
+    Raise `Refusal` if there is no such task. `handle` names the workflow in that error.
+    """
     if name not in dag.tasks:
         hint = did_you_mean(name, dag.names) or f"run `ffd get {handle}` to list its tasks"
         raise Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)

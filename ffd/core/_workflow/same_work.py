@@ -154,9 +154,10 @@ def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
 
 
 def _producers_of_paths(live: LiveWorkflow, name: str) -> list[str]:
-    """Return the tasks that computed a path as the `foreach` value of a sub-workflow that contains the task `name`.
+    """Return the tasks that pass a path to the task `name` through the `foreach` of a sub-workflow around it.
 
-    These tasks count as upstream, because they can change the data behind a path while the path stays the same.
+    For example, `split` outputs a list of files, and the sub-workflow runs once per file. `split` counts as upstream,
+    because it can change a file's content while the path stays the same.
     """
     dag = live.dag
     producers: list[str] = []
@@ -174,7 +175,10 @@ def _producers_of_paths(live: LiveWorkflow, name: str) -> list[str]:
 
 
 def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
-    """Return whether `need` is a sub-workflow, and `task` reads one of its results or needs one of its tasks."""
+    """Return whether the dependency `need` is a sub-workflow of which `task` uses a specific part.
+
+    Such a part is one of the sub-workflow's tasks, or a result that it declares.
+    """
     if not dag.tasks[need.task].is_workflow:
         return False
     if any(name == need.task for name, _ in results_read(dag, input_sources(task))):
@@ -273,10 +277,12 @@ def _work(name: str, inputs: Inputs, reads_params: bool) -> Any:
 
 
 def _params_in(sources: Iterable[str], inputs: Inputs) -> dict[str, Any]:
-    """Return what a retry must compare, besides their text, to tell whether the expressions in `sources` changed.
+    """Return what the expressions in `sources` depend on, so that a retry can tell whether they have changed.
 
-    `params.NAME` maps to the value of each param that they use, directly or through a sub-workflow's result.
-    `tasks.TASK.KEY` maps to the expressions that define each such result.
+    `inputs` holds the workflow's definition and params. The returned dict has two kinds of keys:
+
+        params.NAME      the value of a param that is read directly, or through a sub-workflow's result
+        tasks.TASK.KEY   the expressions that define a sub-workflow's result that is read
     """
     expressions = [source for source in sources if source]
     results = sources_behind(inputs.dag, expressions)

@@ -25,8 +25,8 @@ from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 def succeeded_items(live: LiveWorkflow, name: str) -> dict[int, dict[str, Any]]:
     """Return the outputs of each item that succeeded with all declared outputs, keyed by index in ascending order.
 
-    The results that a sub-workflow declares are expressions, which this function does not evaluate. The caller must
-    evaluate them, and drop the entries for which one has no value.
+    If `name` is a sub-workflow, it may also define values for its parent as expressions. The caller must evaluate these
+    expressions, and drop each item for which a value is missing.
     """
     task = live.tasks[name]
     spec = task.vertex.spec

@@ -122,10 +122,10 @@ class DirectoryBlobStore:
         return usage.free - reserved_bytes
 
     def _append(self, incoming: Path, data: bytes, is_moved: bool) -> None:
-        """Append `data` to a file in `.incoming/`. Raise OSError if that would use the disk's reserved space.
+        """Append `data` to a file in `.incoming/`. Raise OSError if that would leave too little free disk space.
 
-        `is_moved` means that the object's key starts with one of `MOVED_PREFIXES`. Such objects may use part of the
-        reserved space. The file is reopened on each call, because a cancelled asyncio task could not close it.
+        `is_moved` marks a log or an archived workflow. Storing it frees space elsewhere, so it may fill the disk
+        further. The file is reopened on each call, because a cancelled asyncio task could not close it.
         """
         free = self._free_bytes(is_moved)
         if free is not None and len(data) > free:

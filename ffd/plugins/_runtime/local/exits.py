@@ -54,9 +54,9 @@ class Exits:
         self._replicas = replicas
         self._clean_up = clean_up
         self._report = report
-        self._boot_id = boot_id
-        self._output_bytes = output_bytes
-        self._tail_bytes = tail_bytes
+        self._boot_id = boot_id  # Shows whether the machine has rebooted since a replica started.
+        self._output_bytes = output_bytes  # The size limit for a replica's output file.
+        self._tail_bytes = tail_bytes  # The size limit for the log excerpt in a report.
         self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
         self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
         self._orphan_killer = OrphanKiller()
@@ -66,6 +66,7 @@ class Exits:
 
         A typical error is running out of file descriptors.
         """
+        # A replica that an earlier daemon started may not be tracked yet.
         self._replicas.setdefault(replica.name, replica)
         try:
             step(replica)
@@ -76,7 +77,8 @@ class Exits:
     def on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
         """Handle the supervisor's message that a replica has exited: kill leftover processes and report the exit."""
         # After a stop or an `ffd exec`, there may be processes that the supervisor does not know about.
-        if replica.kill_at_s or replica.has_run_commands:
+        is_being_stopped = bool(replica.kill_at_s)
+        if is_being_stopped or replica.has_run_commands:
             self._kill_orphans(replica)
         elif message.is_free:
             # The record is unlocked (`is_free`), so no search for leftover processes is needed.
@@ -123,6 +125,7 @@ class Exits:
 
     def _finalize(self, replica: Replica, record: RecordContents) -> None:
         """Clean up after a replica that has no processes left, and report its exit."""
+        # `kill_at_s` is the end of the grace period, or 0 if the replica was not being stopped.
         is_killed = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
         exited = self._exit_report(replica.key, replica.own, record, is_killed)
         self._clean_up(replica)
@@ -131,7 +134,7 @@ class Exits:
     def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_killed: bool = False) -> ReplicaExited:
         """Build a replica's exit report. `is_killed` means that its grace period is over, which explains a SIGKILL."""
         status = exit_of(record, self._boot_id)
-        is_unexplained = not (status.kind or is_killed)
+        is_unexplained = not (status.kind or is_killed)  # `kind` is set if the cause is already known.
         got_sigkill = signal.SIGKILL in (status.signal, status.code - 128)  # A shell reports signal N as code 128 + N.
         if got_sigkill and is_unexplained and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
@@ -144,6 +147,7 @@ class Exits:
         )
         if record.lost_log_bytes:
             exited = _with_lost_log(exited, record.lost_log_bytes, f"{prefix}.log")
+        # Tell the core that this runtime hides secrets, so that the log excerpt is safe to store.
         return msgspec.structs.replace(exited, masks_secrets=True)
 
     def _claim_oom_kill(self) -> bool:

@@ -25,7 +25,10 @@ WAIT_S = 3.0  # how long a slow driver may delay the daemon's start, or the repo
 
 
 class FilledGpus:
-    """Keeps `positions.filled` up to date, and calls `on_change` after each change."""
+    """Periodically finds the filled GPUs, and saves their UUIDs in `GpuPositions.filled`.
+
+    It calls `on_change` whenever that set changes.
+    """
 
     def __init__(self, positions: GpuPositions, on_change: Callable[[], None]) -> None:
         self._positions = positions

@@ -155,7 +155,10 @@ class HostContext(msgspec.Struct, dict=True):
         return launch.launcher == "mpi"
 
     def _gang_variables(self, launch: Launch, rank: int, directory: str) -> dict[str, str]:
-        """Return the variables with which a gang's replicas find each other. Reserve ports if the gang has roles."""
+        """Return the variables with which a gang's replicas find each other. Reserve ports if the gang has roles.
+
+        `directory` is the attempt's directory, which all of its replicas share.
+        """
         ports = self.ports.assign(launch.attempt, port_count(launch)) if launch.roles else ()
         return gang_env.variables(launch, rank, directory, ports)
 
@@ -237,7 +240,8 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
             checkpoint = order.checkpoint_path
     if order.files or order.roles:
         _provide_files(here, order, prefix, cwd)
-    is_linked_by_wrapper = order.staging and order.staging.is_private  # The wrapper has files to add first.
+    # With `code` or `inputs` (`is_private`), the task wrapper adds those files first and then creates the link.
+    is_linked_by_wrapper = order.staging and order.staging.is_private
     if checkpoint and not is_linked_by_wrapper:
         _link_checkpoint(order, os.path.join(cwd, checkpoint), variables["FFD_CHECKPOINT_DIR"])
 
@@ -249,6 +253,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     program, command, variables = _add_wrappers(
         here, order, command, variables, rank=rank, prefix=prefix, cwd=cwd, checkpoint=checkpoint, image=image
     )
+    # A GPU task adopts its orphaned descendants, so that all processes that may hold a GPU can be found.
     return Prepared(program, command, cwd=host_cwd, env=variables, log=f"{prefix}.log", adopts=order.resources.has_gpus)
 
 
@@ -270,7 +275,8 @@ def _add_wrappers(
 
         secret masking -> container -> task wrapper -> artifact checks -> command
 
-    This also adds the wrappers' settings to `variables`. `checkpoint` is passed on to `_stage`.
+    This also adds the wrappers' settings to `variables`. `checkpoint` is the relative path that the task wrapper
+    must link to the checkpoint directory, or "".
     """
     pool = here.folders
     if order.staging or image:
@@ -281,7 +287,7 @@ def _add_wrappers(
     artifact_places = declared_places(order)
     if artifact_places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
         options = _wrapper_options(pool.root, order, image)
-        variables |= sdk_check_env(order, None, options)
+        variables |= sdk_check_env(order, None, options)  # None means that all directories outlive the task.
         command = wrap_with_artifacts((program, *command[1:]), artifact_places, order.idle_ms, options=options)
         inherits_env = order.env.get(_INHERIT_ENV) == "1"
         if inherits_env and BASH and not image:  # Other shells drop exported functions, such as `module`.
@@ -291,6 +297,7 @@ def _add_wrappers(
         command = _stage(here, order, rank, prefix, command, variables, checkpoint, image)
         program = command[0]
     if image:
+        # The container mounts these caches, so they must exist.
         stores = (here._envs_dir(), here._inputs_dir())
         for store in stores:
             os.makedirs(store, mode=0o700, exist_ok=True)
@@ -306,6 +313,7 @@ def _task_variables(launch: Launch, inherited: dict[str, str], image: Container 
     """Combine a task's inherited variables, its `env` and its IDs. A container inherits from its image instead."""
     variables: dict[str, str] = {}
     if image:
+        # In `PATH=/opt/bin:$PATH`, `$PATH` becomes a placeholder that the container replaces with the image's value.
         declared = expand_self_references(launch, dict.fromkeys(launch.env, IMAGE_VALUE))
     else:
         declared = expand_self_references(launch, inherited)
@@ -317,10 +325,10 @@ def _task_variables(launch: Launch, inherited: dict[str, str], image: Container 
 
 
 def _add_srun_to_path(variables: dict[str, str], root: str, image: Container | None) -> None:
-    """Put ffd's `srun` first on the task's PATH."""
+    """Put ffd's replacement for Slurm's `srun` first on the task's PATH, for scripts that were written for Slurm."""
     if image:
         shell = "/bin/sh"
-        default_path = IMAGE_VALUE
+        default_path = IMAGE_VALUE  # A placeholder for the image's own PATH.
     else:
         shell = BASH or "/bin/sh"
         default_path = os.defpath
@@ -330,7 +338,10 @@ def _add_srun_to_path(variables: dict[str, str], root: str, image: Container | N
 
 
 def _inherited_by(host: HostContext, launch: Launch) -> dict[str, str]:
-    """Return the variables that a task inherits: its submitter's if they are known, and otherwise the daemon's."""
+    """Return the variables that a task inherits: its submitter's if they are known, and otherwise the daemon's.
+
+    Only basic variables such as PATH and HOME (`INHERITED`) are passed on, unless the task sets `inherit_env`.
+    """
     environ = host._environ(launch)
     variables = host.inherited
     if launch.submitter_env:
@@ -346,7 +357,7 @@ def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str
     if not launch.image:
         return None
     if host.images is None:
-        if _IMAGE_ID in launch.env:
+        if _IMAGE_ID in launch.env:  # Containers were enabled when the task was submitted.
             raise Unstartable(
                 "the task was submitted to run in its `image`, but this daemon runs no containers; "
                 "set local.containers, or pass --containers to `ffd retry`"
@@ -451,6 +462,7 @@ def _link_checkpoint(launch: Launch, path: str, directory: str) -> None:
     """Replace `path` by a link to the checkpoint directory. Any `files` under `path` become the first checkpoint."""
     link = CheckpointLink.at(path, directory)
     try:
+        # `recover` cleans up after a killed attempt, and returns whether the checkpoint directory is empty.
         needs_initial_content = os.path.isdir(path) and link.recover()
         link.create(needs_initial_content, str(launch.attempt.attempt))
     except Refusal as error:
@@ -498,6 +510,8 @@ def _command(
     """Return the command that runs the task's script, function or argument list, under its launcher if it has one.
 
     This also writes the script or the function's arguments to a file. For a function, it adds variables to `env`.
+
+    With MPI, the first rank starts all processes. The others watch its status file, `leader_record`, until it exits.
     """
     if launch.script:
         shell = container.SHELL_COMMAND if image else SHELL_COMMAND
@@ -514,6 +528,7 @@ def _command(
         command = gang_env.mpi_command(command, rank_in_role, env["WORLD_SIZE"], leader_record)
         needs_launcher = rank_in_role == 0
     else:
+        # The first replica runs the program, and the launcher lends it the other replicas' resources, as with Ray.
         needs_launcher = launch.launcher in HEAD_LAUNCHERS and bool(command)
     if needs_launcher:
         sdk = os.path.dirname(host.sdk.install(host.folders.root))
@@ -531,6 +546,7 @@ def _wrapper_options(root: str, launch: Launch, image: Container | None) -> Wrap
     return WrapperOptions(
         inputs=launch.inputs,
         records=f"{root}/{CHECKSUMS_DIR}",
+        # The shell code that tells whether a file has changed since its checksum was saved in `records`.
         fingerprint=FINGERPRINT_BY_STAT if image else FINGERPRINT,
         ranks=writing_ranks(launch),
         gang_dir=f"{root}/{launch.attempt.path()}/ranks",
@@ -566,7 +582,7 @@ def _stage(
     assert launch.staging is not None
     has_scratch_dir = not launch.base_dir and not launch.workdir.startswith("/")
     directory = ""
-    if launch.staging.is_private or has_scratch_dir:
+    if launch.staging.is_private or has_scratch_dir:  # `is_private` means that the task has `code` or `inputs`.
         directory = f"{prefix}.work"
     # Only an `ffd shell` for an existing task has this setting, which names that task's checkpoint directory.
     original_checkpoint = launch._shell_setting("checkpoint_dir")
@@ -582,9 +598,10 @@ def _stage(
         sdk,
         directory=directory,
         scratch=f"{prefix}.staging",
-        shared=None,
+        shared=None,  # The replicas share all directories except `directory`.
         records=f"{host.folders.root}/{CHECKSUMS_DIR}",
         checkpoint=checkpoint,
+        # With `checkpoint.each`, the wrapper keeps the checkpoints here for the tasks that read them.
         kept_dir=launch.staging.each and _checkpoint_dir(host.folders, launch) + KEPT_SUFFIX,
         original_checkpoint=original_checkpoint,
         python_host=local_host(host.python, host._envs_dir(), host.envs_bytes, image_id, host._environ(launch)),
@@ -604,6 +621,7 @@ def _script(launch: Launch, prefix: str) -> str:
     script = launch.script
     if launch.launcher == "torchrun":
         script = f"torchrun {script.lstrip()}"
+    # `SHELL_WAITS` is a trap that makes the shell wait for its foreground command after SIGTERM.
     write_atomically(path, (SHELL_WAITS + script).encode())
     return path
 
@@ -614,6 +632,7 @@ def link_sdk(root: str) -> None:
     New tasks use `SdkCopy` instead. A working link is left unchanged, because it may point to the Python environment
     that those older tasks started with.
     """
+    # The link's age shows when ffd 0.1 used this directory, so save that period before the link changes.
     note_unrecorded_period(root)
     link = f"{root}/{SDK_FOLDER}/ffd"
     os.makedirs(os.path.dirname(link), mode=0o700, exist_ok=True)
@@ -681,7 +700,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     env["FFD_RUN_DIR"] = run_dir_of(pool.root, launch)
     pool.make(env["FFD_RUN_DIR"])
     env["FFD_SPOOL_DIR"] = directory
-    env[MARK] = f"{prefix}{STOP}"
+    env[MARK] = f"{prefix}{STOP}"  # $FFD_STOP_FILE, whose unique value also identifies the replica's processes.
     resources = launch.resources
     env["FFD_GPU_COUNT"] = str(resources.gpu_count + resources.mig_count)
     if resources.gpu_count or resources.mig_count:
@@ -718,6 +737,7 @@ def _checkpoint_dir(pool: DirectoryPool, launch: Launch) -> str:
     task declares `checkpoint`.
     """
     attempt = launch.attempt
+    # `forgotten_count` is the number of the last attempt whose checkpoints were discarded, or 0.
     suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
     path = f"{pool.root}/{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
     if launch.keeps_checkpoint:

@@ -56,7 +56,7 @@ class Replica(msgspec.Struct, eq=False):
         kill_at_s = loop.time() + grace_ms / 1000
         is_first = not self.kill_at_s
         has_earlier_deadline = not is_first and self.kill_at_s <= kill_at_s
-        if self.is_over or has_earlier_deadline:
+        if self.is_over or has_earlier_deadline:  # `is_over` means that the main process has exited.
             return
         self.kill_at_s = kill_at_s
         if self.kill_timer is not None:

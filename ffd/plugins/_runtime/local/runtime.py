@@ -121,6 +121,7 @@ class LocalRuntime:
 
     @staticmethod
     def capabilities(settings: LocalSettings | None) -> Capabilities:
+        """Return the features that this runtime supports. Raise WrongSettings if `local.secrets` is invalid."""
         secrets = settings.secrets if settings else ("*",)
         if errors := allowlist_errors(secrets):
             raise WrongSettings(f"local.secrets: {errors[0]}", field="local.secrets")
@@ -153,9 +154,9 @@ class LocalRuntime:
     ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
         self._records = Records(self._root)
-        self._marks = MarkFile(self._root)
+        self._marks = MarkFile(self._root)  # A copy of the daemon's counters, which reveals a database's lost commits.
         self._directories = DirectoryPool(self._root)
-        self._pretend = parse_pretend(pretend) if pretend else ()
+        self._pretend = parse_pretend(pretend) if pretend else ()  # Simulated nodes to report instead of this machine.
         self._host = HostContext(
             self._directories,
             inherited(),
@@ -257,12 +258,15 @@ class LocalRuntime:
             self._check_disk_space()
             leader_record = self._records.path((launch.attempt, replica_ranks(launch).start))
             prepared = prepare(self._host, launch, rank, credentials(), leader_record)
+            # Save the replica's GPUs for the next daemon, and hide the other GPUs where necessary.
             self._positions.save(replica, launch)
             self._gpus.restrict(launch, prepared.env)
+            # `VARIABLE` is CUDA_VISIBLE_DEVICES. `CONTAINER` is set if the replica runs in a container.
             if CONTAINER in prepared.env and VARIABLE in prepared.env:
                 container_variable = override_prefix(prepared.env[CONTAINER]) + VARIABLE
                 prepared.env[container_variable] = prepared.env[VARIABLE]  # The container must see the same GPUs.
             self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
+            # Warn in the replica's log if programs outside ffd fill the memory of its GPUs.
             warn_if_filled(self._positions.filled, prepared.env.get(VARIABLE, ""), prepared.log)
             replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))
         except FileInUse as in_use:
@@ -362,14 +366,16 @@ class LocalRuntime:
         Do nothing if the replica is still starting or already exiting. The daemon is notified when that step completes.
         """
         if not replica.request and not replica.is_over:
+            # With `precedes_setup`, a task that needs staging counts as started only once its wrapper has set it up.
             self._report(ReplicaStarted(*replica.key, now_ms(), precedes_setup=True))
 
     # ---------------------------------------------------------------------------------------------- supervisor messages
 
     def _on_message(self, message: SupervisorMessage) -> None:
-        """Handle the supervisor's message about a replica. `SupervisorMessage` lists the message types.
+        """Handle the supervisor's message about a replica.
 
-        `known` means that the supervisor declined a start request. The last branch handles `failed`.
+        `message.told` is "started", "ended", "known" (the supervisor declined the start request) or "failed" (the
+        process could not be started).
         """
         replica = self._replicas.get(message.name)
         if replica is None or replica.is_over:
@@ -420,6 +426,7 @@ class LocalRuntime:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def on_response(pids: dict[str, int]) -> None:
+            """Track the running replicas, whose `pids` are keyed by name, and report the others' exits by time."""
             earlier_count = len(self._reports)
             for name, key in names.items():
                 replica = self._replicas.get(name) or self._replica(key)
@@ -469,6 +476,7 @@ class LocalRuntime:
         replica.close()
         del self._replicas[replica.name]
         self._gpus.release(replica.name)
+        # After a daemon restart, a busy GPU may have been left out of the node's list. Report it now that it is free.
         if node := self._positions.after_exit(replica):
             self._report(InventoryReported((node,)))
         self._release_files(replica)
@@ -482,7 +490,10 @@ class LocalRuntime:
     async def stop_ranks(
         self, attempt: AttemptId, ranks: Sequence[int], grace_ms: int, reason: str, project: str = ""
     ) -> None:
-        """Begin to stop the given replicas, which get `grace_ms` to exit. `watch` reports their exits."""
+        """Begin to stop the given replicas, which get `grace_ms` to exit. `watch` reports their exits.
+
+        The task can read `reason` from its $FFD_STOP_FILE. This runtime does not need `project`.
+        """
         await self._supervisor.open()
         try:
             for rank in ranks:
