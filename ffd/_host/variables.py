@@ -19,7 +19,10 @@ _NOT_UTF8 = re.compile("[\ud800-\udfff]")
 
 
 def inheritable(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that a task may inherit."""
+    """Return the variables that a task may inherit.
+
+    Leave out invalid UTF-8, and the names in `WITHHELD`, such as ffd's own variables and the list of visible GPUs.
+    """
     return {
         name: value
         for name, value in environ.items()
@@ -28,9 +31,9 @@ def inheritable(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def slurm_settings(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that only an `sbatch` task inherits, such as SLURM_CLUSTERS and SLURM_MPI_TYPE.
+    """Return the Slurm settings in `environ`, such as SLURM_CLUSTERS. Only an `sbatch` task inherits them.
 
-    Inside a job there are none, because they cannot be told from the variables that describe that job.
+    Return nothing if `environ` belongs to a Slurm job, whose own SLURM_* variables cannot be told from settings.
     """
     if "SLURM_JOB_ID" in environ:
         return {}

@@ -143,16 +143,20 @@ class ProgramProcesses:
             self.note_sigterm()
 
     def terminate_rest(self) -> None:
-        """Send SIGTERM to what the program has left behind, after a stop that reached only its main process."""
+        """If the task is being stopped, send SIGTERM to the program's remaining processes, except `tee`.
+
+        Call this after the main process has exited, if only that process received the signal.
+        """
         if os.path.exists(self._stop_file):
             for process in self._stopping:
                 if not process.is_tee():
                     process.send(signal.SIGTERM)
 
     def is_stopping(self) -> bool:
-        """Return whether a process is still using the grace period.
+        """Return whether to keep waiting for the processes that were running when SIGTERM arrived.
 
-        Without a stop or a shutdown, the signal came from elsewhere, such as `kill 0`, and no SIGKILL will follow.
+        The wait ends when all have exited. It ends early unless a file from the runtime confirms a stop or a shutdown.
+        A SIGTERM from elsewhere, such as `kill 0`, is not followed by SIGKILL, so that wait might never end.
         """
         if not any(process.is_running() for process in self._stopping):
             return False
@@ -173,7 +177,10 @@ class ProgramProcesses:
             process.send(signal.SIGKILL)
 
     def _find(self) -> list[ProcessStat]:
-        """Return the program's process tree, including the orphans that are in its session or that were adopted."""
+        """Return the program's main process and its descendants, or nothing if /proc is unavailable.
+
+        A process whose parent has exited counts if it is in the program's session, or is now a child of this process.
+        """
         main = self._main
         if main is None:
             return []

@@ -19,7 +19,10 @@ def offer_copy_list(setup: Setup) -> None:
 
 
 def add_unchanged_copies(setup: Setup) -> None:
-    """Add the listed files that still have their checksum to `setup.copies`, which are removed at the end."""
+    """Mark the files listed in $_FFD_COPIES for deletion, unless the program has changed them.
+
+    They are added to `setup.copies`, which the task wrapper removes before it exits.
+    """
     try:
         with open(setup.env[VARIABLE], "rb") as file:
             lines = file.readlines()

@@ -88,14 +88,18 @@ def main(command: Sequence[str]) -> NoReturn:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     if code and failure_store is not None:
         failure_store.store(code)
-    if setup is not None and plan["shared"] is None:  # A pod's files are deleted with the pod.
+    # Only a pod has a list of `shared` directories. It needs no cleanup, because its files are deleted with it.
+    if setup is not None and plan["shared"] is None:
         shutil.rmtree(plan["scratch"], ignore_errors=True)
         setup.remove_copies()
     exit_as(code)
 
 
 def _pop_plan(env: dict[str, str]) -> Plan:
-    """Remove the plan from `env` and return it. Its JSON is split across FFD_STAGING_0, FFD_STAGING_1 and so on."""
+    """Remove the plan, which is the runtime's instructions to the wrapper, from `env` and return it.
+
+    Its JSON is split across FFD_STAGING_0, FFD_STAGING_1 and so on.
+    """
     parts = []
     for number in count():
         name = f"FFD_STAGING_{number}"
@@ -116,6 +120,9 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     """Run the setup steps and the program, then pass on its outputs and store its artifacts.
 
     Return the program's exit code, or -N if signal N ended it.
+
+    `setup.plan` says which features the task uses (see `Plan` for its keys). `cleanup` closes the helpers that run
+    beside the program. `failure_store` learns which artifacts to store if the attempt fails.
     """
     plan = setup.plan
     env = setup.env
@@ -123,7 +130,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     for step in STEPS:
         step(setup)
     artifacts: list[Artifact] = []
-    if plan["stored"]:
+    if plan["stored"]:  # the artifacts to upload
         from ffd._runner.artifacts.leftovers import Leftovers
         from ffd._runner.artifacts.store import locate_artifacts, store_artifacts
 
@@ -143,7 +150,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     _verify_checkpoint(setup, "after it was saved")
     reporter = _checkpoint_reporter(setup)
 
-    if "service" not in plan:
+    if "service" not in plan:  # A service starts without waiting for the other replicas.
         setup.daemon.wait_for_gang("ready")
     cleanup.enter_context(sending_keepalives(setup))
     with progress.watching(), reporting_checkpoints(setup), reporting_use(env, plan.get("reports_use", False)):
@@ -166,7 +173,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     # The program may have moved or replaced the link to its checkpoint directory.
     if code == 0 and not was_stopped:
         follow_moved_link(setup)
-    elif not save_replacement(setup):
+    elif not save_replacement(setup):  # A directory that replaced the link is saved for the next attempt.
         progress.check(has_ended=True)
     if setup.shared_inputs:
         setup.shared_inputs.finish(has_succeeded=code == 0)
@@ -251,6 +258,7 @@ def _run(
     processes: ProgramProcesses | None = None
 
     def on_signal(number: int, frame: object) -> None:
+        """Record a signal, and pass it on if `forwards_stop` is set. `pid` is 0 unless the program is running."""
         received.append(number)
         if number == signal.SIGTERM:
             failure_store.note_stop()
@@ -276,19 +284,19 @@ def _run(
             child, status = os.wait()
             if child == pid:
                 break
-        pid = 0
+        pid = 0  # The PID can now be reused, so `on_signal` must not signal it.
         code = os.waitstatus_to_exitcode(status)
         if forwards_stop:
             processes.terminate_rest()
         processes.note_exit(code)
         processes.wait()
     will_store_artifacts = bool(artifacts) and status == 0 and signal.SIGTERM not in received
-    wait_for_filters(will_store_artifacts)
+    wait_for_filters(will_store_artifacts)  # Commands such as `tee` may still be writing the program's output.
     # A pod gets SIGTERM from its stop hook and again from the kubelet. The second must not interrupt the steps that
     # keep a stopped program's checkpoint, exit status and last points.
     if signal.SIGTERM not in received:
         signal.signal(signal.SIGTERM, _raise_stopped)
-    if failure_store.has_killed:
+    if failure_store.has_killed:  # The wrapper killed the program after its grace period. Report an ordinary stop.
         code = -signal.SIGTERM
     was_stopped = signal.SIGTERM in received
     return code, was_stopped
@@ -309,7 +317,10 @@ def exit_as(code: int) -> NoReturn:
 
 
 def _pass_on_outputs(setup: Setup, output: str, last_values: list[str], has_succeeded: bool) -> str:
-    """Add the program's outputs and last metrics to the runtime's `output` file. Return what the program wrote."""
+    """Add the program's outputs and last metrics to the runtime's `output` file. Return what the program wrote.
+
+    If the runtime limits that file's size (`output_bytes`), the program has written to a temporary file instead.
+    """
     with failing_as("cannot pass on $FFD_OUTPUT"):
         content = _read_end(setup.env["FFD_OUTPUT"])
         if "output_bytes" in setup.plan:  # Otherwise, the program wrote to `output` directly.
@@ -319,7 +330,10 @@ def _pass_on_outputs(setup: Setup, output: str, last_values: list[str], has_succ
 
 
 def _leftover_warnings(artifacts: list[Artifact], leftovers: dict[str, Leftovers]) -> list[str]:
-    """Return a warning line for each artifact that contains files from another attempt."""
+    """Return a warning line for each artifact that contains files from another attempt.
+
+    The lines are for $FFD_OUTPUT. `+left` is the kind of warning, and `owner` identifies who left the files.
+    """
     lines = []
     for artifact in artifacts:
         owner = leftovers[artifact.name].finish()
@@ -340,7 +354,11 @@ def _has_artifact_in(directory: str, content: str) -> bool:
 
 
 def _write_setup_warnings(setup: Setup, output: str) -> None:
-    """Add warnings to the `output` file about the first edited input, and about an unsuitable version of uv."""
+    """Add warnings to the `output` file about an input that an upstream task edited, and an unsuitable version of uv.
+
+    A warning has the form of an artifact line with the value `+KIND DETAILS`. Only the first edited input is named, and
+    long values are cut, because a pod's outputs must fit in 4 KiB.
+    """
     if setup.edited_inputs:
         uri, editor = next(iter(setup.edited_inputs.items()))
         with failing_as("cannot write $FFD_OUTPUT"):

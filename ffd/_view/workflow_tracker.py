@@ -143,7 +143,10 @@ class WorkflowTracker:
         self.counts: dict[str, int] = {"waiting": len(self.rows)} if self.rows else {}
 
     def update_pages(self, tasks: Iterable[TaskPage]) -> None:
-        """Take the current definitions of the tasks. Call this before applying a `workflow.expanded` event."""
+        """Replace the tracker's task descriptions with `tasks`, freshly read from the daemon.
+
+        Call this before applying a `workflow.expanded` event, so that the tasks that it adds are known.
+        """
         for page in tasks:
             self._pages[page.name] = page
             if page.name in self.rows:

@@ -520,7 +520,7 @@ class Client(
             keep_checkpoints: If true, failed tasks resume from their checkpoints even if `document` changes them.
             continue_tasks: The tasks that run again from their checkpoints, even if they succeeded.
             item: The index of the only item of `task` to retry in a running workflow, or -1 for all failed items.
-            if_round: As for `cancel`.
+            if_round: If set, refuse unless this is the workflow's `round`: 1 plus its number of manual retries.
 
         Raises:
             Refusal: If the retry would discard results or checkpoints and `may_lose` is false (`conflict`).

@@ -48,8 +48,8 @@ class StorageCalls:
 
         Args:
             ref: A handle such as `train.3`, or an ID.
-            dry_run: Only check the request, and report what would stay.
-            if_round: If set, refuse unless the run is in this round.
+            dry_run: Only check the request, and report which files would be kept.
+            if_round: If set, refuse unless this is the run's `round`: 1 plus its number of manual retries.
         """
         request = retention_pb2.RemoveRequest(ref=ref, project=self._project, dry_run=dry_run, if_round=if_round)
         reply = await self._connection.call(RetentionStub, "Remove", request, answer_timeout_s=REMOVE_TIMEOUT_S)

@@ -146,7 +146,10 @@ class Runs:
         return self._finished_pages[key]
 
     async def _with_last_values(self, page: RunPage) -> RunPage:
-        """Add the final progress and resource use of a finished workflow's main task (see `RunPage.task`)."""
+        """Add the final progress and resource use of a finished workflow's main task (see `RunPage.task`).
+
+        The main task is the one that represents the workflow in the list, such as the task that made it fail.
+        """
         if best := await self._best_trial(page):
             page = replace(page, task=best.task, item=best.item, progress={best.output: best.value})
         if sum(page.counts.values()) > MAX_LOG_ITEMS:

@@ -29,16 +29,20 @@ class Commits:
     """
 
     def __init__(self, number: int) -> None:
+        """Start at commit `number`, the latest one in the store."""
         self.stepped = number
         self.durable = number
         self._is_storage_full = False
-        self._closed: FfdError | None = None
+        self._closed: FfdError | None = None  # the error for waiters once the leader term has ended
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()  # sorted by commit number
-        self._idle = asyncio.Event()
+        self._idle = asyncio.Event()  # set unless a worker thread is modifying the state
         self._idle.set()
 
     async def step_in_thread(self, step: Callable[[], T]) -> T:
-        """Run a long state update in a worker thread so that it does not block the event loop."""
+        """Run a long state update in a worker thread so that it does not block the event loop.
+
+        `_idle` is cleared meanwhile, which makes API handlers wait before they read the state.
+        """
         self._idle.clear()
         try:
             return await anyio.to_thread.run_sync(step)

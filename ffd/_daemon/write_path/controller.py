@@ -53,11 +53,12 @@ CLOSE_COMMIT_S = 10.0  # grace period for an in-flight commit when the leader te
 def _is_large_retry(entry: Entry) -> bool:
     """Return whether `entry` is a command to retry a finished workflow with over `MAX_INLINE_RETRY_TASKS` tasks.
 
-    Such a retry runs in a worker thread so that it does not block the event loop. A task with many instances counts
-    only once, because its instances are processed gradually.
+    Such a retry runs in a worker thread so that it does not block the event loop. A task with many items counts
+    only once, because its items are processed gradually.
     """
     if type(entry.given) is not Retry:
         return False
+    # The command carries the stored workflow. A large one has already been loaded into a `State`.
     loaded = entry.given.rows
     if not isinstance(loaded, State):
         return False
@@ -93,10 +94,10 @@ class BatchSizer:
     """
 
     def __init__(self, limit_count: int) -> None:
-        self._limit_count = limit_count
-        # Moving averages per step. Their ratio gives large batches more weight than a step's fixed costs.
+        self._limit_count = limit_count  # the configured maximum batch size
+        # Moving averages per step. `_inputs_ms / _count` estimates the CPU time of one input.
         self._count = 1.0
-        self._inputs_ms = 0.05
+        self._inputs_ms = 0.05  # a first guess, which measurements soon replace
         self._scheduler_ms = 0.0
 
     @property
@@ -154,9 +155,14 @@ class Controller:
         release: Callable[[Decision, Batch | None], None],
         on_silent_step: Callable[[], None] = lambda: None,
     ) -> None:
+        """Create the controller for the leader term `epoch`.
+
+        `parts` has the daemon's store, clock and settings. `release` is called to execute each decision once it is
+        durable. `on_silent_step` is called instead after a step with nothing to store, execute or answer.
+        """
         self.state = state
-        self.degraded = ""
-        self.suspects: list[Entry] = []
+        self.degraded = ""  # why commits are failing, if they are
+        self.suspects: list[Entry] = []  # the inputs of the current step, which stay here if the core raises
         self._is_storage_full = False
         self._deps = parts
         self._epoch = epoch
@@ -185,10 +191,10 @@ class Controller:
 
     def close(self, reason: FfdError) -> None:
         """Fail all unanswered requests with `reason` when the leader term ends."""
-        for prepared in self._unacknowledged:
+        for prepared in self._unacknowledged:  # processed, but not yet committed
             for entry in prepared.entries:
                 resolve_waiter(entry.waiter, reason)
-        for entry in self.suspects:
+        for entry in self.suspects:  # the batch on which the core raised an exception, if any
             resolve_waiter(entry.waiter, reason)
         self._commits.close(reason)
         if self._stall_alarm is not None:
@@ -211,7 +217,7 @@ class Controller:
         while True:
             size = self._batch_sizer._size_for(len(self._inbox))
             entries = await self._inbox.take(size, self._batch_sizer.min_inputs_while_busy, self._is_store_idle)
-            await self._deps.failpoints.reach("step.before")
+            await self._deps.failpoints.reach("step.before")  # Tests can inject a fault here.
             if any(map(_is_large_retry, entries)):
                 prepared = await self._commits.step_in_thread(partial(self.prepare, entries))
             else:
@@ -221,8 +227,8 @@ class Controller:
                 await self._inbox.wait_for_input()  # first, so that this task is not woken while it has nothing to do
                 await self._wait_for_free_slot()
             else:
-                self._on_silent_step()
-                await anyio.lowlevel.checkpoint()
+                self._on_silent_step()  # The step left nothing to store, execute or answer.
+                await anyio.lowlevel.checkpoint()  # Let other asyncio tasks run.
 
     def _is_store_idle(self) -> bool:
         """Return whether no write to the store is in progress or queued.
@@ -241,7 +247,7 @@ class Controller:
         await self._wait_for_free_slot()
 
     def _fill_slot(self, prepared: Prepared) -> None:
-        """Queue `prepared` for `commit_all`. The queue has a single slot, which must be free."""
+        """Queue the result of a step for `commit_all` to store. The previous result must have left the queue."""
         self._queued = prepared
         self._slot_filled.set()
 
@@ -254,7 +260,7 @@ class Controller:
         """Apply a batch of commands and reports to the in-memory state, and return the result to write to the store.
 
         Returns None if there is nothing to store, execute or send to clients. The commit's number is at least
-        `first_number`.
+        `first_number`, which lets a new leader skip the numbers of lost commits.
 
         An exception indicates a bug in ffd. The in-memory state is then unusable, and `self.suspects` holds the batch
         so that the input that triggered the bug can be found.
@@ -273,7 +279,7 @@ class Controller:
             inputs,
             now_ms,
             _has_backlog=len(self._inbox) > 0,
-            _may_schedule=self._deps.lifetime != "maintenance",
+            _may_schedule=self._deps.lifetime != "maintenance",  # A daemon started for maintenance starts no task.
             _on_scheduling=lambda: cpu_ms.append(self._cpu_ms()),
         )
         # An input's attachment returns records, such as an audit entry, that belong in the same commit.
@@ -285,7 +291,7 @@ class Controller:
         self.suspects = []
         step_ms = clock.monotonic_ms() - started_ms
 
-        if is_typical and not self.state.deferred_work:  # work on a large workflow would distort the estimate
+        if is_typical and not self.state.deferred_work:  # This step may itself have postponed work.
             step_cpu_ms = self._cpu_ms() - cpu_ms[0]
             scheduler_cpu_ms = cpu_ms[2] - cpu_ms[1]
             self._batch_sizer.took(len(entries), step_cpu_ms, scheduler_cpu_ms)
@@ -356,6 +362,7 @@ class Controller:
         """
         clock = self._deps.clock
         started_ms = clock.monotonic_ms()
+        # A timer reports an outage if the commit hangs. A timer that is left from an earlier commit is reused.
         self._stalls_at_ms = started_ms + STALL_MS
         if not self._stall_alarm:
             self._stall_alarm = clock.call_at(self._stalls_at_ms, self._on_stall)
@@ -370,7 +377,7 @@ class Controller:
 
     async def _try_commit(self, batch: Batch) -> bool:
         """Try once to commit `batch`. If the store is unavailable or full, record the reason and return False."""
-        self._committing.shield = True
+        self._committing.shield = True  # Cancelling this task must not interrupt the write.
         try:
             await self._deps.store.commit(batch)
             return True
@@ -386,7 +393,11 @@ class Controller:
         return False
 
     def _on_stall(self) -> None:
-        """Report a commit that hangs without an error. If the alarm was set for an earlier commit, set it again."""
+        """Report a store outage if the current commit has taken `STALL_MS`.
+
+        This is the callback of the timer that `_commit` sets. The timer is not cancelled when a commit ends. If a later
+        commit is in progress and still has time, set the timer again for that commit's deadline.
+        """
         self._stall_alarm = None
         if self._stalls_at_ms is None:
             return
@@ -401,7 +412,7 @@ class Controller:
         self._metrics.inputs.inc(input_count)
 
     def _record_commit(self, batch: Batch, commit_ms: float) -> None:
-        """Update the metrics after a successful commit, and leave degraded mode."""
+        """Update the metrics after a successful commit. If commits had been failing, resume normal operation."""
         self._backoff.reset()
         self._metrics.commit_s.observe(commit_ms / 1000)
         self._metrics.commits.inc()
@@ -436,6 +447,7 @@ class Controller:
         The actions go first because allocated GPUs stay idle until their tasks are launched.
         """
         self._unacknowledged.remove(prepared)
+        # Execute the effects and publish the events.
         self._release(prepared.decision, prepared.batch)
         self._inbox.wake()  # wake the step loop after the launcher so that launches run before the next step
         for index, answer in prepared.decision.answers:

@@ -54,11 +54,11 @@ class Inbox:
         self._commands: deque[Entry] = deque()
         self._usage = TeamUsage()  # the number of queued commands per team
         self._reports: deque[Entry] = deque()
-        self._filled = asyncio.Event()
-        self._not_full = asyncio.Event()
-        self._is_poked = False
-        self._command_error: FfdError | None = None
-        self._closed: FfdError | None = None
+        self._filled = asyncio.Event()  # wakes the controller when an input arrives
+        self._not_full = asyncio.Event()  # wakes the senders that wait for room in the report queue
+        self._is_poked = False  # whether an empty input from `poke` is queued
+        self._command_error: FfdError | None = None  # while set, commands fail with this error
+        self._closed: FfdError | None = None  # the error for all inputs once the leader term has ended
 
     def __len__(self) -> int:
         return len(self._commands) + len(self._reports)
@@ -68,8 +68,8 @@ class Inbox:
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         """Queue a command and return its response once the result is durable.
 
-        A queued command is executed even if the caller is cancelled. The records that `attachment` returns are written
-        in the same commit, whether the core accepts or rejects the command.
+        A queued command is executed even if the caller is cancelled. `attachment` is called with the core's response,
+        even a rejection, and returns records to write in the same commit, such as an audit entry.
 
         Raises:
             Refusal: The core rejected the command.
@@ -89,6 +89,7 @@ class Inbox:
         reason = self._closed or self._command_error
         if reason is not None:
             raise copy_of(reason)
+        # The queue may be full, or this team may have used up its share of it.
         if self._usage.room(_team(given), self._limit_count) <= 0:
             raise Unavailable(
                 f"the daemon is overloaded: {len(self._commands)} commands are already queued (limits.inbox_count)",
@@ -183,7 +184,7 @@ class Inbox:
             self._usage.add(_team(entry.given), -1)
         taken += _take_from(reports, most - len(taken))
         if self._is_poked and any(type(entry.given) is Poke for entry in taken):
-            self._is_poked = False
+            self._is_poked = False  # The empty input from `poke` has left the queue, so another may be added.
         self._not_full.set()
         return taken
 
@@ -222,7 +223,8 @@ def _team(given: AnyCommand | AnyReport) -> str:
 def _interleave_teams(queue: deque[Entry]) -> None:
     """Reorder the commands so that the teams take turns. For teams a and b, `a1 a2 a3 b1` becomes `a1 b1 a2 a3`.
 
-    Reordering stops at the first entry that `Inbox.write` has queued.
+    The queue can also hold changes to records, such as role grants (`Inbox.write`). Only the commands before the first
+    such change are reordered.
     """
     seen: Counter[str] = Counter()
 

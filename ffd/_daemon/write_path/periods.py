@@ -27,7 +27,7 @@ class Periods(msgspec.Struct, frozen=True):
     Attributes:
         success_ms: The period of successful workflows, or 0 to keep them forever.
         failure_ms: The period of failed and cancelled workflows, or 0 to keep them forever.
-        implied: Those of `PERIOD_NAMES` that apply although this daemon's settings do not state them.
+        implied: The names of the periods above that are in effect although the settings omit them.
     """
 
     success_ms: int = 0
@@ -79,7 +79,10 @@ def has_archive(settings: Settings) -> bool:
 
 
 def source_of(settings: Settings, previous: Source | None) -> Source:
-    """Return where a daemon's periods come from. `previous` is None if only earlier releases have led the database."""
+    """Return where this daemon's retention periods come from.
+
+    `previous` is the source that the database's last leader used, or None if no release since 0.5.0 has led it.
+    """
     if has_archive(settings) or stated_periods(settings).intersection(PERIOD_NAMES):
         return "settings"
     has_sign_on = "oidc" in settings.plugins and settings.plugins["oidc"].issuers

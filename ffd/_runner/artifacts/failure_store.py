@@ -63,7 +63,7 @@ class FailureStore:
 
     @contextmanager
     def watching(self, program: ProgramProcesses, artifacts: list[Artifact]) -> Iterator[None]:
-        """Select the artifacts to store on failure, for a block in which the program runs.
+        """Remember which `artifacts` have `store_on_failure`. Wait for the program inside this context manager.
 
         If there are any, a thread kills a program that exceeds its grace period, which leaves time for the upload.
         """

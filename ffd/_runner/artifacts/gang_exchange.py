@@ -132,7 +132,7 @@ def _assemble(
 
 
 def _reserve(reservation: room.Reservation, assembly: Assembly) -> str:
-    """Reserve the space for all replicas. Return why the artifact does not fit, or ""."""
+    """Reserve blob store space for the gang's merged artifact. Return "" on success, or why it does not fit."""
     try:
         reservation.require(assembly.size(), assembly.own_chunks())
     except Refusal as refusal:

@@ -34,7 +34,11 @@ OVERHEAD_DIVISOR = 2048  # allows 4 KiB for each chunk, for its digest in the ma
 
 
 def upload(setup: Setup, name: str, path: str, link: CheckpointLink | None, skipped: list[str]) -> Stored:
-    """Store this replica's files of the artifact `name`. Add the entries that cannot be stored to `skipped`."""
+    """Reserve space for the artifact `name`, and upload this replica's files at `path`.
+
+    `link` is the replica's symlink to the checkpoint directory, if it has one. Directory entries that cannot be stored
+    are added to `skipped`.
+    """
     root = link.resolve(path) if link else os.path.realpath(path)
     with transfer.file_errors("read", root), reserving(setup) as reservation:
         entries = transfer.scan_tree(root, link, skipped)
@@ -93,6 +97,8 @@ class Reservation:
         """Decide whether to store an artifact of `size` bytes without its checkpoint directory.
 
         Return that directory's path within the artifact if it is left out, or else "".
+
+        `root` is the artifact's real path. `link` is the replica's symlink to the checkpoint directory, if it has one.
         """
         setup = self._setup
         if link is None or name not in setup.plan.get("optional_checkpoint", ()):
@@ -151,8 +157,9 @@ class Reservation:
             seen.add(digest)
 
     def _ask(self, phase: str, size: int) -> dict[str, str]:
-        """Ask the daemon to reserve `size` more bytes, and return its answer. Repeat while the verdict is "busy".
+        """Ask the daemon to reserve `size` more bytes, and return its answer.
 
+        The answer's "verdict" is "granted" or "refused". While other uploads hold the space, wait and ask again.
         `phase` is "reserving" for a first try, or "requiring" if the upload cannot be made smaller.
         """
         self._has_asked = True

@@ -32,9 +32,10 @@ PART_CHARS = 400
 
 
 def wait_after_success(setup: Setup, paths: Sequence[str], started_s: float) -> None:
-    """Make refused uploads wait for space. Call this after the program has succeeded.
+    """Make later uploads wait, instead of failing at once, if the blob store refuses them.
 
-    `started_s` is the monotonic time at which the program started.
+    Call this after the program has succeeded. `paths` are the paths of its artifacts, and `started_s` is the monotonic
+    time at which it started.
     """
     volumes = setup.plan["shared"]
     latest_s = started_s + (setup.plan.get("run_s") or math.inf) - MARGIN_S

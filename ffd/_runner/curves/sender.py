@@ -25,9 +25,10 @@ CHECK_S = 1.0
 
 
 class Sender:
-    """The unsent points of one replica. `post` calls a route of the task API, and retries until the daemon answers.
+    """A buffer that sends one replica's metric points to the daemon.
 
-    Without `has_thread`, the caller uses `send_due` in place of `close`.
+    `post` calls a route of the task API, and retries until the daemon answers. With `has_thread`, a background thread
+    sends the points until `close`. Otherwise, the caller must send them with `send_due`.
     """
 
     def __init__(

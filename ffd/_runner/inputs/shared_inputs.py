@@ -18,7 +18,7 @@ MAX_SHARED_COUNT = 200  # further inputs of a replica are copied, because each l
 
 
 class SharingPlan(TypedDict):
-    """The part of the wrapper's plan for a task that has read-only inputs, and a place to keep them."""
+    """The runtime's instructions to the task wrapper: which inputs are read-only, and where to keep shared copies."""
 
     paths: list[str]  # the read-only ones among the plan's `inputs`
     directory: str  # the parent of the store
@@ -42,7 +42,11 @@ class SharedInputs:
             self._results.append(setup.checkpoint.path)
 
     def can_share(self, path: str) -> bool:
-        """Return whether an input is read-only, and does not overlap the files that must outlive the attempt."""
+        """Return whether the input at `path` can be a link to the machine's shared copy.
+
+        The input must be read-only. It must not overlap a result such as an artifact, because the shared copy can be
+        evicted. A replica shares at most `MAX_SHARED_COUNT` inputs.
+        """
         if len(self._entries) >= MAX_SHARED_COUNT:
             return False
         if path not in self._plan["paths"] and os.path.dirname(path) not in self._plan["paths"]:

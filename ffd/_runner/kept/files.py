@@ -80,7 +80,7 @@ def find_markers(directory: str, pattern: str) -> list[Marker]:
 
 
 def is_truncated(marker: Marker) -> bool:
-    """Return whether the marker is a JSON file that its program did not finish."""
+    """Return whether the file that marks a checkpoint as complete is a partly written JSON file."""
     if not marker.path.endswith(".json") or os.path.getsize(marker.path) > MAX_PARSED_BYTES:
         return False
     with open(marker.path, "rb") as file:

@@ -28,7 +28,10 @@ NO_LINKS = (errno.EXDEV, errno.EPERM, errno.EACCES, errno.EROFS, errno.ENOTSUP, 
 
 
 class Record(NamedTuple):
-    """A checkpoint as it is reported. See `ffd.core.model._KeptCheckpoint`."""
+    """A checkpoint's description, which is saved in `ID.json` and sent to the daemon.
+
+    See `ffd.core.model._KeptCheckpoint` for the fields.
+    """
 
     saved_at_ms: int
     step: int
@@ -74,11 +77,13 @@ def _is_same_mount(first: str, second: str) -> bool:
 
 
 class Keeper:
-    """The checkpoints of one task. One thread may scan while another one reads `records` and releases.
+    """The hard links that protect one task's checkpoints.
+
+    One thread may look for new checkpoints while another reads `records` and deletes links that are no longer needed.
 
     Attributes:
         records: The checkpoints that any attempt has found, by ID and oldest first.
-        held: Those that have links.
+        held: The checkpoints whose hard links still exist.
     """
 
     def __init__(self, directory: str, root: str, pattern: str, limit_bytes: int) -> None:
@@ -98,9 +103,8 @@ class Keeper:
     def scan(self, *, is_running: bool, old_ids: frozenset[str] = frozenset()) -> None:
         """Find new, complete checkpoints and protect them with hard links.
 
-        While the program runs, a checkpoint counts as complete only if it has not changed since the previous scan.
-
-        `old_ids` are the checkpoints that were there before the program started.
+        While the program `is_running`, a checkpoint counts as complete only if it is unchanged since the previous scan.
+        `old_ids` are the checkpoints from before the program started. They are kept too, and marked `is_rescan`.
         """
         previous, self._unsettled = self._unsettled, {}
         for marker in find_markers(self._directory, self._pattern):

@@ -127,7 +127,11 @@ class CheckpointReporter:
 
 
 def _watched_directory(setup: Setup) -> str:
-    """Return the checkpoint directory, under the path from which hard links can be made."""
+    """Return the checkpoint directory. Raise `StagingError` if it is not on a shared file system.
+
+    Hard links cannot cross mounts. If the runtime gives a second path to the directory, on the mount that holds the
+    links, return that path.
+    """
     path = setup.env["FFD_CHECKPOINT_DIR"]
     if "://" in path or not setup.is_shared(os.path.realpath(path)):
         hint = "set `checkpoint.path` to a directory on shared storage"

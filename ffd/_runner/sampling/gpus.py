@@ -22,7 +22,7 @@ Json = dict[str, Any]
 
 
 def reader_command(uuids: Sequence[str]) -> list[str]:
-    """Return the command that runs the `nvml` program."""
+    """Return the command that samples the GPUs with these UUIDs, or all accessible GPUs if `uuids` is empty."""
     return [sys.executable, "-I", "-S", "-c", START, str(Path(__file__).parents[3]), *uuids]
 
 

@@ -32,9 +32,10 @@ def upstream_checksums(live: LiveWorkflow, task: Task, upstream: list[str]) -> d
 
 
 def _uncovered_tasks(live: LiveWorkflow, task: Task, upstream: list[str]) -> list[str]:
-    """Return the tasks in `task.written_needs`, and in their sub-workflows, that the cache key does not cover yet.
+    """Return the dependencies of `task` whose rerun would not change its cache key.
 
-    The key covers the tasks in `upstream`, and the tasks whose rerun would change their results.
+    Start with the tasks that the author listed under `needs`, and the tasks of their sub-workflows. Leave out
+    `upstream`, the tasks that the key depends on, and the tasks that it depends on through them.
     """
     written = set(task.written_needs)
     names = set(written)

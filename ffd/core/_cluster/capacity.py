@@ -393,12 +393,12 @@ def _name_of(node_capacity: NodeCapacity) -> str:
 
 
 class PlacingRoles:
-    """A context for placing a gang's roles one by one, in which all roles can use the same GPUs.
+    """A context manager that keeps the same GPUs available while a gang's roles are placed one by one.
 
-    GPUs that programs outside ffd fill normally count as free only while ffd uses no GPU of their node. Without this
-    context, placing the first role would hide these GPUs from the other roles.
+    A GPU that is filled by a program outside ffd normally counts as free only while ffd uses no GPU of its node.
+    Placing the first role would therefore hide that GPU from the other roles.
 
-    Allocations within it must be undone before it ends, so that the cached fit counts are right again.
+    Undo all allocations before leaving the context. Otherwise, the cached numbers of replicas that fit are wrong.
     """
 
     def __init__(self, space: ClusterCapacity) -> None:

@@ -94,7 +94,7 @@ def _preferred_millis(node: Node, free: list[int], request: Resources) -> list[i
 
 
 def _choose_whole(node: Node, free: list[int], count: int) -> tuple[int, ...]:
-    """Choose `count` of the free GPUs, with as few filled ones as possible."""
+    """Return the indices of `count` unallocated GPUs, avoiding the GPUs that other programs fill if possible."""
     if not node.filled_gpus:
         return choose_numa_local(free, node.numa, count)
     unfilled = [index for index in free if index not in node.filled_gpus]

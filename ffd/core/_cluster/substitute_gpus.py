@@ -28,14 +28,17 @@ def leaves_model_open(task: Task) -> bool:
 
 
 def is_one_node_job(task: Task, fit: BatchFit) -> bool:
-    """Return whether the task's batch job always has one node. Several nodes could have different GPU models."""
+    """Return whether the task's batch job always has one node in `fit.pool`, the node pool chosen for the task.
+
+    A job with several nodes could get a mix of GPU models.
+    """
     if task.gang.min_replicas:
         return False
     return task.gang.replicas == 1 or len(pack(fit.pool.node, ask_of(task), fit.gang)) == 1
 
 
 def is_other_model(model: str, fit: BatchFit) -> bool:
-    """Return whether a GPU model is known to differ from the usual one."""
+    """Return whether `model` is known to differ from the GPU model of `fit.pool`, the task's node pool."""
     usual = fit.pool.node.gpu_type
     return bool(model and usual) and model != usual
 

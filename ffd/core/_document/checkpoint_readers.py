@@ -71,7 +71,11 @@ def _check_producer(task: Task, path: Path, faults: Diagnostics) -> None:
 
 
 def _can_follow(task: Task, producer: str, uses: list[tuple[str, str]], path: Path, faults: Diagnostics) -> bool:
-    """Return whether the task can start before `producer` ends. Warn if it fans out over the checkpoints but cannot."""
+    """Return whether the task can process each checkpoint of `producer` while `producer` still runs.
+
+    Its `foreach` must be the list of these checkpoints. Warn if it is, but something else makes the task wait. `uses`
+    has (reading task, attribute) for each reference to `tasks.PRODUCER` in the file.
+    """
     variable = f"tasks.{producer}.checkpoints"
     if not isinstance(task.foreach, Template) or task.foreach.parts[1].strip() != variable:
         return False

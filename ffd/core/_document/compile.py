@@ -50,6 +50,7 @@ from ffd.core._document.volumes import read_volume
 from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
 
 PROJECT_LEVELS = 8
+_DEFAULT_PRIORITY = 500
 
 
 def compile_document(
@@ -70,7 +71,7 @@ def compile_document(
         default_name: The workflow name to use if the file has no `name`.
         given: The submitted parameter values.
         place: The file's path and the sub-workflow files available to it.
-        checkpoint: Called often during the work. An exception that it raises is passed on to the caller.
+        checkpoint: Called often, so that the caller can interrupt the compilation by raising an exception.
     """
     limits = limits or DocumentLimits()
     faults = Diagnostics(locate or Nowhere(), limits.faults_count)
@@ -80,7 +81,7 @@ def compile_document(
     try:
         return compiler.run(default_name)
     except LimitExceeded as error:
-        faults = Diagnostics(compiler.locate, 1)
+        faults = Diagnostics(compiler.locate, 1)  # Drop the earlier errors, and report only this one.
         faults.add(error.path, error.message, hint=error.hint, code="limit", key=True)
         return Compiled(None, faults.sorted())
 
@@ -101,7 +102,7 @@ def compile_raw(
     locate = locate or Nowhere()
     compiler = _Compiler(None, Diagnostics(locate, 1, is_strict=True), limits, locate)
     try:
-        if raw.storage is not UNSET:
+        if raw.storage is not UNSET:  # Every task gets a copy of `storage`, which counts toward the size limit.
             tasks_count = sum(len(group) for group in (raw.tasks, raw.finally_, raw.on_exit) if group is not UNSET)
             compiler.budget.add("expanded_bytes", len(msgspec.json.encode(raw.storage)) * tasks_count)
         return compiler.build(raw, default_name)
@@ -114,7 +115,7 @@ def check_task_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -
 
     Call this first to avoid computing source positions for an oversized file.
     """
-    faults = Diagnostics(locate, 1)
+    faults = Diagnostics(locate, 1)  # holds at most one error
     compiler = _Compiler(None, faults, limits, locate)
     groups = (raw.tasks, raw.finally_, raw.on_exit)
     compiler.too_many_tasks(sum(len(group) for group in groups if group is not UNSET))
@@ -138,18 +139,21 @@ class _Compiler:
         place: Place | None = None,
         budget: Budget | None = None,
     ) -> None:
-        self.mapping = mapping
-        self.faults = faults
+        self.mapping = mapping  # the parsed file, or None if it was decoded directly into a `RawDocument`
+        self.faults = faults  # collects errors and warnings
         self.limits = limits
-        self.locate = locate
-        self.given = given or Given()
-        self.place = place or Place(Library())
-        self.budget = budget or Budget(limits)
-        self.by_params = False
-        self.main_code: MainCode | None = None
+        self.locate = locate  # finds source positions
+        self.given = given or Given()  # the submitted parameter values
+        self.place = place or Place(Library())  # the file's path, and the files that it can include
+        self.budget = budget or Budget(limits)  # limits the total size of all files
+        self.by_params = False  # whether the result can depend on `given`
+        self.main_code: MainCode | None = None  # the main file's `code` field
 
     def run(self, default_name: str) -> Compiled:
-        """Compile the file and collect its errors. `LimitExceeded` is left to the caller, since it ends all files."""
+        """Compile the file and collect its errors.
+
+        `LimitExceeded` is not caught, because it must also stop the compilation of the files that include this one.
+        """
         faults = self.faults
         spec = None
         try:
@@ -157,7 +161,7 @@ class _Compiler:
         except RecursionError:
             faults.add((), "the workflow file is nested too deeply", code="limit")
         except TooManyErrors:
-            pass
+            pass  # `faults` is full, and its errors are returned below.
         if len(faults):
             spec = None
         return Compiled(spec, faults.sorted(), faults.sorted_warnings(), self.by_params)
@@ -174,12 +178,13 @@ class _Compiler:
         groups = [self.mapping.get(group) for group in ("tasks", "finally", "on_exit")]
         if self.too_many_tasks(sum(len(group) for group in groups if isinstance(group, dict))):
             return None
-        if not self.place.trail:  # Count everything once, starting from the main file.
+        is_main_file = not self.place.trail
+        if is_main_file:  # Check the size limits once, for this file and all that it includes.
             self.budget.add("expanded_bytes", self.budget.document_size(self.mapping))
             count_subworkflows(self.mapping, self.given, self.place, self.budget)
         evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits, self.budget)
         self.mapping = evaluator.evaluate_document()
-        self.by_params = evaluator.has_expressions
+        self.by_params = evaluator.has_expressions  # The result can then depend on the submitted parameters.
         raw = read_document(self._merged(), self.faults)
         if raw is None:
             return None
@@ -187,7 +192,8 @@ class _Compiler:
 
     def build(self, raw: RawDocument, default_name: str) -> Spec | None:
         """Compile a decoded file: read the tasks, check the graph and the expressions, and inline sub-workflows."""
-        finals = self._finals(raw)
+        is_main_file = not self.place.trail
+        finals = self._finals(raw)  # the tasks under `finally`
         if self.too_many_tasks(len(raw.tasks) + len(finals)):
             return None
         known = self._task_names(raw, finals)
@@ -196,7 +202,8 @@ class _Compiler:
         reader.has_code = raw.code is not UNSET
         tasks = self._read_tasks(raw.tasks, ("tasks",), reader)
         final_tasks = self._read_tasks(finals, self._final_path(raw), reader)
-        reader.texts._check_count()
+        reader.texts._check_count()  # the limit on expressions
+        # Warn about failures that another task handles, but that would still fail the workflow.
         reader.check_failures(raw.tasks, ("tasks",))
         reader.check_failures(finals, self._final_path(raw))
         if reader.edges_count > self.limits.edges_count:
@@ -205,11 +212,12 @@ class _Compiler:
             return None
         check_cycles(tasks, ("tasks",), self.faults)
         check_cycles(final_tasks, self._final_path(raw), self.faults)
+        # Warn about tasks that need both the success and the failure of the same task.
         check_joins(tasks, ("tasks",), self.faults)
         check_joins(final_tasks, self._final_path(raw), self.faults)
         check_staging(tasks, final_tasks, self._final_path(raw), self.faults)
         code = None if raw.code is UNSET else read_code(raw.code, self.faults)
-        if code is not None and self.place.trail:
+        if code is not None and not is_main_file:
             check_subworkflow_code(code, self.place.file, self.main_code, self.faults)
         elif code is not None:
             self.main_code = MainCode.of(code, self.place.file)
@@ -218,6 +226,7 @@ class _Compiler:
         results = ResultReader({} if raw.outputs is UNSET else raw.outputs, self.faults, self.limits)
         # A site is an expression together with its place in the file.
         sites = [*reader.texts.sites, *results.sites]
+        # Mark the tasks that run for each of another task's checkpoints.
         tasks = link_readers(tasks, sites, ("tasks",), self.faults)
         final_tasks = link_readers(final_tasks, sites, self._final_path(raw), self.faults)
         subworkflow_reader = self._subworkflow_reader(raw, finals, params)
@@ -232,13 +241,13 @@ class _Compiler:
         self._check_header(raw, reader.texts)
         check_expressions(spec, reader.texts.sites, self.faults, self.limits)
         with_results = results.add_to(spec)
-        if self.place.trail:  # The results of a main workflow are only checked.
+        if not is_main_file:  # Only a parent workflow can read the top-level `outputs`.
             spec = with_results
         if subworkflow_reader is not None and not len(self.faults):
             subworkflow_reader.check_deferred_params(spec, subworkflows)
         if subworkflows and not len(self.faults):
             spec = inline_subworkflows(spec, subworkflows, self.faults, self.limits, self.budget)
-        if not self.place.trail and not len(self.faults):
+        if is_main_file and not len(self.faults):
             # Resolving Python environments can add tasks, so the limit on tasks is checked again.
             spec = add_resolvers(spec)
             self.too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
@@ -265,7 +274,7 @@ class _Compiler:
         Also report an error for each task in `finals`, the `finally` section, that has `use`.
         """
         for name, task in finals.items():
-            if task.use is UNSET or task.roles is not UNSET:
+            if task.use is UNSET or task.roles is not UNSET:  # `use` beside `roles` gets its own error.
                 continue
             hint = "copy the sub-workflow's tasks here, or move this task to `tasks`"
             message = "`use` is not allowed under `finally`"
@@ -284,6 +293,10 @@ class _Compiler:
         )
 
     def _compile_subworkflow(self, document: Document, given: Given) -> Compiled:
+        """Compile an included file with the parameter values `given`.
+
+        The file gets its own list of errors, but shares the size limits and the `code` field of the main file.
+        """
         text = document.text
         if text.mapping is None and text.faults:
             return Compiled(None)  # Parsing failed, and the caller reports the parser's errors.
@@ -310,7 +323,8 @@ class _Compiler:
                 message = f"`{field}` is not allowed in `defaults`: set it on individual tasks"
                 self.faults.add(("defaults", field), message, key=True)
         merged = {key: value for key, value in mapping.items() if key != "defaults"}
-        if len(self.faults) > errors_before or raw is None or not isinstance(defaults, dict):
+        are_defaults_invalid = len(self.faults) > errors_before or raw is None
+        if are_defaults_invalid or not isinstance(defaults, dict):
             return merged
         for group in ("tasks", "finally", "on_exit"):
             if isinstance(mapping.get(group), dict):
@@ -321,8 +335,10 @@ class _Compiler:
     def _origin(self, path: Path) -> Path:
         """Return where a task's value was written: under `defaults` if it is inherited, or else at `path`."""
         # A path is (section, task, field, ...). A task can inherit a whole field, or a single key within a field.
+        # The task does not have the field at all:
         if len(path) > 2 and path[0] in ("tasks", "finally", "on_exit") and not has_path(self.mapping, path[:3]):
             return ("defaults", *path[2:])
+        # The task has the field, but only `defaults` has this key:
         if len(path) > 3 and not has_path(self.mapping, path) and has_path(self.mapping, ("defaults", *path[2:])):
             return ("defaults", *path[2:])
         return path
@@ -355,13 +371,14 @@ class _Compiler:
 
         The result includes invalid tasks, so that depending on one does not cause an extra "unknown task" error.
         """
+        # Prefer the file as written, because `tasks` can lack the entries that could not be decoded.
         section = self.mapping.get(group) if isinstance(self.mapping, dict) else None
         if isinstance(section, dict):
             names = [name for name in section if isinstance(name, str)]
         else:
             names = list(tasks)
         for name in names:
-            if not NAME.fullmatch(name):
+            if not NAME.fullmatch(name):  # `check_name` only supplies the error message.
                 try:
                     check_name(name, "task")
                 except InvalidScalar as error:
@@ -369,12 +386,13 @@ class _Compiler:
         return names
 
     def _read_tasks(self, tasks: dict[str, RawTask], path: Path, reader: TaskReader) -> tuple[Task, ...]:
+        """Compile the tasks of the section at `path`, such as `tasks` or `finally`."""
         lines = self.locate.lines(path)
         compiled = []
         checkpoint = self.budget.checkpoint
         roles = RoleReader(reader, self.budget)
         for name, raw in tasks.items():
-            checkpoint()
+            checkpoint()  # The caller can interrupt a long compilation here.
             read = reader.read if raw.roles is UNSET else roles.read
             compiled.append(read(name, raw, (*path, name), lines.get(name, 0)))
         return tuple(compiled)
@@ -389,6 +407,7 @@ class _Compiler:
         finals: tuple[Task, ...],
         params: tuple[Param, ...],
     ) -> Spec:
+        """Combine the compiled tasks and parameters with the file's top-level fields. A limit of 0 means none."""
         success_ms, failure_ms = self._ttl(raw)
         return Spec(
             name=self._name(raw, default_name),
@@ -397,14 +416,14 @@ class _Compiler:
             description="" if raw.description is UNSET else raw.description,
             labels=self._labels(raw),
             project="" if raw.project is UNSET else self._project(raw.project),
-            priority=500 if raw.priority is UNSET else raw.priority,
+            priority=_DEFAULT_PRIORITY if raw.priority is UNSET else raw.priority,
             params=params,
             max_parallel=0 if raw.max_parallel is UNSET else raw.max_parallel,
             fail_fast=raw.fail_fast is not False,
             timeout_ms=0 if raw.timeout is UNSET else self._duration(raw.timeout, ("timeout",)),
             ttl_success_ms=success_ms,
             ttl_failure_ms=failure_ms,
-            rules=SEMANTICS_VERSION,
+            rules=SEMANTICS_VERSION,  # records which version of ffd's rules the workflow was compiled for
             code=self.main_code.code if self.main_code else None,
         )
 

@@ -162,7 +162,7 @@ class RawVolume(Raw, frozen=True, gc=False):
 
 
 class RawInput(Raw, frozen=True, gc=False):
-    """An input with options. A URI or a list of URIs is short for `uri`."""
+    """An input with options. If you need no options, write just the URI or the list of URIs."""
 
     uri: str | list[str]
     read_only: bool | UnsetType = UNSET

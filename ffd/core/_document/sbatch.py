@@ -35,7 +35,10 @@ EXCLUDED_FIELDS: Final = {
 
 
 def as_sbatch_task(task: Task, raw: RawTask, path: Path, faults: Diagnostics) -> Task:
-    """Report the fields that conflict with `sbatch`, and add those that it implies."""
+    """Return `task` with the environment and resource request that every `sbatch` task has.
+
+    `raw` is the task as written. Add errors to `faults` for invalid arguments, and fields that conflict with `sbatch`.
+    """
     if not task.argv:
         faults.add((*path, "sbatch"), "expected the arguments of sbatch, such as [job.sh], got an empty list")
     elif task.argv[0] == "sbatch":

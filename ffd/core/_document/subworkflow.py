@@ -438,12 +438,12 @@ def _output_types(subworkflow: Subworkflow) -> dict[str, OutputType]:
 
 
 def _declared_results(children: list[Child], producers: Mapping[str, list[Task]]) -> dict[str, OutputType]:
-    """Return the types of the results that a sub-workflow declares in its top-level `outputs`.
+    """Return the type of each entry in a sub-workflow's top-level `outputs`.
 
-    `children` are the sub-workflow's copies, and `producers` maps an output's name to the tasks that have it. Omit a
-    result that merely repeats the only task output of the same name, which the parent can read anyway.
+    Omit an entry such as `loss: ${{ tasks.fit.outputs.loss }}` if only `fit` has a `loss`. The parent can read that
+    output anyway, so declaring it must not change the compiled tasks or their cache keys.
 
-    Declaring such a result therefore changes neither the compiled tasks nor their cache keys.
+    `children` are the sub-workflow's copies. `producers` maps an output's name to the tasks that have it.
     """
     types: dict[str, OutputType] = {}
     for key, result in children[0].spec.results.items():

@@ -132,9 +132,10 @@ def searched_results(subworkflow: Subworkflow) -> dict[str, _Result]:
 
 
 def with_searched_results(subworkflow: Subworkflow) -> Subworkflow:
-    """Return the sub-workflow as if its top-level `outputs` listed each output that only one of its tasks has.
+    """Return the sub-workflow with its tasks' outputs added to its top-level `outputs`.
 
-    An expression then reads such an output through one variable, instead of one per copy of the sub-workflow.
+    An output is added only if exactly one task has it. This shortens the parent's expressions in a fan-out: reading a
+    declared output takes one reference, whereas an undeclared output takes one for each copy of the sub-workflow.
     """
     searched = searched_results(subworkflow)
     added = {key: each for key, each in searched.items() if len(subworkflow.outputs[key.partition(".")[0]]) == 1}
@@ -236,10 +237,10 @@ def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagno
 
 
 def _inline_within_limits(spec: Spec, used: Mapping[str, Subworkflow], budget: Budget) -> Spec:
-    """Inline the sub-workflows.
+    """Inline the sub-workflows in `used`, which maps the name of each task with `use` to its sub-workflow.
 
-    Reading an output normally takes one variable for each copy. If that makes an expression too large, declare the
-    outputs as results, which take one variable in all, and try again.
+    An expression that reads an undeclared output grows with the number of copies of the sub-workflow. If it gets too
+    large, add such outputs to the sub-workflow's top-level `outputs`, which avoids the growth, and try again.
     """
     totals = budget.totals.copy()
     try:
@@ -521,7 +522,10 @@ def map_copy_expressions(copy: SubworkflowCopy, rewrite: Callable[[str], str]) -
 
 
 def map_data(value: Any, rewrite: Callable[[str], str]) -> Any:
-    """Apply `rewrite` to each expression in nested dicts and lists, where `{"$cel": parts}` holds expressions."""
+    """Return a copy of nested dicts and lists, with `rewrite` applied to each expression.
+
+    A string with expressions is stored as `{"$cel": parts}`, where `parts` alternates literal text and expressions.
+    """
     if isinstance(value, dict):
         if set(value) == {"$cel"}:
             return {"$cel": _map_parts(value["$cel"], rewrite)}

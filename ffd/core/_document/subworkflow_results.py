@@ -39,7 +39,8 @@ class ResultReader:
     """A compiler for the `outputs` of one workflow file.
 
     Attributes:
-        sites: The expression of each result, with the `uri` in place of each whole artifact.
+        sites: The expression of each result, with its place in the file. A reference to an artifact, such as
+            `tasks.fit.artifacts.weights`, has `.uri` appended.
     """
 
     def __init__(self, outputs: Mapping[str, str], faults: Diagnostics, limits: DocumentLimits) -> None:
@@ -105,7 +106,11 @@ class ResultReader:
 
 
 def _with_field(source: str, field: str) -> str:
-    """Replace each whole artifact in an expression with its `field`, or with its JSON object if `field` is empty."""
+    """Append `.field` to each reference to an artifact that selects no field, in the expression `source`.
+
+    With "uri", `tasks.fit.artifacts.model` becomes `tasks.fit.artifacts.model.uri`. With "", it becomes
+    `tasks.fit.outputs.model`, the artifact's JSON object.
+    """
 
     def substitute(match: re.Match[str]) -> str:
         if not match["owner"]:
