@@ -25,7 +25,10 @@ _ITEM_VARIABLES: Final = ("item", "matrix.")
 
 
 def is_late(variables: Iterable[str], given: Given) -> bool:
-    """Return whether one of the variables has no value until run time."""
+    """Return whether one of the variables has no value until run time.
+
+    These are `tasks.*`, `run.*`, and the parameters in `given.later`, which a parent workflow supplies at run time.
+    """
     return any(name.startswith(("tasks.", "run.")) or name[len("params.") :] in given.later for name in variables)
 
 
@@ -49,6 +52,8 @@ def item_arguments(task: Task, given: Given) -> dict[str, Any]:
     """Return the entries of `with` that read the `foreach` item, and nothing else that is only known at run time.
 
     The result is empty if the `foreach` list is already known at submission.
+
+    `given` holds the parameters of the workflow that contains `task`.
     """
     arguments: dict[str, Any] = {}
     if not is_computed(task, given):
@@ -61,7 +66,11 @@ def item_arguments(task: Task, given: Given) -> dict[str, Any]:
 
 
 def as_template(child: Child, task: Task, given: Given) -> Child:
-    """Turn the only copy of the sub-workflow that `task` uses into its template."""
+    """Turn `child`, the compiled sub-workflow that `task` uses, into a template.
+
+    Values that depend on the `foreach` item become parameters, which each copy sets. `given` holds the parameters of
+    the workflow that contains `task`.
+    """
     assert isinstance(task.foreach, Template)
     declared = {param.name: param for param in child.spec.params}
     arguments = item_arguments(task, given)

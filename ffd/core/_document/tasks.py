@@ -95,7 +95,7 @@ class TaskReader:
     ) -> None:
         self.faults = faults
         self.limits = limits
-        self.known = known
+        self.known = known  # Maps each task name to whether the task is under `finally`.
         self.texts = TextReader(faults, limits)
         self.edges_count = 0
         self.has_code = False  # Whether the workflow file has `code`.
@@ -107,7 +107,7 @@ class TaskReader:
 
     def read(self, name: str, raw: RawTask, path: Path, line: int) -> Task:
         """Compile one task. An invalid field is reported and left at its default instead of raising an exception."""
-        first_site = len(self.texts.sites)
+        first_site = len(self.texts.sites)  # The expressions from this index on will belong to this task.
         when = "" if raw.when is UNSET else self._when(name, raw.when, path)
         foreach = None if raw.foreach is UNSET else self._foreach(name, raw.foreach, (*path, "foreach"))
         matrix = _EMPTY if raw.matrix is UNSET else self._matrix(raw.matrix, (*path, "matrix"))
@@ -128,8 +128,8 @@ class TaskReader:
         if foreach is not None or matrix:
             self._check_fanout(foreach, matrix, path)
             if raw.artifacts is not UNSET:
-                is_private = self.has_code or raw.inputs is not UNSET
-                warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts, is_private)
+                has_own_dir = self.has_code or raw.inputs is not UNSET
+                warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts, has_own_dir)
         elif raw.max_parallel is not UNSET:
             self._warn_max_parallel((*path, "max_parallel"))
         is_plain = raw.resources is UNSET and raw.gang is UNSET
@@ -210,6 +210,7 @@ class TaskReader:
             resources = replace(resources, gpu_types=())
         if resources.is_cpu_only and raw.env is not UNSET and "CUDA_VISIBLE_DEVICES" in raw.env:
             # The variable overrides `gpus: 0`, unless it is inherited from `defaults` or from a gang role's task.
+            # A value from the role's task has a shorter path in the file than the role's own `gpus`.
             written_at = self.faults.origin((*path, "env", "CUDA_VISIBLE_DEVICES"))
             if written_at[0] != "defaults" and len(written_at) >= len(self.faults.origin((*path, "resources", "gpus"))):
                 resources = replace(resources, is_cpu_only=False)
@@ -256,7 +257,7 @@ class TaskReader:
             if "sbatch" in actions:
                 message = f"`sbatch` takes the place of the task's program, got {field_names}"
             self.faults.add((*path, actions[1]), message, key=True)
-        elif not self.faults.touches(path):
+        elif not self.faults.touches(path):  # An earlier error in this task may explain the missing field.
             hint = "add `run:` with a shell script, or `command:` with a list of arguments"
             self.faults.add(path, "the task has nothing to run", hint=hint, code="no_action", key=True)
 
@@ -277,7 +278,7 @@ class TaskReader:
             return "true" if value else "false"
         source = self.texts.expression(value, (*path, "when"))
         if source:
-            self.texts.sites.append(Site(name, (*path, "when"), source, "bool", True))
+            self.texts.sites.append(Site(name, (*path, "when"), source, expect="bool", once=True))
         return source
 
     def _foreach(self, name: str, value: list[Any] | str, path: Path) -> tuple[Any, ...] | Template | None:
@@ -285,8 +286,8 @@ class TaskReader:
         if isinstance(value, str):
             source = self.texts.expression(value, path)
             if source:
-                self.texts.sites.append(Site(name, path, source, "list", True))
-            return Template(("", source, ""))
+                self.texts.sites.append(Site(name, path, source, expect="list", once=True))
+            return Template(("", source, ""))  # No literal text surrounds the expression.
         return self._literal_list(value, path)
 
     def _literal_list(self, values: list[Any], path: Path) -> tuple[Any, ...]:
@@ -359,7 +360,8 @@ class TaskReader:
 
     def _cache(self, name: str, value: bool | RawCache, path: Path) -> Cache | None:
         """Compile `cache`. Return None for a task under `finally`, which is never cached."""
-        if not self.known.get(name):
+        is_under_finally = self.known.get(name)
+        if not is_under_finally:
             return read_cache(name, value, path, self.texts)
         if value is not False and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
             self.faults.add(path, "`cache` is not allowed under `finally`, because those tasks always run", key=True)
@@ -367,7 +369,8 @@ class TaskReader:
 
     def _approve(self, name: str, value: list[str], path: Path) -> tuple[str, ...]:
         """Validate and return the distinct approvers. A task under `finally` cannot have any."""
-        if self.known.get(name):
+        is_under_finally = self.known.get(name)
+        if is_under_finally:
             if value and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
                 self.faults.add(
                     path, "`approve` is not allowed under `finally`, because those tasks always run", key=True
@@ -473,14 +476,17 @@ class TaskReader:
     def _edges(
         self, name: str, raw: list[str] | dict[str, NeedOutcome] | UnsetType, path: Path, first_site: int
     ) -> tuple[Need, ...]:
-        """Return the task's declared dependencies, followed by those inferred from expressions, without duplicates."""
+        """Return the task's declared dependencies, followed by those inferred from expressions, without duplicates.
+
+        `raw` is the task's `needs`. Its expressions start at the index `first_site` of `texts.sites`.
+        """
         if first_site == len(self.texts.sites):  # Fast path for a task without expressions.
             if raw is UNSET:
                 return ()
             if (
                 isinstance(raw, list)
                 and len(raw) == 1
-                and self.known.get(raw[0]) is self.known[name]
+                and self.known.get(raw[0]) is self.known[name]  # Both are main tasks, or both `finally` tasks.
                 and raw[0] != name
             ):
                 self.edges_count += 1
@@ -507,7 +513,8 @@ class TaskReader:
         Return () if no key can use them, because the task has neither `cache` nor an expression that it could pass to a
         cached sub-workflow.
         """
-        if raw.needs is UNSET or (raw.cache is UNSET and first_site == len(self.texts.sites)):
+        has_expressions = first_site != len(self.texts.sites)
+        if raw.needs is UNSET or (raw.cache is UNSET and not has_expressions):
             return ()
         return tuple(raw.needs)
 
@@ -530,22 +537,22 @@ class TaskReader:
                 self.faults.add((*path, name), message, hint=hint, code="failure", key=True, warning=True)
 
     def _check_needs(self, name: str, raw: Any, path: Path) -> None:
-        """Report each entry of `needs` that is unknown, names the task itself, or is in the other section."""
-        is_final = self.known[name]
+        """Report each entry of `needs` that is unknown, names the task itself, or links a main and a `finally` task."""
+        in_finally = self.known[name]
         for index, parent in enumerate(raw):
-            final_parent = self.known.get(parent)
-            if final_parent is is_final and parent != name:
+            parent_in_finally = self.known.get(parent)
+            if parent_in_finally is in_finally and parent != name:
                 continue
             need_path = (*path, "needs", parent if isinstance(raw, dict) else index)
             is_key = isinstance(raw, dict)
-            if final_parent is None:
+            if parent_in_finally is None:
                 message = f"unknown task {quote(parent)}"
                 self.faults.add(
                     need_path, message, hint=partial(nearest, parent, self.known), code="unknown_task", key=is_key
                 )
             elif parent == name:
                 self.faults.add(need_path, f"task `{name}` cannot depend on itself", code="cycle", key=is_key)
-            elif is_final:
+            elif in_finally:
                 message = f"remove `{parent}` from `needs`: tasks under `finally` already run after all main tasks"
                 self.faults.add(need_path, message, key=is_key)
             else:
@@ -553,14 +560,18 @@ class TaskReader:
                 self.faults.add(need_path, message, key=is_key)
 
     def _infer_dependency(self, name: str, parent: str, site: Site, outcomes: dict[str, NeedOutcome]) -> None:
-        """Add a dependency on a task that an expression refers to. The expression checker reports unknown tasks."""
-        is_final = self.known[name]
-        final_parent = self.known.get(parent)
+        """Make the task `name` depend on `parent`, which its expression at `site` refers to.
+
+        Add the dependency to `outcomes`, which maps task names to required outcomes. A `finally` task needs no
+        dependency on a main task. The expression checker reports unknown tasks.
+        """
+        in_finally = self.known[name]
+        parent_in_finally = self.known.get(parent)
         if parent == name:
             message = "an expression cannot refer to its own task"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="cycle")
-        elif final_parent and not is_final:
+        elif parent_in_finally and not in_finally:
             message = f"cannot refer to `{parent}`, because it is a `finally` task and starts after this task ends"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="expression")
-        elif final_parent is is_final:
+        elif parent_in_finally is in_finally:
             outcomes.setdefault(parent, "success")

@@ -109,9 +109,11 @@ def _held(exam: Examination, why: str, **facts: int) -> Check:
 def _is_before(exam: Examination, reservation: Reservation, candidate: Candidate) -> bool:
     """Return whether the examined item, given as `candidate`, must avoid delaying this reservation.
 
-    It must if the reservation's gang is ahead of it in the queue, unless the scheduler does not protect the reservation
-    yet (see `backfill.is_enforced`). An item with a recovery hold counts as first in the queue, or as last if it now
-    needs more replicas than it had.
+    It must if the reservation's gang is ahead of it in the queue, and the reservation is already in force (see
+    `backfill.is_enforced`).
+
+    An item that keeps its nodes for a retry counts as first in the queue. If it now needs more replicas than it had, it
+    counts as last.
     """
     state = exam.state
     if not is_enforced(state, reservation):

@@ -28,7 +28,7 @@ def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) ->
     room = state.team_items.room(team_of(live.row.project), state.limits.live_tasks_count)
     evaluator = ListEvaluator(live, used_directories(live), room)
     for join in tuple(deferred.lists):
-        if work.budget <= len(evaluator.tasks):
+        if work.budget <= len(evaluator.tasks):  # The new tasks use up this step's work limit. The other lists wait.
             break
         del deferred.lists[join]
         task = live.tasks[join]
@@ -44,4 +44,4 @@ def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) ->
     work.emit(ev.CopiesAdded(live.row.id, evaluator.expansions, tuple(evaluator.tasks)))
     work.budget -= len(evaluator.tasks) + len(live.tasks) // TASKS_PER_WORK_UNIT
     if live.row.verdict:  # The workflow is being aborted, so repeat the abort to cover the new tasks.
-        deferred.finalize_from = (0, 0)
+        deferred.finalize_from = (0, 0)  # Start again at the first item of the first task.

@@ -91,7 +91,7 @@ def check_weakened_gates(live: LiveWorkflow, gates: Sequence[str], command: Retr
 def standing_rejections(live: LiveWorkflow, rerun: Sequence[str], command: Retry) -> tuple[str, ...]:
     """Return the rejected tasks in `rerun` that must keep blocking their downstream tasks until they are approved.
 
-    An approver can lift a rejection with an updated workflow file, for example to skip the task.
+    An approver can lift a rejection with an updated workflow file (`command.mended`), for example to skip the task.
     """
     standing = []
     for name in rerun:

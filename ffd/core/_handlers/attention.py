@@ -63,29 +63,33 @@ def _pause(work: StepContext, live: LiveWorkflow, attempt: AttemptId, attention:
     work.emit(ev.AttentionNeeded(attempt, attention, is_paused=True))
     hold_for_restart(work, attempt)
     if live.row.state != "suspended":
-        work.emit(ev.WorkflowSuspended(live.row.id, "", stops_clocks=True))
-    work.emit(ev.TaskRestarted(live.row.id, attempt.task, attempt.item, "", is_paused=True))
+        work.emit(ev.WorkflowSuspended(live.row.id, by="", stops_clocks=True))
+    work.emit(ev.TaskRestarted(live.row.id, attempt.task, attempt.item, by="", is_paused=True))
     cause = Cause("preempted", f"{_RESTARTED} {PAUSED_BY}")
     work.emit(ev.AttemptStopping(attempt, cause, work._program_grace_ms(task)))
 
 
 def step_seen(work: StepContext, report: reports._StepSeen) -> None:
-    """Record an attempt's first training step, and warn if it repeats steps that the previous attempt saved."""
+    """Record an attempt's first training step, and warn if it repeats steps that the previous attempt saved.
+
+    For example, attempt 1 starts at step 100 and saves a checkpoint. If attempt 2 also starts at step 100, it has not
+    resumed from that checkpoint. If it starts at another step, the warning is cleared.
+    """
     current = work.state.current(report.attempt)
     if current is None:
         return
     _, _, item, attempt = current
     number = report.attempt.attempt
-    known = item.first_step
+    recorded = item.first_step
     if item.state == "stopping" or not is_new_first_step(item, report.step):
         return
-    if known is not None and known.attempt == number:
-        first = replace(known, step=report.step)
+    if recorded is not None and recorded.attempt == number:
+        first = replace(recorded, step=report.step)
     else:
         after_ms = max(0, work.now_ms - (attempt.running_at_ms or work.now_ms))
         first = _FirstStep(number, report.step, after_ms)
-        if known is not None:
-            first = replace(first, previous=replace(known, previous=None))
+        if recorded is not None:
+            first = replace(first, previous=replace(recorded, previous=None))
     work.emit(ev.FirstStepSeen(report.attempt, first))
     _end(work, report.attempt, item, "no_step")
     previous = first.previous
@@ -98,14 +102,18 @@ def step_seen(work: StepContext, report: reports._StepSeen) -> None:
 
 
 def is_new_first_step(item: Item, step: int) -> bool:
-    """Return whether `step` should be recorded as the first training step of the item's current attempt."""
-    known = item.first_step
-    if known is None or known.attempt != item.number:
+    """Return whether `step` should be recorded as the first training step of the item's current attempt.
+
+    The attempt's first report is always recorded. A later one can correct it: `STEP_UNKNOWN` gives way to any other
+    value, and a step number gives way to the report that the program does not count from the start of the training.
+    """
+    recorded = item.first_step
+    if recorded is None or recorded.attempt != item.number:
         return True
-    if known.step == STEP_UNKNOWN:
+    if recorded.step == STEP_UNKNOWN:
         return step != STEP_UNKNOWN
     # `STEP_NOT_COMPARABLE`, which is negative, replaces a step number that was recorded earlier.
-    return step < 0 < known.step
+    return step < 0 < recorded.step
 
 
 def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms: int) -> None:
@@ -113,14 +121,14 @@ def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms:
 
     If an earlier attempt reported steps, also allow the time that it took to reach its first step.
     """
-    known = item.first_step
+    recorded = item.first_step
     allowed_ms = step_ms
-    if known is not None:
-        if known.attempt == attempt.attempt:
+    if recorded is not None:
+        if recorded.attempt == attempt.attempt:  # This attempt has already reported a step.
             return
-        allowed_ms += known.after_ms
+        allowed_ms += recorded.after_ms
     # The timer runs on the monotonic clock, so by the wall clock it can fire a moment early.
-    if known is None or work.now_ms - item.since_at_ms >= allowed_ms:
+    if recorded is None or work.now_ms - item.since_at_ms >= allowed_ms:
         _begin(work, attempt, item, no_step_warning(step_ms))
 
 
@@ -128,6 +136,9 @@ def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptI
     """Warn if an item that is about to be retried is making no progress.
 
     The daemon's periodic check can miss a crash loop, because the pauses between its attempts are short.
+
+    A preempted item gets a warning only if the runtime says that it saved no checkpoint, and it has none from the SDK.
+    Any other preemption clears that warning.
     """
     if cause.kind not in REQUEUED_CAUSES:
         warning = failure_warning(live.row, item, work.now_ms)

@@ -77,7 +77,7 @@ def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
     """Reuse the cached results whose artifacts are intact, and queue the other items."""
     live = work.state.workflows.get(report.workflow)
     name = report.task
-    if live is None or live.row.round != report.round:
+    if live is None or live.row.round != report.round:  # The workflow has ended or was retried since the check began.
         return
     misses = []
     for number, is_intact in report.items:
@@ -98,8 +98,8 @@ def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
 def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
     """Return a task instance's cached result, or None if there is no usable result.
 
-    A result is unusable if it has expired, if it does not fit the declared outputs, or if one of its artifacts
-    was modified or deleted.
+    A result is unusable if it has expired, if it does not fit the declared outputs, or if the task now keeps its
+    artifacts elsewhere. The daemon checks later whether the artifacts are intact.
     """
     spec = task.vertex.spec
     results = work.state.result_cache
@@ -107,7 +107,7 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
         return None
     fingerprint = task_fingerprint(live, task)
     entry = _find(work, live, fingerprint, spec.name, number)
-    if entry is None and fingerprint.legacy is not None:
+    if entry is None and fingerprint.legacy is not None:  # Try the key that an older release would have used.
         entry = _find(work, live, fingerprint.legacy, spec.name, number)
         if entry is not None and fingerprint.identity != "expressions" and entry[0].origin.item != number:
             return None  # several items shared this key, and another one stored the result
@@ -189,7 +189,7 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     fingerprint = task_fingerprint(live, task)
     shared_files = work.contents.setdefault((live.row.id, spec.name), {})
     key = item_cache_key(live, fingerprint, spec.name, attempt.item, shared_files)
-    if item.has_inputs:
+    if item.has_inputs:  # The program read its parameters and upstream outputs through the SDK.
         key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
     project = live.row.project
@@ -197,6 +197,7 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     expires_at_ms = 0
     if spec.cache and spec.cache.ttl_ms:
         expires_at_ms = work.now_ms + spec.cache.ttl_ms
+    # Estimate the size of the stored row. The 0 stands for its sequence number, which the cache assigns later.
     size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings), team, project, expires_at_ms)))
     if key and size_bytes <= limits.results_bytes:
         evicted = work.state.result_cache.keys_to_evict(size_bytes, limits, team)

@@ -80,7 +80,7 @@ def _writer(live: LiveWorkflow, producer: LiveTask, number: int, reader: Launch)
     )
     return replace(
         reader,
-        attempt=AttemptId(reader.attempt.workflow, task.name, number, 0),
+        attempt=AttemptId(reader.attempt.workflow, task.name, number, attempt=0),  # The attempt is a placeholder.
         env=env,
         env_pieces=ExprContext(live, task, number).env_pieces(env) if has_expressions else {},
         workdir=workdir,

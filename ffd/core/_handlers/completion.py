@@ -103,17 +103,17 @@ def resume_deferred_work(work: StepContext) -> None:
             break
         live = state.workflows[workflow]
         deferred = state.deferred_work[workflow]
-        work.meter = Meter()
+        work.meter = Meter()  # Each workflow gets its own cost limit for expressions.
         while deferred.retries and work.budget > 0:
             _make_ready(work, live, *deferred.retries.popleft())
-        if deferred.finalize_from is not None:
+        if deferred.finalize_from is not None:  # An abort stopped partway, at this (task, item) position.
             position = deferred.finalize_from
             deferred.finalize_from = None
             _abort_remaining(work, live, *position)
         while deferred.evaluations and work.budget > 0:
             name = deferred.evaluations.popleft()
             _evaluate_task(work, live, name, live.dag.tasks[name].needs)
-        if deferred.lists and work.budget > 0:
+        if deferred.lists and work.budget > 0:  # Sub-workflows whose `foreach` lists are now known.
             add_copies(work, live, deferred)
         while deferred.cache_lookups and work.budget > 0:
             prepare_items(work, live, deferred)
@@ -230,8 +230,8 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     if spec.retry.window_ms and ended.saves is not None:
         has_progressed = has_progressed or ended.saves.last_at_ms > 0
     progress = progress_after(spec, item, ended, cause, state.policy, state.now_ms)
-    left_ms = window_left_ms(spec, progress, state.now_ms)
-    is_requeued = cause.kind in REQUEUED_CAUSES
+    left_ms = window_left_ms(spec, progress, state.now_ms)  # the rest of `retry.window`
+    is_requeued = cause.kind in REQUEUED_CAUSES  # It was preempted.
     needs_usual_model = has_failed_on_other_model(state, attempt, ended, cause)
     is_free = is_requeued or needs_usual_model or is_free_retry(state, spec, item, ended, cause)
     if not is_free and not will_retry(spec, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms):
@@ -242,7 +242,7 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):
         work.emit(ev.ProgressMade(attempt))
     if is_requeued:
-        start_recovery(work, attempt, item, cause, 0)
+        start_recovery(work, attempt, item, cause, delay_ms=0)
         work.emit(ev.ItemReady(attempt))
     elif needs_usual_model:
         work.emit(ev.ItemBackedOff(attempt, work.now_ms, infra=False, is_free=True, needs_usual_model=True))
@@ -300,6 +300,7 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
         if event.cause is None or event.cause.kind != "item-cancelled":  # the other items outlive a cancelled one
             _fail_fast(work, live, attempt.task)
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
+        # The item really ran: `event.result` is set only for a cache hit.
         store_result(work, live, task, attempt)
     _end_task_if_complete(work, live, task)
 
@@ -338,7 +339,11 @@ def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
     Do nothing if the task is allowed to fail or reads checkpoints, or if only `finally` tasks remain.
     """
     cause = live.tasks[task].row.cause
-    if cause is None or live.row.verdict or not live.main_left or live.tasks[task].vertex.producer:
+    if cause is None:
+        return
+    if live.row.verdict:  # The workflow is already being aborted.
+        return
+    if not live.main_left or live.tasks[task].vertex.producer:
         return
     if live.dag.spec.fail_fast and not live.dag.is_failure_allowed(task):
         work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=replace(cause, task=task), by=""))
@@ -359,12 +364,12 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
         if task.vertex.producer:
             open_early(work, live, task)
             _end_task_if_complete(work, live, task)
-        if task.vertex.awaits_all_needs:
+        if task.vertex.awaits_all_needs:  # Even a skip must wait for all dependencies (see `_is_blocked`).
             if not task.unfinished_needs:
                 _evaluate_task(work, live, child, task.vertex.spec.needs)
-        elif outcome not in accepted_outcomes:
+        elif outcome not in accepted_outcomes:  # This dependency can no longer be met, so skip the task.
             _evaluate_task(work, live, child, [need for need in task.vertex.spec.needs if need.task == ended])
-        elif not task.unmet:  # otherwise the task still has unmet dependencies
+        elif not task.unmet:  # All dependencies are met, so start the task.
             _evaluate_task(work, live, child, ())
     _end_if_complete(work, live)
 
@@ -392,7 +397,7 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
         open_early(work, live, task)
     if task.row.state != "waiting" or live.is_aborted(name):
         return
-    if live.is_finally(name) and not live.row.finalizing:
+    if live.is_finally(name) and not live.row.finalizing:  # The main tasks must end first.
         return
     if task.vertex.awaits_all_needs and task.unfinished_needs:
         return
@@ -471,10 +476,11 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
                 work.budget -= 1
                 _stop_item(work, AttemptId(row.id, name, number, item.number), item, cause)
         if work.budget <= 0:
-            work.state.deferred_work_for(live).finalize_from = (order, number)
+            work.state.deferred_work_for(live).finalize_from = (order, number)  # The next batch starts here.
             return
         if task.row.state in ("waiting", "unapproved"):
             work.budget -= 1
+            # `False` means that the task was not skipped because of an upstream failure.
             work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, False, failing_inner_task(live, name)))
 
 
@@ -503,7 +509,7 @@ def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
     if live.main_left or row.state in TERMINAL:
         return
     state, cause = _result(live)
-    if live.dag.finally_names and not row.finalizing:
+    if live.dag.finally_names and not row.finalizing:  # The `finally` tasks have not been started yet.
         work.emit(ev.WorkflowFinalizing(row.id, state, cause))
     elif live.finally_left == 0:
         work.emit(ev.WorkflowEnded(row.id, state, cause))
@@ -532,10 +538,10 @@ def _result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
     a task without `allow_failure` failed, or was rejected and then skipped by a manual retry.
     """
     row = live.row
-    if row.verdict:
+    if row.verdict:  # An abort has already decided the outcome.
         return row.verdict, row.cause
     cause = row.cause
-    if cause is None and row.round:
+    if cause is None and row.round:  # `round` starts at 1 and increases with each manual retry.
         cause = skipped_rejection(live)
     if cause is None:
         return "succeeded", None

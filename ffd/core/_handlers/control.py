@@ -62,7 +62,9 @@ def cancel(work: StepContext, command: Cancel) -> None:
     if live is None:
         return
     row = live.row
-    if row.verdict != "cancelled" or row.state == "suspended" or (command.now and not row.skip_finally):
+    is_first_cancel = row.verdict != "cancelled"
+    newly_skips_finally = command.now and not row.skip_finally
+    if is_first_cancel or row.state == "suspended" or newly_skips_finally:
         cause = Cause("cancelled", f"cancelled by {command.by or 'an unnamed user'}")
         skip_finally = command.now or row.skip_finally
         work.emit(WorkflowDoomed(command.workflow, "cancelled", skip_finally, cause, command.by))
@@ -70,6 +72,7 @@ def cancel(work: StepContext, command: Cancel) -> None:
 
 
 def suspend(work: StepContext, command: Suspend) -> None:
+    """Suspend a workflow, and pause its `timeout.queue` and `gang.wait` timers until it is resumed."""
     live = target_workflow(work, command, command.workflow, command.if_round)
     if live is None:
         return
@@ -139,6 +142,7 @@ def retry(work: StepContext, command: Retry) -> None:
     if command.workflow in state.workflows:
         _requeue(work, state.workflows[command.workflow], command)
         return
+    # A finished workflow is not in memory, so the command carries its stored rows.
     loaded = loaded_state(command.rows, state)
     if loaded is None:
         work.answer(
@@ -164,6 +168,7 @@ def retry(work: StepContext, command: Retry) -> None:
         if command.mended is not None:
             check_retry_fits(state, review.diff.dag.spec, plan.names())
         check_weakened_gates(live, review.weakened_gates, command)
+        # `may_lose` is the user's consent to discard results, or to keep results that older code produced.
         if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
             raise discarded_results_error(row, plan.lost, plan.lost_checkpoints, review.resumable)
         if review.older_code and command.mended is not None and not command.may_lose:
@@ -193,6 +198,7 @@ def _requeue(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
         return
     cause = row.cause
     if cause is not None and cause.task in plan.tasks().names():
+        # The workflow's recorded failure is being retried. Replace it with a failure that remains, if there is one.
         cause = remaining_failure(live, live.dag, plan.tasks())
     work.emit(ItemsRequeued(row.id, command.by, plan.items, plan.waiting, cause))
     respond_done(work, command, live)
@@ -208,7 +214,11 @@ def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None
 
 
 def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
-    """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself."""
+    """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself.
+
+    The tasks in `plan.waiting` are reset completely. Those in `plan.partly` rerun only some items. `WorkflowReopened`
+    describes each field.
+    """
     row = live.row
     diff = review.diff
     plan = review.plan
@@ -224,9 +234,9 @@ def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: 
         waiting,
         items,
         command.by,
-        forgets=True,
+        forgets=True,  # Reset tasks get a new checkpoint directory.
         later=later,
-        notes_round=True,
+        notes_round=True,  # Reset tasks ignore their stored items from before this retry.
         file_digests=command.file_digests,
         asks=need_approval,
         given=diff.given,
@@ -256,7 +266,7 @@ def loaded_state(rows: Any, state: State) -> State | None:
     * The workflow was still running when the daemon prepared the command.
     * The core already tried to process this command, consumed the data and then failed.
     """
-    if isinstance(rows, State):
+    if isinstance(rows, State):  # The daemon loads a large workflow in advance.
         return rows if rows.workflows else None
     return rows and load_ended(replace(rows, items=dict(rows.items)), state.limits)
 
@@ -269,6 +279,8 @@ def _first_items(
     `partly` lists the tasks that rerun only their unsuccessful items. At most `budget` items are examined, so that one
     step of the state machine stays short. Return the (task, item) pairs to requeue now, and the names of the tasks that
     are left for later steps.
+
+    The tasks in `continued` resume from their checkpoints, so their successful items are requeued too.
     """
     items: list[tuple[str, int]] = []
     later: list[str] = []

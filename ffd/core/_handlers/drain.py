@@ -36,8 +36,8 @@ def drain_timer_fired(work: StepContext, report: TimerFired) -> None:
 def drain_now(work: StepContext, names: tuple[str, ...], command: Drain | PlannedDrain) -> None:
     """Cordon the nodes, and preempt the attempts that run on them."""
     for name in names:
-        mark = work.state.health.mark(name)
-        if not mark.draining or mark.planned_drain or (mark.by, mark.why) != (command.by, command.why):
+        health = work.state.health.mark(name)
+        if not health.draining or health.planned_drain or (health.by, health.why) != (command.by, command.why):
             work.emit(ev.NodeCordoned(name, command.by, command.why, draining=True))
     by = f" by {command.by}" if command.by else ""
     why = f": {command.why}" if command.why else ""

@@ -66,6 +66,7 @@ def _shortens(live: LiveWorkflow, command: SetTtl) -> bool:
     Successful and unsuccessful workflows can be kept for different periods. For an unfinished workflow, compare with
     the longer period.
     """
+    # The workflow's own ttl overrides the daemon's retention periods, which the command carries.
     success_ms = own_period_ms(live, "succeeded") or command.success_ms or NEVER_MS
     failure_ms = own_period_ms(live, "failed") or command.failure_ms or NEVER_MS
     if live.row.state == "succeeded":

@@ -89,7 +89,11 @@ def artifacts_stored(work: StepContext, report: reports._FailureArtifactsStored)
 
 
 def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
-    """Record the `store_on_failure` artifacts that a replica uploaded. Ignore duplicates and other projects' blobs."""
+    """Record the `store_on_failure` artifacts that a replica uploaded. Ignore duplicates and other projects' blobs.
+
+    `values` maps artifact names to their URI, size and hash. Only `MAX_RANKS_COUNT` ranks from the gang's lead rank on,
+    and any ranks before it, are recorded.
+    """
     current = work.state.current(attempt)
     if current is None:
         return

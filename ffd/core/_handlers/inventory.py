@@ -24,8 +24,9 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
     if nodes == state.nodes:
         return
     changed, removed = _difference(state.nodes, nodes)
-    count = state.updated_count + len(changed) + len(removed)
-    if count >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or not state.has_node_rows:
+    changes_since_full_list = state.updated_count + len(changed) + len(removed)
+    needs_migration = not state.has_node_rows  # The nodes were loaded from storage format 1.
+    if changes_since_full_list >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or needs_migration:
         work.emit(ev.NodesChanged(nodes))
     else:
         work.emit(ev.NodesUpdated(changed, removed))

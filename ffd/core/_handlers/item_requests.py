@@ -33,7 +33,11 @@ ITEMS_PER_WORK_UNIT: Final = 8  # for items that reuse an evaluation; an evaluat
 
 
 def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
-    """Move the next batch of ready items toward the queue: compute their requests, then look up cached results."""
+    """Move the next batch of ready items toward the queue: compute their requests, then look up cached results.
+
+    The batch comes from `left`, the workflow's postponed work. `work.budget`, the work that this step may still do,
+    limits its size. Items that do not use the cache enter the queue without a lookup.
+    """
     name, numbers = left.cache_lookups[0]
     spec = live.dag.tasks[name]
     is_cached = spec.cache is not None and not live.row.no_cache

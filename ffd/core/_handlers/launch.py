@@ -128,7 +128,7 @@ def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
     """
     task = _timed_task(work, event.attempt)
     has_timers = False
-    if work.state.tenancy.rules_count > 0:
+    if work.state.tenancy.rules_count > 0:  # Some tenant is configured, so a maximum run time may apply.
         has_timers = max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
     if not has_timers and task is not None:
         has_timers = bool(task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)
@@ -185,11 +185,11 @@ def _request_for(
 ) -> effects.Launch:
     """Build the launch request for `task`, which is the item's whole task or one of its gang roles."""
     has_expressions = live_task.vertex.has_expressions
-    shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
+    shared_files = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
     argv, with_, env, files, workdir, checkpoint_path = render_task_or_role(
-        live, task, has_expressions, attempt.item, shared
+        live, task, has_expressions, attempt.item, shared_files
     )
-    texts = [argv, with_, env, files, workdir, checkpoint_path]
+    rendered = [argv, with_, env, files, workdir, checkpoint_path]
     request = effects.Launch(
         attempt,
         live.handle,
@@ -219,7 +219,7 @@ def _request_for(
         grace_ms=work._program_grace_ms(task),
         run_subdir=run_subdir(live.dag, attempt.task),
         gang=task.gang if task.gang.replicas > 1 or task.gang.is_single else None,
-        inputs=input_artifacts(live, live_task, texts) if has_expressions else (),
+        inputs=input_artifacts(live, live_task, rendered) if has_expressions else (),
         upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
         queue_until_ms=queue_until_ms(task, running),
@@ -267,8 +267,9 @@ def _with_staging(
     request = stage(live, live_task, request)
     if request.staging is not None and task.checkpoint is not None:
         request = replace(request, staging=replace(request.staging, progress_ms=work.state.policy.progress_ms))
-    if request.staging is not None and request.staging.stored:
+    if request.staging is not None and request.staging.stored:  # The wrapper will upload artifacts.
         run_ms = run_timeout_ms(task, running)
+        # The time for uploads is what remains of the whole grace period after the program's part.
         upload_ms = work.stop_grace_ms(task) - request.grace_ms
         request = replace(request, staging=replace(request.staging, run_ms=run_ms, upload_ms=upload_ms))
     return request
@@ -356,15 +357,19 @@ def recovered(work: StepContext, report: Recovered) -> None:
         set_node_timer(work, node)
     for attempt, rank in report.living:
         if not work.state.is_live(attempt):
-            work.effect(effects.Stop(attempt, rank + 1, 0, "cancelled"))
+            # The gang's size is no longer known, so stop all ranks up to this one.
+            work.effect(effects.Stop(attempt, ranks=rank + 1, grace_ms=0, reason="cancelled"))
     if report.store_id and work.state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
-    if report.is_after_loss:
+    if report.is_after_loss:  # The store has lost commits.
         _skip_lost_numbers(work)
 
 
 def _skip_lost_numbers(work: StepContext) -> None:
-    """Skip the workflow IDs and run numbers that lost commits may have used."""
+    """Skip the workflow IDs and run numbers that lost commits may have used.
+
+    A store loses commits when it is restored from a backup, for example. New workflows must not reuse their numbers.
+    """
     # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
     next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
     highest = max(work.state.first_number - 1, *work.state.numbers.values(), 0)
@@ -385,6 +390,7 @@ def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
         for number, item in enumerate(task.items):
             if item.state == "backoff":
                 attempt = AttemptId(live.row.id, name, number, item.number)
+                # Limit the wait, in case the clock was set back.
                 latest_at_ms = work.now_ms + longest_backoff_ms(live.dag.tasks[name].retry)
                 work.effect(effects.SetTimer(Timer("backoff", attempt), min(item.retry_at_ms, latest_at_ms)))
 

@@ -26,15 +26,17 @@ MAX_NOTICE_MS = 3_650 * 86_400_000
 
 
 def cordon(work: StepContext, command: Cordon) -> None:
+    """Stop placing new work on the selected nodes. Cordoning a node again updates who cordoned it and why."""
     names = _target_nodes(work, command, command.why)
     for name in names:
-        mark = work.state.health.mark(name)
-        if not mark.cordoned or (mark.by, mark.why) != (command.by, command.why):
+        health = work.state.health.mark(name)
+        if not health.cordoned or (health.by, health.why) != (command.by, command.why):
             work.emit(ev.NodeCordoned(name, command.by, command.why, draining=False))
     _done(work, command, names)
 
 
 def uncordon(work: StepContext, command: Uncordon) -> None:
+    """Return the selected nodes to service, and clear their drains, quarantines and recorded failures."""
     names = _target_nodes(work, command)
     for name in names:
         if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes:
@@ -86,6 +88,8 @@ def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[s
     """Validate a cordon, uncordon or drain command, and return the names of the nodes that it selects.
 
     If the command is invalid or a duplicate, respond to the client and return an empty tuple.
+
+    `why` is the reason that the user gave for the command.
     """
     if len(why) > MAX_REASON_CHARS:
         message = f"the reason has {len(why)} characters, but the limit is {MAX_REASON_CHARS}"
@@ -109,23 +113,29 @@ def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
         return
     scope = key_scope(command)
     if scope:
-        work.emit(ev.KeyRemembered(scope, command.payload_digest, 0, work.state.key_slot_for(scope)))
+        key_row = work.state.key_slot_for(scope)
+        # A node command belongs to no workflow, so the workflow ID is 0.
+        work.emit(ev.KeyRemembered(scope, command.payload_digest, workflow=0, slot=key_row))
     work.answer(_response(work, command, names))
 
 
 def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
-    """Build the response to a node command. `is_again` means that the command is a duplicate."""
+    """Build the response to a node command. `is_again` means that the command is a duplicate.
+
+    The response counts the attempts that are stopping on the nodes. After an uncordon, it also says which of the nodes
+    are still unhealthy.
+    """
     nodes = frozenset(names)
     stopping = 0
     for _, running, _ in work.state.active_attempts():
         if running.stop_cause is not None and any(place.node in nodes for place in running.places):
             stopping += 1
-    closed = {
+    unhealthy = {
         node_capacity.node.name: condition_text(node_capacity.node)
         for node_capacity in work.state.capacity.unhealthy
         if node_capacity.node.name in nodes
     }
-    return NodesMarked(names, stopping, is_again, closed if isinstance(command, Uncordon) else {})
+    return NodesMarked(names, stopping, is_again, unhealthy if isinstance(command, Uncordon) else {})
 
 
 # -------------------------------------------------------------------------------------------------------- quarantine

@@ -14,6 +14,7 @@ from ffd.core.model import Attempt
 
 
 def nvlink_unavailable(work: StepContext, report: reports._NvlinkUnavailable) -> None:
+    """Add the warning to the attempt once, through an `OutputsSet` event that has no outputs."""
     current = work.state.current(report.attempt)
     if current is None:
         return

@@ -44,7 +44,7 @@ def launch_waiting(work: StepContext) -> None:
         if item.state != "launching":
             continue
         if message := claim_paths(work, request):
-            work.emit(ev.AttemptStopping(attempt, Cause("error", message), 0))
+            work.emit(ev.AttemptStopping(attempt, Cause("error", message), grace_ms=0))  # No program has started.
         elif attempt not in waiting:
             work.effect(request)
 

@@ -143,6 +143,7 @@ def refuse_by_tenant(state: State, project: str, *, is_counted: bool = False) ->
 
 
 def _over_quota(block: QuotaBlock) -> Refusal:
+    """Return the error for a used-up `workflows` quota. `block` holds the tenant, its usage and its limit."""
     level = block.tenant or "/"
     return Refusal(
         f"tenant {level} has reached its quota of active workflows ({block.used} of {block.bound} in use)",

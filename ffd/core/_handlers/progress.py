@@ -75,7 +75,11 @@ def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
 
 
 def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: Item, cause: Cause) -> None:
-    """Update an item's progress and avoided nodes after its attempt has failed or was stopped."""
+    """Update an item's progress and avoided nodes after its attempt has failed or was stopped.
+
+    This runs before an automatic retry. The avoided nodes are those that a multi-node gang stays away from because it
+    has failed on them.
+    """
     state = work.state
     attempt = state.failed_attempts[attempt_id]
     avoided = item.avoided

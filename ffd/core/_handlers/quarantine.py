@@ -39,6 +39,7 @@ def review_hardware(
         return
     for place in attempt.places:
         marks = state.health.mark(place.node).gpus
+        # A GPU is on probation if it has a mark without an end time.
         proven = tuple(gpu for gpu in place.gpus if gpu in marks and not marks[gpu].until_at_ms)
         if proven:
             work.emit(ev.NodeProven(place.node, attempt_id, proven))
@@ -61,26 +62,30 @@ def review_node(work: StepContext, node: str) -> None:
     if gpus and is_whole_node(state, node, (*gpus, *mark.quarantined_gpus)):
         gpus = ()  # Quarantine the node itself.
     if gpus:
-        closed_ms = length_ms(mark, gpus, policy)
+        # The duration doubles with each repeated quarantine, up to a limit.
+        duration_ms = length_ms(mark, gpus, policy)
     else:
         count = max(found.item_count, policy.quarantine_failures_count)  # a GPU on probation needs only one failure
-        closed_ms = quarantine_ms(state.health, node, state.capacity.nodes, policy, work.now_ms, count)
-    if closed_ms and _is_within_gpu_limit(state, node, gpus):
+        # The duration is 0 if too many nodes are already in quarantine.
+        duration_ms = quarantine_ms(state.health, node, state.capacity.nodes, policy, work.now_ms, count)
+    if duration_ms and _is_within_gpu_limit(state, node, gpus):
         evidence = _evidence_text(found)
-        why = f"{evidence}; no new work for {duration_text(closed_ms)}"
-        work.emit(ev.NodeQuarantined(node, work.now_ms + closed_ms, why, gpus, evidence))
+        why = f"{evidence}; no new work for {duration_text(duration_ms)}"
+        work.emit(ev.NodeQuarantined(node, work.now_ms + duration_ms, why, gpus, evidence))
 
 
 def _find_culprit(state: State, node: str, now_ms: int) -> Culprit | None:
     """Return the node's hardware that deserves a quarantine. Hardware on probation needs only one failure."""
     mark = state.health.mark(node)
     policy = state.policy
-    closed = frozenset(mark.quarantined_gpus)  # membership tests only
-    failures = [failure for failure in state.failures.evidence(node, policy, now_ms) if closed.isdisjoint(failure.gpus)]
+    quarantined = frozenset(mark.quarantined_gpus)  # membership tests only
+    failures = [
+        failure for failure in state.failures.evidence(node, policy, now_ms) if quarantined.isdisjoint(failure.gpus)
+    ]
     if mark.quarantine != "probation":
-        repeated = [failure for failure in failures if any(gpu in mark.gpus for gpu in failure.gpus)]
-        return culprit(repeated, 1) or culprit(failures, policy.quarantine_failures_count)
-    return culprit(failures, 1)
+        on_probation_gpus = [failure for failure in failures if any(gpu in mark.gpus for gpu in failure.gpus)]
+        return culprit(on_probation_gpus, 1) or culprit(failures, policy.quarantine_failures_count)
+    return culprit(failures, 1)  # The whole node is on probation.
 
 
 def _is_working_again(state: State, node: str, found: Culprit) -> bool:

@@ -136,7 +136,9 @@ def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
     task = live.dag.tasks[report.attempt.task]
     is_waiting = item.state == "launching" and live.row.state != "suspended"
     suspended_ms = live.skip_suspensions(attempt.admitted_at_ms) - attempt.admitted_at_ms
-    if is_waiting and 0 < queue_until_ms(task, attempt) <= work.now_ms - suspended_ms:
+    deadline_ms = queue_until_ms(task, attempt)  # 0 if the task has no `timeout.queue`
+    has_expired = 0 < deadline_ms <= work.now_ms - suspended_ms  # The time in suspension does not count.
+    if is_waiting and has_expired:
         reason = report.message[: work.state.limits.tail_bytes]
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(task.timeouts.queue_ms)}: {reason}")
         work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task)))
@@ -200,7 +202,9 @@ def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None
     """
     task = live.tasks[name]
     vertex = live.dag.vertices[name]
-    if task.row.state != "open" or not live.dag.has_bound(name):
+    if task.row.state != "open":  # The task has no items yet, or has ended.
+        return
+    if not live.dag.has_bound(name):  # No `max_parallel` applies.
         return
     if vertex.spec.request_fields:
         specs = enumerate((vertex.variant(request).spec for request in task.row.requests), 1)

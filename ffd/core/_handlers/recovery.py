@@ -49,12 +49,16 @@ OUTAGE_MS: Final = 3_600_000
 
 
 def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:
-    """Reserve the nodes of an interrupted gang for its retry in `delay_ms`, if it qualifies for a recovery hold."""
+    """Reserve the nodes of an interrupted gang for its retry in `delay_ms`, if it qualifies for a recovery hold.
+
+    A gang qualifies if a user restarted it, or if it spans several nodes and may keep them after this `cause`. Its
+    backoff must be short, and it must not have used up its holds.
+    """
     state = work.state
     attempt = state.failed_attempts[attempt_id]
     # Any progress of the attempt has already been recorded in the item.
-    has_left = has_holds_left(state, item.last_progress, item.recoveries_count, state.now_ms + delay_ms)
-    is_deserved = has_left and delay_ms <= MAX_BACKOFF_MS and deserves_hold(item, attempt, cause)
+    may_hold_again = has_holds_left(state, item.last_progress, item.recoveries_count, state.now_ms + delay_ms)
+    is_deserved = may_hold_again and delay_ms <= MAX_BACKOFF_MS and deserves_hold(item, attempt, cause)
     if is_deserved and not _obstacle(state, attempt_id):
         nodes = tuple(place.node for place in attempt.places)
         task = state.workflows[attempt_id.workflow].dag.tasks[attempt_id.task]
@@ -75,7 +79,11 @@ def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause:
 
 
 def has_failed_on_other_model(state: State, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> bool:
-    """Return whether an attempt may have failed because ffd chose another GPU model than the task's usual one."""
+    """Return whether an attempt may have failed because ffd chose another GPU model than the task's usual one.
+
+    On a batch system such as Slurm, a task that names no GPU model can get a *substitute* for the model that it usually
+    gets. Check the labels of the attempt's nodes first, and then the models that the attempt used.
+    """
     if not state.capacity.batch_pools or cause.kind not in MODEL_CAUSES:
         return False
     live = state.workflows[attempt_id.workflow]
@@ -106,12 +114,14 @@ def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> in
     if item.avoided is None or not item.avoided.suspect:
         return FOREVER_MS
     if progress is None:
-        return 0
+        return 0  # Do not wait at all.
     needs_replacement = now_ms - progress.failed_at_ms >= OUTAGE_MS or item.user_failures + 1 == task.retry.max_count
     if needs_replacement and not can_run_without(state, task, (item.avoided.suspect,)):
-        return FOREVER_MS
+        return FOREVER_MS  # `retry_placement` applies `BATCH_WAIT_MS`.
+    # Wait for at most a quarter of the time that is left for recovery, so that most of it remains for retries.
     left_ms = min(period_end_ms(state, progress) - now_ms, window_left_ms(task, progress, now_ms) or FOREVER_MS)
     wait_ms = min(SUSPECT_WAIT_MS, left_ms // 4)
+    # Outlast the retry's backoff (`delay_ms`) by a second, so that the retry looks for another node first.
     return now_ms + max(wait_ms, delay_ms + 1_000)
 
 
@@ -129,7 +139,9 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
     request = item.restarted_from
     avoided = item.avoided
     stop = item.live.stop_cause if item.live else None
-    if request is None and (item.live or item.recovery) and (stop is None or is_held_cause(stop)):
+    has_nodes = bool(item.live or item.recovery)
+    may_keep_nodes = stop is None or is_held_cause(stop)
+    if request is None and has_nodes and may_keep_nodes:
         request = live.spec_of(attempt_id.task, attempt_id.item).resources
     if avoided is not None:
         avoided = without_suspicion(avoided)
@@ -153,7 +165,8 @@ def review_recoveries(work: StepContext) -> None:
         if why := _obstacle(state, attempt) or _expiry(state, attempt):
             work.emit(ev.RecoveryEnded(attempt, why))
     is_due = queue.recovery_check_ms <= state.now_ms
-    if is_due or queue.recovery_planned_at != (state.capacity.version, queue.stamp):
+    change_counters = (state.capacity.version, queue.stamp)
+    if is_due or queue.recovery_planned_at != change_counters:
         plan_holds(state)
     if is_due:
         queue.is_dirty = True

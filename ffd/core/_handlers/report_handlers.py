@@ -61,7 +61,8 @@ def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
     current = work.state.current(report.attempt)
     if current is None:
         work.state.stale_count += 1
-        work.effect(effects.Stop(report.attempt, report.rank + 1, 0, "cancelled"))
+        # The gang's size is no longer known, so stop all ranks up to this one.
+        work.effect(effects.Stop(report.attempt, ranks=report.rank + 1, grace_ms=0, reason="cancelled"))
         return
     live, task, item, attempt = current
     if not _is_active_rank(attempt, report.rank):
@@ -171,12 +172,12 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
             warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
     if cause is None:
         warnings.update(report.artifact_warnings)
-    if report.output_fault:
+    if report.output_fault:  # An error in the output file belongs to no single output, so its key is "".
         warnings[""] = report.output_fault[:WARNING_CHARS]
     if report.edited_files:
         edited = some(report.edited_files)
         warnings[EDITED_FILES_WARNING] = f"{edited} changed after the workflow started, so this result is not cached"
-    code = 128 + report.signal if report.signal else report.exit_code
+    code = 128 + report.signal if report.signal else report.exit_code  # as a shell reports it
     _replica_ended(work, report, current, code, cause, outputs, warnings, report.metrics, values)
 
 
@@ -221,7 +222,7 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     cause: Cause | None = Cause(_kind(report.kind), message, rank=report.rank, node=node)
     gang = task.vertex_of(report.attempt.item).spec.gang
     if gang.roles:
-        cause = failure_of(gang, running, report.rank, cause, 0, "")
+        cause = failure_of(gang, running, report.rank, cause, at_ms=0, tail="")  # It has no exit time or log.
     _replica_ended(work, report, current, code=-1, cause=cause, outputs={}, warnings={}, metrics={}, values={})
 
 
@@ -315,7 +316,7 @@ def _update_node_health(
     A success ends the probation of previously quarantined nodes. An infrastructure failure can count against a node.
     """
     health = work.state.health
-    if outcome == "succeeded" and health.marks:
+    if outcome == "succeeded" and health.marks:  # `marks` is empty if no node has a health record.
         for node in proven_nodes(health, attempt):
             work.emit(ev.NodeProven(node, attempt_id))
     elif cause is not None:
@@ -356,7 +357,7 @@ def _outcome(stopped: Cause | None, cause: Cause | None, replicas: int) -> tuple
     """
     if stopped is None:
         return ("failed", cause) if cause else ("succeeded", None)
-    if stopped.kind == "leader-done":
+    if stopped.kind == "leader-done":  # The replicas that decide the outcome succeeded, so ffd stopped the rest.
         return "succeeded", None
     if stopped.kind == "timeout" and cause is not None and replicas == 1:
         stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # the log tail shows where it hung
