@@ -20,8 +20,8 @@ from ffd.core._state.apply import State
 
 
 def is_multi_node(state: State, shape: Shape) -> bool:
-    """Return whether a gang is too large for any one node, even at its smallest size."""
-    min_replicas = shape.sizes()[-1]
+    """Return whether a gang with the request `shape` is too large for any one node, even at its smallest size."""
+    min_replicas = shape.sizes()[-1]  # The sizes are in descending order.
     if min_replicas == 1:
         return False
     if type(shape.ask) is RoleRequest:
@@ -35,7 +35,10 @@ def has_separate_slots(state: State) -> bool:
 
 
 def competing_reservations(state: State, shape: Shape) -> list[Shape]:
-    """Return the keys of the reservations that occupy the slots available to `shape`, oldest first."""
+    """Return the reservations that a gang with the request `shape` competes with for a slot, oldest first.
+
+    Each reservation is returned as its key in `state.reservations`, which is its gang's request.
+    """
     if not state.reservations or not has_separate_slots(state):
         return list(state.reservations)
     needs_several_nodes = is_multi_node(state, shape)

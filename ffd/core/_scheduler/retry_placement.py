@@ -72,9 +72,9 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
     empty = state.capacity.emptied()
     with empty.trial():
         _exclude(empty, (node, gpus))
-        for name in state.capacity.closed:
+        for name in state.capacity.closed:  # unschedulable nodes
             _exclude(empty, (name, ()))
-        for device in state.capacity.withheld.items():
+        for device in state.capacity.withheld.items():  # quarantined GPUs
             _exclude(empty, device)
         places = find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas)
     if places is None:
@@ -104,10 +104,11 @@ def listed_nodes(state: State, task: Task, item: Item, now_ms: int) -> list[str]
         return []
     nodes = [node for node, until_ms in avoided.entries if until_ms > now_ms]
     # An item that has waited too long for another node may return to the node that it blames for its failures.
-    if avoided.suspect in nodes and item.live is None and suspect_wait_end_ms(item) <= now_ms:
+    is_waiting = item.live is None
+    if avoided.suspect in nodes and is_waiting and suspect_wait_end_ms(item) <= now_ms:
         nodes.remove(avoided.suspect)
-    may_wait = recovery is not None and now_ms < recovery.since_at_ms + BATCH_WAIT_MS
-    if nodes and may_wait and has_spare_node(state.capacity, task):
+    may_wait_for_spare = recovery is not None and now_ms < recovery.since_at_ms + BATCH_WAIT_MS
+    if nodes and may_wait_for_spare and has_spare_node(state.capacity, task):
         return nodes
     while nodes and not can_run_without(state, task, nodes):
         del nodes[0]
@@ -125,7 +126,7 @@ def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
         for node in (*nodes, *closed):
             empty.close(node, AVOIDED_REASON)
         for node, gpus in state.capacity.withheld.items():
-            empty.adjust_gpus(node, gpus, -1)
+            empty.adjust_gpus(node, gpus, -1)  # -1 takes the GPUs away.
         return find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas) is not None
 
 
@@ -137,8 +138,9 @@ def exclude_suspect(state: State, live: LiveWorkflow, task: Task, number: int, n
     """
     items = live.tasks[task.name].items
     listed: list[str] = []
-    if number < len(items):
+    if number < len(items):  # A task has no items before it starts.
         listed = listed_nodes(state, task, items[number], now_ms)
+    # There can be a suspect only if some node has recorded failures.
     if not listed and not (state.failures.nodes and suspect_to_avoid(state, live, task, number, now_ms)):
         yield False
         return
@@ -154,8 +156,8 @@ def exclude_suspect(state: State, live: LiveWorkflow, task: Task, number: int, n
 def avoidance_ends(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Iterator[tuple[int, str]]:
     """Yield (time, node) for each expected event that could let an item use hardware that it avoids now.
 
-    A listed node is avoided until its entry expires. A suspect is avoided until its failures are old, or until an
-    attempt succeeds on it.
+    A node in `Item.avoided` is avoided until its entry expires. If the item blames that node, it also stops avoiding it
+    after waiting too long for another. A suspect is avoided until its failures are old, or an attempt succeeds on it.
     """
     item = live.tasks[task.name].items[number]
     if item.avoided is not None:
@@ -182,7 +184,7 @@ def suspect_text(device: Device) -> str:
 
 
 def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservation]) -> Proposal:
-    """Return a proposal that avoids the hardware on which the item has failed, or else the original proposal.
+    """Move a proposed admission off the hardware on which its item has failed. Return it unchanged if it cannot move.
 
     The gang keeps its size and GPU models, so its quota needs no new check. It also stays off reserved nodes. If it
     cannot avoid all of the failed hardware, it avoids as much as it can (see `_avoidance_choices`).
@@ -243,9 +245,9 @@ def _is_on(place: Place, device: Device) -> bool:
 
 
 def _exclude(capacity: ClusterCapacity, device: Device) -> None:
-    """Make a node or some of its GPUs unschedulable until the current dry run ends."""
+    """Make a node or some of its GPUs unschedulable until the caller's `capacity.trial()` block ends."""
     node, gpus = device
     if gpus:
-        capacity.adjust_gpus(node, gpus, -1)
+        capacity.adjust_gpus(node, gpus, -1)  # -1 takes the GPUs away.
     elif node not in capacity.closed:
         capacity.close(node, SUSPECT_REASON)

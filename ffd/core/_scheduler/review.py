@@ -47,6 +47,7 @@ def review_if_due(state: State) -> None:
         return
     queue.review_at_ms = state.now_ms + REVIEW_INTERVAL_MS
     # Forget the attempts that have ended and the workflows that have left memory.
+    # `rescued` has the attempts that started through a hold. A key of `preempted_for` begins with a workflow ID.
     queue.rescued = {attempt: None for attempt in queue.rescued if attempt in state.allocations}
     queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
     update_holds(state)
@@ -58,7 +59,7 @@ def review_if_due(state: State) -> None:
 def _request_searches(state: State) -> None:
     """Request a search for each lane that may preempt by any rule, and forget the results of its earlier searches."""
     queue = state.ready_queue
-    lanes_mix_projects = not state.is_fair  # A lane then mixes projects, so only its first gang can tell.
+    lanes_mix_projects = not state.is_fair  # Without fair share, no lane can be ruled out by its project.
     projects_compete = state.tenancy.has_quotas or state.policy.fair_share_preemption
     may_be_held_back = projects_compete and is_any_reserved_to_borrow(state)
     outranking = _lanes_above_running_work(state)
@@ -67,24 +68,29 @@ def _request_searches(state: State) -> None:
         lanes = queue.lanes.values()
     for lane in lanes:
         shape = lane.kind.shape
-        needs_search = lanes_mix_projects or lane in outranking or shape.owner is not None
+        has_recovery_hold = shape.owner is not None
+        needs_search = lanes_mix_projects or lane in outranking or has_recovery_hold
         if not needs_search and projects_compete:
             needs_search = may_preempt_other_projects(state, shape, lane.branch.tenant)
         # A gang that may fit can use its quota guarantee to override the reservation of a gang that would borrow.
-        if not needs_search and may_be_held_back and shape.blocked_at != state.capacity.version:
+        may_fit = shape.blocked_at != state.capacity.version
+        if not needs_search and may_be_held_back and may_fit:
             needs_search = bool(best_claims(state, shape, lane.branch.tenant))
         if needs_search:
             shape.failed_searches.clear()
             shape.deferred_searches.clear()
             queue.preemption_checks[lane] = None
         elif lane not in queue.preemption_deferred:
-            lane.entitled_at_ms = NEVER
+            lane.entitled_at_ms = NEVER  # Forget since when the lane has had the right to preempt.
     if queue.preemption_checks:
         queue.is_dirty = True
 
 
 def _lanes_above_running_work(state: State) -> dict[Lane, None]:
-    """Return the lanes whose project runs work below the lane's highest priority."""
+    """Return the lanes with a gang whose priority is higher than that of a running attempt in the same project.
+
+    Return no lanes unless priorities can preempt. That needs `preempt = "all"` and fair-share order (`is_fair`).
+    """
     queue = state.ready_queue
     lanes: dict[Lane, None] = {}
     if state.policy.preempt != "all" or not state.is_fair:
@@ -93,6 +99,7 @@ def _lanes_above_running_work(state: State) -> dict[Lane, None]:
         if not state.allocations.has_lower_priority(queue.max_priority, project):
             continue
         lowest_priority = min([live.row.priority for _, _, live in state.allocations.of(project)])
+        # The queue is a tree in which a project's lanes hang from its branches.
         for branch in queue.branches.get(project, {}).values():
             lane = branch.lane
             if lane is None:
@@ -104,9 +111,10 @@ def _lanes_above_running_work(state: State) -> dict[Lane, None]:
 
 
 def review_at_expiry(state: State, item: Item) -> None:
-    """Make the scheduler run again when a pending item next stops avoiding a node."""
+    """Make the scheduler run again when a pending item next stops avoiding a node. Do nothing in a dry run."""
     queue = state.ready_queue
-    if item.avoided is None or queue.journal.is_open:
+    is_dry_run = queue.journal.is_open
+    if item.avoided is None or is_dry_run:
         return
     times = [until_ms for _, until_ms in item.avoided.entries]
     if item.avoided.suspect:
@@ -124,7 +132,11 @@ def has_unreviewed_changes(state: State) -> bool:
 
 
 def next_check_ms(state: State) -> int | None:
-    """Return the time at which the scheduler must run again even if no input arrives, or None."""
+    """Return the time at which the scheduler must run again even if no input arrives, or None.
+
+    This is the earliest of: a check of the recovery holds, a postponed or unfinished search, the moment when an item
+    stops avoiding a node, and the next review. With an empty queue, only the recovery holds count.
+    """
     queue = state.ready_queue
     times: list[int] = []
     if queue.recovery_holds:

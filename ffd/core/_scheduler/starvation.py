@@ -84,7 +84,8 @@ def update_holds(state: State) -> None:
         if hold is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
             continue
         live, task = _task_of(state, candidate)
-        block = check_gang(state.tenancy, live.tenant, ask, lane.kind.shape.sizes()[-1])  # at its smallest size
+        # `block` is the quota that stops the gang even at its smallest size, or None if the gang lacks only nodes.
+        block = check_gang(state.tenancy, live.tenant, ask, lane.kind.shape.sizes()[-1])
         if hold is not None and hold.reservation.places:
             block = None  # Once it holds nodes, the gang keeps them.
         if any(_competes(state, older, ask, block) for older in holds.values()):
@@ -102,6 +103,7 @@ def update_holds(state: State) -> None:
                 hold = _plan_around_recoveries(state, candidate, hold, holds_nodes=block is None)
         if hold is None:
             # A node may be down. If the wait started over at every failure, a very large gang would never get a hold.
+            # Instead, make the lane count as starving again in `_RETRY_MS`.
             lane.stalled_at_ms = state.now_ms - max(0, state.policy.starvation_ms - _RETRY_MS)
         else:
             holds[lane] = hold._replace(tenant=live.tenant, priority=live.row.priority)
@@ -119,6 +121,7 @@ def _starving(state: State) -> list[Candidate]:
     """
     queue = state.ready_queue
     policy = state.policy
+    # Holds need a starvation period, backfill with reservations, and fair-share order.
     if not (policy.starvation_ms and policy.backfill and policy.reservations_count and state.is_fair):
         return []
     cutoff_ms = state.now_ms - policy.starvation_ms
@@ -126,6 +129,7 @@ def _starving(state: State) -> list[Candidate]:
     for lane in queue.lanes.values():
         if lane.stalled_at_count == NEVER:
             lane.stalled_at_count = queue.admitted_count
+        # Skip a lane that has not waited long enough, or that too few gangs have overtaken.
         if lane.stalled_at_ms > cutoff_ms or queue.admitted_count - lane.stalled_at_count < policy.overtakes_count:
             continue
         if lane.kind.shape.owner is not None:
@@ -181,7 +185,7 @@ def _competes(state: State, older: Hold, ask: Resources, block: QuotaBlock | Non
 def _could_use(state: State, reservation: Reservation, ask: Resources) -> bool:
     """Return whether any reserved node could host a replica of the request `ask`."""
     nodes = state.capacity.nodes
-    for request, _ in parts_of(ask, 1):
+    for request, _ in parts_of(ask, 1):  # one request per gang role; the replica count does not matter
         for place in reservation.places:
             if place.node in nodes and could_host(nodes[place.node].node, request):
                 return True
@@ -220,7 +224,10 @@ def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
 def _plan_around_recoveries(
     state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool
 ) -> Hold | None:
-    """Call `_plan` without the resources of recovery holds. If the gang does not fit then, plan with all resources."""
+    """Plan a hold that avoids the resources kept for recovering gangs. If that fails, plan with all resources.
+
+    The arguments and the result are those of `_plan`.
+    """
     hold = None
     if state.recovering:
         with set_aside(state, active_holds(state)):
@@ -259,7 +266,8 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
         owner = state.workflows[attempt.workflow].tenant
         if is_on_held_node or any(level in limiting for level in owner.chain()):
             counts_on.append(attempt)
-    # A start time that has passed allows no backfill. Only the first plan for quota, and for nodes, allows it.
+    # Other work may backfill until `start_at_ms`. A renewed hold starts now, so it allows no more backfill.
+    # Extending a hold from quota to nodes is not a renewal.
     is_renewal = previous is not None and bool(previous.reservation.places) == holds_nodes
     start_at_ms = state.now_ms
     if ended and not is_renewal:
@@ -270,7 +278,8 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
         start_at_ms=start_at_ms,
         places=held_places,
         counts_on=tuple(counts_on),
-        made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,  # It counts as overtaken.
+        # Backdate the reservation, as if the maximum number of gangs had already overtaken it.
+        made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,
     )
     usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
     return Hold(reservation, live.tenant, usage, live.row.priority)
@@ -285,6 +294,7 @@ def _end_times(state: State) -> dict[AttemptId, int]:
     """
     allocations = state.allocations
     end_times: dict[AttemptId, int] = {}
+    # Each entry is (end time, sequence number, attempt). Attempts without GPUs are included.
     ends = sorted_end_times(state, state.now_ms, with_gpus=False)
     known = [end for end in ends if end[0] < FOREVER_MS]
     unknown = ends[len(known) :]
@@ -297,7 +307,10 @@ def _end_times(state: State) -> dict[AttemptId, int]:
 
 
 def _has_recovered(state: State, attempt: AttemptId) -> bool:
-    """Return whether an active attempt's item has had a recovery hold since its count of holds was last reset."""
+    """Return whether an attempt is active and follows a failure for which its item got a recovery hold.
+
+    Holds from before the item's last `ProgressMade` event or manual retry do not count.
+    """
     if attempt.attempt <= 1:
         return False
     current = state.current(attempt)
@@ -329,9 +342,10 @@ def binding_holds(state: State, lane: Lane, priority: int) -> list[Hold]:
     A gang with its own hold respects only older holds, and a gang with a recovery hold respects none. Within a project,
     a gang also ignores a hold if its priority is more than `aging_points_count` higher.
     """
+    has_recovery_hold = lane.kind.shape.owner is not None
     binding = []
     for held_lane, hold in state.ready_queue.holds.items():
-        if held_lane is lane or lane.kind.shape.owner is not None:
+        if held_lane is lane or has_recovery_hold:  # The holds are ordered oldest first.
             break
         if held_lane.project != lane.project or priority <= hold.priority + state.policy.aging_points_count:
             binding.append(hold)
@@ -341,7 +355,10 @@ def binding_holds(state: State, lane: Lane, priority: int) -> list[Hold]:
 def held_quota_block(
     state: State, holds: Iterable[Hold], tenant: Tenant, requested: Amounts, ends_at_ms: int
 ) -> QuotaBlock | None:
-    """Return the quota that a request would take from a starving gang by running until `ends_at_ms`, or None."""
+    """Return the quota that a request would take from a starving gang by running until `ends_at_ms`, or None.
+
+    `tenant` asks for the amounts `requested`. Only holds that share a limited quota with that tenant matter.
+    """
     limiting = _limiting_tenants(tenant)
     if not limiting:
         return None
@@ -350,7 +367,7 @@ def held_quota_block(
             continue
         # Simulate the starving gang's start, and check whether the request would still be within quota.
         with state.tenancy.trial():
-            for attempt in hold.reservation.counts_on:
+            for attempt in hold.reservation.counts_on:  # the attempts that must end before the gang starts
                 current = state.current(attempt)
                 if current is not None:
                     live, _, _, running = current
@@ -385,6 +402,7 @@ def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Pla
                 queue.holds[held_lane] = hold._replace(reservation=hold.reservation._replace(counts_on=()))
         return
     uses_own_hold = lane in queue.holds
+    # Except in a dry run, record the use. It makes the attempt harder to preempt, and delays the project's next hold.
     if uses_own_hold and not queue.journal.is_open:
         queue.rescued[attempt] = None
         queue.rescued_at_ms[lane.project] = state.now_ms

@@ -60,6 +60,7 @@ class Entitlement:
     """
 
     def __init__(self, state: State, shape: Shape, tenant: Tenant, models: Models = None) -> None:
+        """Prepare the rules for a pending gang of `tenant` with the request `shape`. It may use the GPU `models`."""
         self._state = state
         self._tenant = tenant
         self._asked = shape.asked
@@ -73,19 +74,25 @@ class Entitlement:
         mode = "off"
         if shape.owner is not None:
             hold = state.ready_queue.recovery_holds.get(shape.owner)
+            # The rule is only for GPU gangs that need no more replicas than they had before.
             if hold is not None and not hold.has_grown and "gpus" in shape.asked:
                 mode = state.policy.recovery_preemption
         self._needs_full_guarantee = mode == "quota"
         self._may_replace = mode == "all" or (mode == "quota" and FULL in self._claims.values())
 
     def rule_against(self, project: Tenant, usage: Amounts) -> int | None:
-        """Return the rule under which a running gang of `project` may be preempted, or None. Priority is ignored."""
+        """Return the rule under which a running gang of `project` may be preempted, or None. Priority is ignored.
+
+        `usage` holds the resources that the running gang uses.
+        """
         ancestor = self._ancestor_of(project)
         guarantee = guarantee_below(ancestor, project, usage)
         if guarantee < self._claims.get(ancestor, NONE):
             return LENT
         if self._state.policy.fair_share_preemption and not guarantee and self._evens_shares(ancestor, project, usage):
             return FAIR_SHARE
+        # A recovering gang may replace a much smaller one. With `recovery_preemption = "quota"`, it needs a full
+        # guarantee to do so outside its own project.
         if self._may_replace and usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]:
             claim = self._claims.get(ancestor, NONE)
             is_entitled = claim == FULL or ancestor is self._tenant or not self._needs_full_guarantee
@@ -112,6 +119,7 @@ class Entitlement:
         tenancy = self._state.tenancy
         own_side = _child_of(ancestor, self._tenant)
         victim_side = _child_of(ancestor, project)
+        # The last argument adds (1) or subtracts (-1) the given amounts before the share is computed.
         own_share_after = share_with_billionths(tenancy, own_side, self._asked, 1)
         victim_share_after = share_with_billionths(tenancy, victim_side, usage, -1)
         if own_share_after > victim_share_after:
@@ -137,8 +145,8 @@ class Entitlement:
                 if victim_priority < priority:
                     lower.append((LOWER_PRIORITY, allocation))
             victims += _with_costs(state, lower, now_ms)
-        if self._may_replace:
-            chosen = {victim[4] for victim in victims}  # membership tests only
+        if self._may_replace:  # Under the RECOVERY rule, attempts with the same priority can be victims too.
+            chosen = {victim_id for _, _, _, _, victim_id in victims}  # membership tests only
             peers: list[AllocationEntry] = []
             for allocation in candidates.for_tenant(self._tenant.path):
                 _, attempt, live = allocation
@@ -154,14 +162,18 @@ class Entitlement:
         return victims
 
     def _may_have_victims(self, project: Tenant, candidates: ReleaseCandidates) -> bool:
-        """Check cheaply whether it is worth examining the attempts of another project one by one."""
+        """Check cheaply whether it is worth examining the attempts of another project one by one.
+
+        False means that no rule can apply to them. `candidates` supplies the running attempts.
+        """
         ancestor = self._ancestor_of(project)
-        if self._may_replace:
+        if self._may_replace:  # The RECOVERY rule may apply.
             return True
         if not self._claims.get(ancestor) and not self._state.policy.fair_share_preemption:
-            return False
+            return False  # Neither LENT nor FAIR_SHARE can apply.
         if not candidates.is_gpu_only or guarantee_below(ancestor, project, {"gpus": 1}) < FULL:
             return True
+        # Quota fully guarantees the project's GPUs, so it has victims only if it borrows some resource.
         return any(level.above_nominal(resource) for level in project.chain() for resource in level.row.quotas)
 
     def _with_rules(self, project: Tenant, allocations: Iterable[AllocationEntry]) -> list[tuple[int, AllocationEntry]]:
@@ -177,6 +189,7 @@ class Entitlement:
                 if size not in rules:
                     rules[size] = self.rule_against(project, amounts_on(*size))
                 rule = rules[size]
+                # RECOVERY spares the attempts that were starving before they started (`rescued`).
                 if rule is not None and not (rule == RECOVERY and attempt in self._state.ready_queue.rescued):
                     found.append((rule, allocation))
         return found
@@ -194,6 +207,8 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
     raised where necessary, so that an attempt is never cheaper than one with a lower priority. Otherwise a
     high-priority attempt could be preempted first. It would then preempt a low-priority attempt in order to restart,
     and both would lose their work.
+
+    Slurm job scripts are protected, as are the attempts that `preemptible: false` or `min_runtime_ms` covers.
     """
     victims: list[Victim] = []
     protected_by_quota: dict[AttemptId, None] | None = None
@@ -233,7 +248,7 @@ def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:
     """
     tenant = state.tenancy.tenant(project)
     attempts: list[tuple[int, AttemptId, Amounts]] = []
-    children = [child for child in tenant.children if project_of(child) == project]
+    children = [child for child in tenant.children if project_of(child) == project]  # per-user tenants
     for path in (project, *children):
         for _, attempt, live in state.allocations.of(path):
             task = live.spec_of(attempt.task, attempt.item)
@@ -273,12 +288,12 @@ def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: 
 
 
 def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
-    """Return an attempt's size in thousandths of a GPU, or in CPUs if it has no GPUs."""
+    """Return an attempt's size in thousandths of a GPU, or in CPUs if it has no GPUs. The size is at least 1."""
     request = live.tasks[attempt.task].vertex_of(attempt.item).ask
     if type(request) is RoleRequest:
         totals = amounts(request, len(running.places))
         return totals.get("gpus") or totals.get("cpus", 0) // 1_000 or 1
-    if request.mig_count:
+    if request.mig_count:  # slices of a GPU (MIG)
         gpu_millis = amounts(request, 1)["gpus"]
     else:
         gpu_millis = request.gpu_count * request.gpu_millis
@@ -289,7 +304,7 @@ def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
 def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
     """Return the GPU models that a gang could use, or nothing if its quotas treat all models alike."""
     if shape.ask.gpu_count and any(resource.startswith(MODEL_PREFIX) for resource in tenant.quota_resources):
-        requests = parts_of(shape.ask, 1)
+        requests = parts_of(shape.ask, 1)  # one request per gang role; the replica count does not matter
         by_part = [state.tenancy.models_for(request) for request, _ in requests if request.gpu_count]
         if len(by_part) == 1:
             return by_part[0]

@@ -34,7 +34,7 @@ class EndTimeIndex:
 
     def invalidate(self, attempt: AttemptId) -> None:
         """Mark an attempt's end time as outdated. If too many are outdated, discard the whole list instead."""
-        if self.outdated is not None:
+        if self.outdated is not None:  # None means that all end times are already outdated.
             self.outdated[attempt] = None
             if len(self.outdated) > REBUILD_THRESHOLD + len(self.entries):
                 self.invalidate_all()
@@ -78,11 +78,12 @@ class Allocations:
         self._by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
         self._gpus_by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
         self._min_priority: dict[str, int] = {}  # tenant -> lower bound on the priorities of its attempts
-        self._count = 0
-        self.ends = EndTimeIndex()
-        self.gpu_ends = EndTimeIndex()
+        self._count = 0  # the sequence number of the latest allocation
+        self.ends = EndTimeIndex()  # the estimated end times of all attempts
+        self.gpu_ends = EndTimeIndex()  # the same, only for attempts with GPUs
         self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
         self.stopping: dict[AttemptId, None] = {}
+        # These counters increase on changes, so that the scheduler can tell when its cached results are outdated.
         self.version = 0
         self.gpu_version = 0
 
@@ -159,7 +160,7 @@ class Allocations:
         """
         outdated = ends.outdated
         ends.outdated = {}
-        if outdated is None:
+        if outdated is None:  # All end times are outdated.
             by_tenant = self._gpus_by_tenant if ends is self.gpu_ends else self._by_tenant
             outdated = {attempt: None for held in by_tenant.values() for attempt in held}
         return [(self._live[attempt][0], attempt) for attempt in outdated if attempt in self._live]

@@ -138,7 +138,9 @@ class State(TenantState):
         self.ready_queue.mark_dirty()  # other workflows' items may now be first in their lanes
 
     def _workflow_resumed(self, e: ev.WorkflowResumed, at_ms: TimestampMs) -> None:
+        """End a workflow's suspension, and queue its ready items again."""
         live = self._transition_workflow(e.workflow, "WorkflowResumed")
+        # If the start of the suspension is unknown, count the whole run as suspended. That resets the queue timers.
         if e.restarts_clocks:
             live.row.suspensions = (live.row.started_at_ms,)
         end_suspension(live.row, at_ms)
@@ -151,18 +153,19 @@ class State(TenantState):
         live.row.verdict = e.verdict
         live.row.skip_finally = e.skip_finally
         live.row.cause = e.cause
-        if live.dag.has_bounds:
+        if live.dag.has_bounds:  # Items of aborted tasks stop waiting for their turn under `max_parallel`.
             live.drop_backlogs(filter(live.is_aborted, live.dag.names))
         if live.row.state != previous_state:
             end_suspension(live.row, at_ms)
             self._requeue(live)  # the suspension has ended, so the `finally` tasks can run
 
     def _workflow_finalizing(self, e: ev.WorkflowFinalizing, at_ms: TimestampMs) -> None:
+        """Record that all main tasks have ended, so that the `finally` tasks can start."""
         live = self._touch(e.workflow)
         live.row.finalizing = True
         live.row.cause = e.cause
         if e.state != "succeeded":
-            live.row.verdict = e.state
+            live.row.verdict = e.state  # the state in which the workflow will end
 
     def _workflow_ended(self, e: ev.WorkflowEnded, at_ms: TimestampMs) -> None:
         live = self._transition_workflow(e.workflow, f"WorkflowEnded.{e.state}")
@@ -247,9 +250,9 @@ class State(TenantState):
         live, task = self._transition_task(e.workflow, e.task, TASK_ENDED[e.state])
         task.row.ended_at_ms = at_ms
         task.row.cause = e.cause
-        task.row.blocked = e.blocked
+        task.row.blocked = e.blocked  # skipped because of an upstream failure or cancellation
         self._count_ended_task(live, task)
-        if live.dag.has_bounds and e.task in live.dag.limited:
+        if live.dag.has_bounds and e.task in live.dag.limited:  # It is in a sub-workflow with `max_parallel`.
             self._enqueue_granted(live, live.release_copy_slots(e.task))
         if e.state == "failed" and e.cause and live.row.cause is None and not live.dag.is_failure_allowed(e.task):
             self._touch(e.workflow).row.cause = replace(e.cause, task=e.task)  # the workflow reports its first failure
@@ -283,16 +286,16 @@ class State(TenantState):
         if attempt.attempt > item.number + 1 and attempt.workflow < self.restored_below:
             attempts_skipped(self, attempt, task, item)
         item.number = attempt.attempt
-        item.queued_at_ms = -1
+        item.queued_at_ms = -1  # no longer queued
         vertex = task.vertex_of(attempt.item)
         request = self.resources_of(attempt, live) if self.lane_overrides else vertex.ask
         models = self.models_of(places, request)
-        exited = {} if len(places) > 1 else NO_EXITS
+        exited = {} if len(places) > 1 else NO_EXITS  # Only gangs record an exit code per replica.
         item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
         item.live.queued_ms = e.queued_ms
         item.restarted_from = None
         if item.last_progress is not None and item.last_progress.has_saved:
-            item.live.saves = apply_recovery.NO_SAVES
+            item.live.saves = apply_recovery.NO_SAVES  # Unlike None, this says that the item saves checkpoints.
         if e.waited_ms > item.longest_wait_ms:
             item.longest_wait_ms = e.waited_ms
         # Apply the project's maximum run time. After `ffd restart`, only the remaining time is available.
@@ -359,15 +362,17 @@ class State(TenantState):
         if e.root_cause is not None:
             running.stop_cause = e.root_cause
         if e.root_cause is not None or e.failed_at_ms:
-            running.failed_at_ms = e.failed_at_ms
+            running.failed_at_ms = e.failed_at_ms  # the time of the failure that is now the attempt's cause
 
     def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: TimestampMs) -> None:
+        """Record why an attempt is being stopped, and its grace period. It keeps its resources until it ends."""
         _, _, item = self._transition_item(e.attempt, "AttemptStopping", at_ms)
         assert item.live is not None
         item.live.stop_cause = e.cause
         item.live.stop_grace_ms = e.grace_ms
         self.allocations.stop(e.attempt)
         for reservation in self.reservations.values():
+            # A reservation without preemption victims waits for the attempts in `counts_on` to end.
             if not reservation.victims and e.attempt in reservation.counts_on:
                 self.ready_queue.is_dirty = True  # a reservation that depends on this attempt may start earlier
                 break
@@ -399,6 +404,7 @@ class State(TenantState):
         self._release_slot(live, name, attempt_id.item)
         is_success = e.outcome == "succeeded"
         # `teaches` is False if the attempt may have resumed from a checkpoint, and so did only part of the work.
+        # Such a run time is still recorded for a task without a run timeout.
         if is_success and attempt.running_at_ms and (e.teaches or not vertex.spec.timeouts.run_ms):
             self._record_duration(live, vertex.spec, at_ms - attempt.running_at_ms)
         # A success matters to the failure history only if there are failures that it could clear.
@@ -428,13 +434,15 @@ class State(TenantState):
         update = self.duration_estimates.observe(live.series, task, ran_ms)
         if update is None:
             return
-        slot, estimate = update
+        slot, estimate = update  # `slot` numbers the row that stores the estimate.
         _sequence, name, sample_count, _mean = estimate
         if self.keeps_rows:
             self._dirty_meta[f"learnt/{slot}"] = _encode(estimate)
             if task.timeouts.run_ms:
                 self._dirty_meta[f"run-time/{slot}"] = _encode((name, self.duration_estimates.run_times[name]))
-        if self.duration_estimates.refresh_queue_mean(live.series, name.rpartition("/")[2]):
+        task_key = name.rpartition("/")[2]
+        is_significant = self.duration_estimates.refresh_queue_mean(live.series, task_key)
+        if is_significant:
             self._reorder_queue(live, task.name)
             self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
 
@@ -442,7 +450,7 @@ class State(TenantState):
         """Make an item wait for its retry. The failure counts toward a retry limit unless `e.is_free` is set."""
         _, task, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
         item.retry_at_ms = e.retry_at_ms
-        if e.needs_usual_model:
+        if e.needs_usual_model:  # It failed on a substitute GPU model, so the task gets no more substitutes.
             task.row.needs_usual_model = True
             self._dirty_tasks[(e.attempt.workflow, e.attempt.task)] = task.row
         if e.is_free:
@@ -484,10 +492,10 @@ class State(TenantState):
             apply_checkpoints.discard_result(self, attempt)
         live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
         item.cause = cause
-        item.queued_at_ms = -1
+        item.queued_at_ms = -1  # no longer queued
         if state == "succeeded":
             item.failure_artifacts = ()
-        if item.attention:  # Only a NaN says something about the result.
+        if item.attention:  # Of the warnings about training, only a NaN still matters once the item has ended.
             item.attention = tuple([each for each in item.attention if each.kind == "nan"])
         if item.recovery is not None:
             set_recovery(self, attempt, None)
@@ -515,7 +523,7 @@ class State(TenantState):
         live, task, item = found
         attempt = e.attempt
         self._drop_results(e.dropped)
-        number = attempt.item if task.vertex.spec.is_fanout else -1
+        number = attempt.item if task.vertex.spec.is_fanout else -1  # -1 means that there is no item index.
         origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)
         result = Result(origin, item.outputs or {}, item.warnings)
         self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result, e.team, e.project, e.expires_at_ms)

@@ -21,9 +21,8 @@ def copies_added(state: PersistentState, e: ev.CopiesAdded, at_ms: int) -> None:
     replace_graph(state, live, grown_dag(live.dag, e.expansions), live.row.round)
     state._count_dependencies(live)
     for subworkflow in e.expansions:
-        if live.tasks[
-            subworkflow
-        ].row.has_older_code:  # Its copies, too, compute from results that must not reach the cache.
+        # Results that depend on an older code snapshot must not be cached. The new tasks inherit that restriction.
+        if live.tasks[subworkflow].row.has_older_code:
             set_flag(state, live, "has_older_code", tuple(live.dag.inner_tasks(subworkflow)))
 
 
@@ -53,9 +52,10 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
         attempts = removed.pop(name, None)
         task_row = WAITING
         if attempts is not None:
+            # The task existed before. `forgotten_count` keeps it from using the checkpoints of those attempts.
             task_row = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
             if row.id < state.restored_below:  # it is no longer known which of the earlier attempts were lost
-                task_row.skips = (_Skip(attempts, 0, {}, ()),)
+                task_row.skips = (_Skip(floor=attempts, last=0, exceptions={}, survivors=()),)
             state._dirty_tasks[(row.id, name)] = task_row
         tasks[name] = LiveTask(task_row, vertex, len(vertex.spec.needs))
         item_count_change += 1

@@ -60,6 +60,7 @@ class NodeState(PersistentState):
         self._mark_node(e.node, node_health.cordoned(self.health.mark(e.node), e.by, e.why, e.draining, at_ms))
 
     def _node_drain_scheduled(self, e: ev.NodeDrainScheduled, at_ms: int) -> None:
+        """Record a node's future drain, and drop the reservations on it, except those that have preempted work."""
         plan = node_health.PlannedDrain(e.drain_at_ms, e.grace_ms, e.by, e.why)
         self._mark_node(e.node, msgspec.structs.replace(self.health.mark(e.node), planned_drain=plan))
         for shape, reservation in list(self.reservations.items()):

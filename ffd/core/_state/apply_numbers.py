@@ -29,8 +29,8 @@ def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) ->
 
 def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[_Skip, ...]:
     """Return the gaps that restores from backups have left in the task's attempt numbers, including the latest."""
-    floor = state.attempt_floor if workflow < state.restored_below else 0
-    survivors: tuple[int, ...] | None = None
+    floor = state.attempt_floor if workflow < state.restored_below else 0  # 0 adds no gap.
+    survivors: tuple[int, ...] | None = None  # the items that keep their checkpoint directories; None means all
     if not state.restore_keeps_checkpoints:
         survivors = state.survivors.get((workflow, task.vertex.spec.name), ())
     return with_skip(task, floor, survivors)
@@ -43,8 +43,10 @@ def leave_lost_checkpoints(state: PersistentState, workflow: int, task: LiveTask
     directory depends on `forgotten_count`, so raising that count selects an unused directory.
     """
     row = task.row
+    # A restore that keeps no checkpoints (storage format 7) has already changed the directory.
     is_restored = state.restore_keeps_checkpoints and workflow < state.restored_below
-    if is_restored and row.forgotten_count >= row.attempts_before:
+    starts_from_beginning = row.forgotten_count >= row.attempts_before  # No earlier attempt's checkpoint is valid.
+    if is_restored and starts_from_beginning:
         row.forgotten_count = max(row.forgotten_count, state.attempt_floor)
 
 

@@ -71,6 +71,7 @@ def progress_seen(state: PersistentState, e: ev.ProgressSeen, at_ms: int) -> Non
         last_at_ms=e.saved_at_ms,
         interval_ms=max(1, old.interval_ms, interval_ms),
     )
+    # The program works here, so the item's earlier failures on other nodes now count toward their quarantine.
     if e.confirms_failures:
         state._dirty_meta.update(state.failures.confirm(item_key(e.attempt), running.places, at_ms, renews=False))
 
@@ -108,6 +109,7 @@ def first_step_seen(state: PersistentState, e: ev.FirstStepSeen, at_ms: int) -> 
 
 
 def restart_prepared(state: PersistentState, e: ev.RestartPrepared, at_ms: int) -> None:
+    """Before `ffd restart` restarts an item, record its previous resource request and the nodes that it must avoid."""
     # Items that have never changed can share one object, so give this item its own first.
     state.workflows[e.attempt.workflow].tasks[e.attempt.task].mutable_item(e.attempt.item)
     item = _changed_item(state, e.attempt)

@@ -23,7 +23,7 @@ def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> N
     """Queue failed items again, and make the downstream tasks that ended without starting wait again."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
     live.row.cause = e.cause
-    live.fingerprints = None
+    live.fingerprints = None  # Recompute the data from which cache keys are built.
     _drop_stale_entries(state, live, e.items)
     for name in e.waiting:
         _undo_end(state, live, name, "ItemsRequeued.waiting")
@@ -35,6 +35,7 @@ def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> N
             _undo_end(state, live, name, "ItemsRequeued.open")
         for number in numbers:
             state._count_ended_item(task, task.items[number].state, -1)
+            # The ID only names the item, so its attempt number is a placeholder.
             reopen_item(state, live, task, AttemptId(e.workflow, name, number, 0), at_ms, "ItemsRequeued")
         task.row.cause = first_failure(task)
         state._dirty_tasks[(e.workflow, name)] = task.row
@@ -43,7 +44,10 @@ def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> N
 
 
 def _undo_end(state: PersistentState, live: LiveWorkflow, name: str, trigger: str) -> None:
-    """Make a task unfinished again, also in the counts of its workflow and of the tasks that depend on it."""
+    """Make a task unfinished again, also in the counts of its workflow and of the tasks that depend on it.
+
+    `trigger` selects the task's new state in the lifecycle table `TASK`.
+    """
     task = live.tasks[name]
     state._count_ended_task(live, task, -1)
     row = task.row

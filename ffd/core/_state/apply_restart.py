@@ -22,7 +22,9 @@ def task_restarted(state: PersistentState, e: ev.TaskRestarted, at_ms: int) -> N
     if e.is_paused:  # The owner may replace the checkpoints, and the cache key would not describe the result.
         set_flag(state, state.workflows[e.workflow], "has_outdated_checkpoints", (e.task,))
         for number, item in enumerate(state.workflows[e.workflow].tasks[e.task].items):
-            if item.first_step is not None and e.item in (-1, number):  # A rollback repeats steps on purpose.
+            is_restarted = e.item in (-1, number)  # -1 means all items.
+            # The user may go back to an older checkpoint, so repeated training steps are no sign of a fault.
+            if item.first_step is not None and is_restarted:
                 item.first_step = replace(item.first_step, is_saved=False)
                 state._dirty_items[(e.workflow, e.task, number)] = item
 
@@ -38,23 +40,24 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
             spec = live.spec_of(e.task, number)
             item.live.request = Request(spec.resources, spec.gang)
         if item.live is not None or item.queued_at_ms >= 0:
-            item.queued_at_ms = -1
+            item.queued_at_ms = -1  # The item must get its `max_parallel` slot anew.
             state._dirty_items[(row.id, e.task, number)] = item
         state._require_full_gang(live, e.task, number)
     # `mended` holds the definition that replaces the submitted one.
     row.mended = e.spec
     row.params = e.params
-    row.given = e.given
+    row.given = e.given  # the names of the parameters that a user set
     row.file_digests = e.file_digests
     row.retried_by = e.by
     _set_code(row, e.code, e.code_commit)
-    row.expansions = e.expansions
+    row.expansions = e.expansions  # the computed lists over which sub-workflows fan out
     live.dag = run_dag(dag_of(e.spec), e.expansions, live.dag.names)
     live.critical_paths = []
     live.upstream_artifacts = {}
     for name, task in live.tasks.items():
         task.vertex = live.dag.vertices[name]
     set_flag(state, live, "was_updated", (e.task,))
+    # Mark the tasks that keep results or checkpoints from before the update.
     set_flag(state, live, "has_outdated_items", e.outdated_items)
     set_flag(state, live, "has_outdated_checkpoints", e.outdated_checkpoints)
     set_flag(state, live, "has_older_code", e.older_code)

@@ -47,7 +47,7 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         row.code = e.code
         row.code_commit = e.code_commit
         row.base_dir = ""
-    since_round = row.round if e.notes_round else 0
+    since_round = row.round if e.notes_round else 0  # Events from older releases do not track rounds.
     # The graph changes if the retry brings a new definition (`mended`) or discards a sub-workflow's computed list.
     if e.mended:
         row.mended = e.mended
@@ -55,9 +55,9 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         _replace_spec(state, live, run_dag(dag_of(e.mended), e.expansions), since_round)
     elif len(e.expansions) != len(row.expansions):
         _replace_spec(state, live, run_dag(Dag(live.dag.definition), e.expansions), since_round)
-    for name in e.waiting:
+    for name in e.waiting:  # tasks that start over
         _reset_task(state, live, name, since_round, forgets=e.forgets)
-    for name in e.continued:
+    for name in e.continued:  # tasks whose successful items run again too
         _discard_results(state, live, name)
     for flag, names in (
         ("has_outdated_items", e.outdated_items),
@@ -71,7 +71,7 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
     reopened = [name for name, _ in e.items]
     for name in dict.fromkeys((*reopened, *e.later)):
         _reopen_task(state, live, name, at_ms)
-    for name in e.later:
+    for name in e.later:  # tasks with too many items to list in `e.items`
         defer_item_retries(state, live, name)
     for lane in state.ready_queue.lanes.values():
         if lane.project == live.tenant.path or not state.is_fair:
@@ -81,7 +81,7 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
     for name, number in e.items:
         task = live.tasks[name]
         state._count_ended_item(task, task.items[number].state, -1)
-        reopen_item(state, live, task, AttemptId(row.id, name, number, 0), at_ms)
+        reopen_item(state, live, task, AttemptId(row.id, name, number, 0), at_ms)  # The attempt number is unused.
         ready.setdefault(name, []).append(number)
     for name, numbers in ready.items():
         state._queue(live, name, numbers)
@@ -107,6 +107,7 @@ def _reset_task(state: PersistentState, live: LiveWorkflow, name: str, since_rou
         forgets: Whether the task gets a new checkpoint directory.
     """
     old = live.tasks[name]
+    # Only check that the lifecycle allows the reset. The new row is `waiting` by default.
     advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
     attempts = old.highest_attempt
     forgotten_count = attempts if forgets else old.row.forgotten_count
@@ -154,14 +155,14 @@ def defer_item_retries(state: PersistentState, live: LiveWorkflow, name: str) ->
     task.left = task.failed + task.cancelled
     task.failed = 0
     task.cancelled = 0
-    state.deferred_work_for(live).retries.append((name, 0))
+    state.deferred_work_for(live).retries.append((name, 0))  # Start at item 0.
 
 
 def _reopen_task(state: PersistentState, live: LiveWorkflow, name: str, at_ms: int) -> None:
     """Make a finished task active again for a manual retry. Its successful instances (items) are kept."""
     task = live.tasks[name]
     row = task.row
-    row.asked_at_ms = -1
+    row.asked_at_ms = -1  # No approval has been requested.
     row.approval = None
     row.state = advance(TASK, row.state, "WorkflowReopened.open", f"{live.row.handle}/{name}")
     row.opened_at_ms = at_ms
@@ -178,7 +179,10 @@ def reopen_item(
     at_ms: int,
     trigger: str = "WorkflowReopened",
 ) -> None:
-    """Make a failed or cancelled task instance (item) ready to run again, and reset its failure counts."""
+    """Make a failed or cancelled task instance (item) ready to run again, and reset its failure counts.
+
+    `attempt` identifies the item, and its attempt number is ignored. `trigger` names the event in the item's lifecycle.
+    """
     item = task.items[attempt.item]
     item.state = advance(ITEM, item.state, trigger, f"{live.row.handle}/{attempt.task}[{attempt.item}]")
     item.user_failures = item.infra_failures = item.run_left_ms = 0
@@ -187,5 +191,5 @@ def reopen_item(
     item.attention = ()
     item.first_step = None
     item.since_at_ms = at_ms
-    item.round = max(item.round, task.row.again_round)
+    item.round = max(item.round, task.row.again_round)  # This round must not rerun the item a second time.
     state._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item

@@ -38,7 +38,7 @@ class DryRun:
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
-        """Start a trial in each index, and save the parts of the state that no index restores."""
+        """Make each index record its changes for rollback (`trial`), and save the rest of the state for `__exit__`."""
         state = self.state
         queue = state.ready_queue
         if queue.is_reviewed(state.allocations.version):
@@ -55,7 +55,7 @@ class DryRun:
         mix = state.capacity.mix
         nodes = state.nodes
         reservations = dict(state.reservations)
-        capacity.mix = mix.frozen()
+        capacity.mix = mix.frozen()  # Hypothetical gangs must not change the statistics of typical requests.
         recovering = dict(state.recovering)
 
         def undo() -> None:

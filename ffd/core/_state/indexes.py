@@ -81,8 +81,8 @@ class IndexedState(EligibilitySource):
         self.deferred_work: dict[int, DeferredWork] = {}  # keyed by workflow ID, in round-robin order
         self.deferred_frees = DeferredFrees()
         self.prebuilt: PrebuiltWorkflow | None = None  # precomputed data for the submission in progress
-        self.dags: dict[str, Dag] = {}
-        self.dag_users: dict[str, int] = {}
+        self.dags: dict[str, Dag] = {}  # keyed by the digest of the workflow definition
+        self.dag_users: dict[str, int] = {}  # digest -> number of workflows in memory that use it
         self.capacity = ClusterCapacity(self.policy)
         self.nodes: tuple[Node, ...] = ()
         self.has_node_rows = True  # False if the nodes were loaded from storage format 1
@@ -104,10 +104,11 @@ class IndexedState(EligibilitySource):
         self.failed_attempts: dict[AttemptId, Attempt] = {}  # the attempts that failed in this step, for its handlers
         self.recovering: dict[QueueKey, None] = {}  # the items that have a recovery hold
         self.now_ms = 0  # the latest timestamp of any step; used for estimates but never for ordering
+        # Idempotency keys. Here, a *scope* is a key's full name, and a *slot* is the number of the row that stores it.
         self.keys: dict[str, tuple[str, int]] = {}  # idempotency: scope -> (payload digest, workflow)
         self.key_ring: dict[int, str] = {}  # the rows that hold idempotency keys: slot -> scope
         self.team_keys: dict[str, OrderedDict[str, tuple[int, int]]] = {}  # scope -> (sequence, slot), oldest first
-        self.key_count = 0
+        self.key_count = 0  # the sequence number of the next key
         self.numbers: dict[str, int] = {}  # "project/name" -> last run number, least recently used first
         self.unload_count = 0  # the number of `NamesUnloaded` events; `numbers` has every name only while this is 0
         self.store_identity: tuple[str, int] | None = None  # the fields of the `StoreIdentified` event
@@ -176,6 +177,9 @@ class IndexedState(EligibilitySource):
 
         Entries can become stale while they are queued. This happens, for example, when the task has already started, or
         when its workflow is suspended, aborted or given a different priority.
+
+        An entry is also stale if its item has changed lanes. An item with a recovery hold belongs in a lane with an
+        `owner`. An elastic gang that accepts fewer replicas belongs in a lane with `is_small`.
         """
         live = self.workflows.get(entry[ENTRY_WORKFLOW])
         if live is None or live.row.state != "running" or not live.tenant.is_open:
@@ -212,7 +216,11 @@ class IndexedState(EligibilitySource):
         return queue.is_dirty or queue.seen_version != self.capacity.version or self._is_overdue()
 
     def runs_from(self, workflow: int) -> int:
-        """Return the index of the workflow's first task that may be scheduled, or `NOWHERE` if none may."""
+        """Return the index of the workflow's first task that may be scheduled, or `NOWHERE` if none may.
+
+        No task may if the workflow is not running or its tenant is disabled. Once the workflow is bound to fail or be
+        cancelled (it has a `verdict`), at most its `finally` tasks and failure handlers may.
+        """
         live = self.workflows.get(workflow)
         if live is None or live.row.state != "running" or not live.tenant.is_open:
             return NOWHERE
@@ -232,8 +240,10 @@ class IndexedState(EligibilitySource):
         running work to let the late gang start.
         """
         now_ms = self.now_ms
+        # These gangs have put off preempting, because they were expected to start by `until_ms`.
         if any(until_ms <= now_ms for until_ms in self.ready_queue.preemption_deferred.values()):
             return True
+        # A gang that has already preempted work only waits for its victims to stop.
         return any(
             reservation.start_at_ms <= now_ms and not reservation.victims for reservation in self.reservations.values()
         )
@@ -263,6 +273,7 @@ class IndexedState(EligibilitySource):
             tenancy.drop_idle()
             self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
         if dag is None:
+            # `mended` is an updated definition from a retry or restart. `expansions` adds the sub-workflow copies.
             dag = run_dag(dag_of(row.mended) if row.mended else self.dags[row.spec], row.expansions)
         prebuilt = self.prebuilt
         if prebuilt is not None and prebuilt.dag is dag:
@@ -287,7 +298,7 @@ class IndexedState(EligibilitySource):
         """Count a task as ended, both in its workflow and in the tasks that depend on it. `by=-1` undoes that."""
         vertex = task.vertex
         outcome = task.outcome
-        if vertex.is_final:
+        if vertex.is_final:  # a `finally` task
             live.finally_left -= by
         else:
             live.main_left -= by
@@ -295,7 +306,7 @@ class IndexedState(EligibilitySource):
             child = live.tasks[name]
             child.unfinished_needs -= by
             if outcome in accepted_outcomes:
-                child.unmet -= by
+                child.unmet -= by  # the dependencies that have not ended with an accepted outcome
 
     @staticmethod
     def _count_ended_item(task: LiveTask, state: str, by: int = 1) -> None:
@@ -349,7 +360,7 @@ class IndexedState(EligibilitySource):
             del self.team_keys[team]
 
     def resources_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
-        """Return the attempt's resource request (see `_role_request`), including any override from a dry run."""
+        """Return the resources that an attempt requests. In a dry run, this may be a hypothetical request."""
         if self.lane_overrides:
             lane = self.lane_overrides.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
             if lane is not None:
@@ -451,9 +462,9 @@ class IndexedState(EligibilitySource):
         # Backfilled work must end on time, so prefer the enforced timeout to an estimate.
         if policy.backfill and policy.reservations_count:
             duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
-            if self.tenancy.rules_count:
+            if self.tenancy.rules_count:  # The project may have a maximum run time.
                 duration_ms = capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
-        follows = live.row.id if task.gang.topology_with else 0
+        follows = live.row.id if task.gang.topology_with else 0  # With 0, workflows can share the lane.
         project = live.tenant.path if self.is_fair else ""
         lane = self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project, owner)
         if joins and duration_ms > lane.kind.duration_ms:
@@ -593,15 +604,20 @@ class IndexedState(EligibilitySource):
     def set_infeasible_requests(self, live: LiveWorkflow, name: str, numbers: frozenset[int]) -> None:
         """Record which of a task's per-item resource requests can never run, and reassign its `max_parallel` slots.
 
-        Here, `numbers` identifies requests, not items. Marking the whole task as infeasible releases its slots, and
-        marking it as feasible again hands them out anew.
+        Here, `numbers` holds positions in the task's `row.requests`, counted from 1. Marking the whole task as
+        infeasible releases its slots, and marking it as feasible again hands them out anew.
         """
         self._enqueue_granted(live, live.mark_infeasible(name)[1:])  # only the items of other tasks
         live.infeasible_requests[name] = numbers
         self.set_infeasible(live, name, is_infeasible=False)
 
     def _push(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Put ready items into their lanes. Recovering gangs and gangs that accept fewer replicas wait separately."""
+        """Put ready items into their lanes. Recovering gangs and gangs that accept fewer replicas wait separately.
+
+        `placed` holds (task name, item indices) pairs.
+
+        Without `gang.wait`, an elastic gang accepts fewer replicas at once.
+        """
         if live.dag.has_item_requests:
             placed = live.split_by_request(placed)
         for name, numbers in placed:
@@ -619,9 +635,9 @@ class IndexedState(EligibilitySource):
                 reduced = [
                     number for number in numbers if self._accepts_smaller_gang(live.row.id, vertex.order, number)
                 ]
-                self._push_to(live, name, reduced, self.lane_for(live, vertex.spec, True, joins=bool(reduced)))
+                self._push_to(live, name, reduced, self.lane_for(live, vertex.spec, is_small=True, joins=bool(reduced)))
                 numbers = [number for number in numbers if number not in reduced]
-            self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, False, joins=bool(numbers)))
+            self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, is_small=False, joins=bool(numbers)))
 
     def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
         """Create queue entries for a task's items and add them to `lane`. `_queue.groups.Entry` lists the fields."""
@@ -630,7 +646,7 @@ class IndexedState(EligibilitySource):
             order = task.vertex.order
             rank = self.rank(live, name)
             path_ms = self.critical_path_ms(live, order)
-            admissions = self.ready_queue.admitted.get(lane.project, 0)
+            admissions = self.ready_queue.admitted.get(lane.project, 0)  # to count the gangs that later overtake these
             items = task.items
             self._enter_lane(
                 live,
@@ -663,7 +679,7 @@ class IndexedState(EligibilitySource):
             ending_count = 1 if live is source else 0  # the item that changed the estimate still counts as left
             if live_task is not None and live_task.left > ending_count:
                 orders.append(live_task.vertex.order)
-            if live.count_estimate_change():
+            if live.count_estimate_change():  # True once enough changes have collected to recompute the paths.
                 old_paths = live.critical_paths
                 live.critical_paths = []
                 orders += [
@@ -688,6 +704,8 @@ class IndexedState(EligibilitySource):
 
         The estimate belongs to the task named `task` in the workflow `source`. `is_first` means that the task had no
         estimate from earlier runs before.
+
+        A reservation is affected if it waits for one of the task's attempts to end, and has not preempted any work.
         """
         attempts = {
             attempt
@@ -716,7 +734,10 @@ class IndexedState(EligibilitySource):
         self._change_lane(live, name, number)
 
     def _change_lane(self, live: LiveWorkflow, name: str, number: int) -> None:
-        """Enqueue a ready item in the lane to which it now belongs, unless it has not entered the queue yet."""
+        """Enqueue a ready item in the lane to which it now belongs, unless it has not entered the queue yet.
+
+        An item stays outside the queue while it waits for a check of cached artifacts, for a later step, or for a slot.
+        """
         self.ready_queue.mark_dirty()
         deferred = self.deferred_work.get(live.row.id)
         if (name, number) in live.artifact_checks:

@@ -40,7 +40,9 @@ class PersistentState(IndexedState):
 
     def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
         super().__init__(limits, policy)
-        self.restore_keeps_checkpoints = False  # False if the latest restore was in format 7, which lists `survivors`
+        # Whether the latest restore from a backup let all items keep their checkpoints (see `set_restore`).
+        self.restore_keeps_checkpoints = False
+        # The rows that have changed since the last `take_rows`.
         self._dirty_workflows: dict[int, LiveWorkflow] = {}
         self._dirty_tasks: dict[tuple[int, str], Task] = {}
         self._dirty_items: dict[tuple[int, str, int], Item] = {}
@@ -77,6 +79,7 @@ class PersistentState(IndexedState):
         self._dirty_specs = {}
         self._dirty_meta = {}
         self.usage.drop_rows()
+        # The step is over, so also clear its temporary data and free a batch of unused objects.
         self.slot_grants = []
         self.failed_attempts = {}
         self.deferred_frees.free()
@@ -216,6 +219,7 @@ class PersistentState(IndexedState):
                 continue
             task = self.workflows[workflow].tasks[name]
             item = _decode_item(blob)
+            # The row predates the task's reset if its attempt number or its round (manual retry number) is too low.
             is_obsolete = item.number < task.row.attempts_before or item.round < task.row.since_round
             if number < len(task.items) and not is_obsolete:
                 task.set_item(number, item)
@@ -273,7 +277,7 @@ class PersistentState(IndexedState):
         ready: dict[str, list[int]] = {}
         for name, task in live.tasks.items():
             ready[name] = [number for number, item in enumerate(task.items) if item.state == "ready"]
-        if live.dag.has_bounds:
+        if live.dag.has_bounds:  # Under `max_parallel`, work that already had its turn goes first.
             live.restore_copy_slots()
             ready = {name: self._restore_slots(live, name, numbers) for name, numbers in ready.items()}
         for name, numbers in ready.items():
@@ -315,7 +319,8 @@ class PersistentState(IndexedState):
         """
         remaining = []
         for number in numbers:
-            if live.tasks[name].items[number].queued_at_ms >= 0 and live.has_free_slot(name):
+            had_slot = live.tasks[name].items[number].queued_at_ms >= 0
+            if had_slot and live.has_free_slot(name):
                 live.take_slot(name, number)
                 self._push(live, [(name, [number])])
             else:
@@ -343,6 +348,7 @@ class PersistentState(IndexedState):
             elif not task.unmet:
                 resolved[name] = None
         waiting = [name for name in resolved if tasks[name].row.state == "waiting" and not live.is_aborted(name)]
+        # `finally` tasks wait until all main tasks have ended, which sets `finalizing`.
         to_evaluate = [name for name in waiting if live.row.finalizing or not live.is_finally(name)]
         if to_evaluate:
             self.deferred_work_for(live).evaluations.extend(to_evaluate)
@@ -375,8 +381,9 @@ def listing(live: LiveWorkflow) -> Listing:
     """Return the workflow fields that the store can search by, such as the project, name and state."""
     row = live.row
     ended = row.state in TERMINAL
-    keep_ms = own_period_ms(live, row.state)
-    if row.removed_at_ms:  # It expires after its last event, so that retention waits until the sinks have that too.
+    keep_ms = own_period_ms(live, row.state)  # how long to keep it after its end; 0 means the daemon's default
+    # After `ffd rm`, it expires 1 ms after the removal event. Deletion then waits until that event is exported too.
+    if row.removed_at_ms:
         keep_ms = max(0, row.removed_at_ms - row.ended_at_ms) + 1
     return Listing(
         workflow=row.id,
