@@ -302,7 +302,10 @@ class Access(RequestContext, frozen=True):
         return await self.control(Retry, ref, project, key, if_round=if_round, **arguments)
 
     def _continued(self, names: Sequence[str]) -> tuple[str, ...]:
-        """Check the names in `continue_tasks`, and return them without duplicates."""
+        """Check the names of the tasks that a retry continues from their checkpoints, and drop duplicates.
+
+        Raise `Refusal` if a name is invalid or there are too many.
+        """
         if len(names) > self.limits.page_count:
             raise limit_exceeded("page_count", "continue_tasks has more entries than", self.limits.page_count)
         return tuple(dict.fromkeys(check_name(name, "continue_tasks", self.limits) for name in names))

@@ -171,7 +171,10 @@ class Engine(Protocol):
         """
 
     async def finish_removal(self, plan: Removal, may_use: Callable[[str], bool]) -> Removal:
-        """Run the retention job after a `Remove` command, and report what happened to the workflow."""
+        """Run the retention job after a `Remove` command, and report what happened to the workflow.
+
+        `plan` is the result of `plan_removal`. `may_use(project)` returns whether the caller can see that project.
+        """
 
     async def cached_results(self, project: str) -> list[CacheEntry]: ...
 

@@ -350,7 +350,11 @@ class _Follower:
                 reading.end(exited=True)
 
     def _replicas_count(self, first_event: EventPage) -> int:
-        """Return how many replicas an attempt had. A restart or a retry may have resized or removed its task since."""
+        """Return how many replicas an attempt had, given the attempt's first event.
+
+        The event's placement is preferred, because the task may have been resized since. Without a placement, use the
+        task's current size, or 0 if the task was removed.
+        """
         if places := first_event.data.get("places"):
             return len(places)
         task = self._tasks.get(first_event.task)

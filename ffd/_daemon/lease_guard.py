@@ -62,9 +62,9 @@ class LeaseGuard:
         return f"cannot renew the leader lease in time: {reason}" if reason else ""
 
     def own_pause(self) -> str:
-        """Return the message `OWN_PAUSE` if the lease expired because this process was paused, or else "".
+        """Return a message for the operator if the lease expired because this process was frozen or overloaded.
 
-        A pause counts as the cause if it took at least half of the time since the last renewal.
+        That counts as the cause if it took at least half of the time since the last renewal. Otherwise, return "".
         """
         if self._paused_ms is None or self.is_valid():
             return ""

@@ -335,9 +335,10 @@ class StoredProjectBlobs:
             self._stored_bytes.pop(outdated, None)
 
     async def _count(self, project: str, size: int) -> int:
-        """Return a project's stored bytes, except those already counted as quota reserved for uploads (grants).
+        """Return the size of a project's stored blobs, for checking whether `size` more bytes fit in its quota.
 
-        The result is cached. The blobs are counted again if the result is old and leaves no room for `size` more bytes.
+        Bytes that an upload's reservation still covers are left out, so that they do not count twice. The result is
+        cached. The blobs are counted again only if the result is old and the new bytes do not seem to fit.
         """
         quota = self._quota_bytes
         now_ms = self._deps.clock.wall_ms()

@@ -20,7 +20,8 @@ class RemoveBody(Body):
 
     Attributes:
         dry_run: Only check the request, and report what would stay.
-        if_round: If set, refuse unless the run is in this round.
+        if_round: If not 0, refuse unless the run's `round` has this value. The round starts at 1, and increases
+            each time the run is retried after its end.
     """
 
     dry_run: bool = False

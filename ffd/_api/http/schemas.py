@@ -89,7 +89,10 @@ class ListItems(Scope):
 
 
 class Readiness(Query):
-    """With `standby`, a degraded leader is also ready, as is a standby that reaches the store and knows the leader."""
+    """The options of the readiness probe. By default, only a healthy leader is ready.
+
+    With `standby`, any leader is ready. So is a standby that reaches the store and knows the leader.
+    """
 
     standby: bool = False
 

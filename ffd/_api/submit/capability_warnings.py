@@ -178,9 +178,10 @@ def shared_files_warnings(spec: Spec) -> tuple[str, ...]:
 
 
 def required_claim(task: Task) -> str:
-    """Return the name of the Kubernetes setting for the volume claim that keeps a task's checkpoints.
+    """Return the setting that names the Kubernetes volume claim for a task's checkpoints.
 
-    Return "" if the task has no checkpoints, or if they may outlive its pod without such a setting.
+    That is "run_claim" for checkpoints in the run directory, and otherwise "checkpoint_claim". Return "" if the task
+    has no checkpoints, or if their path may be a URI or on one of the task's own volumes.
     """
     if _saves_in_run_dir(task):
         return "run_claim"

@@ -69,11 +69,11 @@ class Submitter:
         auth: Auth | None = None,
         public_url: str = "",
     ) -> None:
-        self._public_url = public_url
-        self._auth = auth
+        self._public_url = public_url  # the base of links to the web interface
+        self._auth = auth  # used to check the names of approvers
         self._limits = limits
         self._rates = rates or RateLimits(limits)
-        self._capabilities = capabilities
+        self._capabilities = capabilities  # the features that the runtime supports
         self._snapshots = SnapshotReader(limits)
         self._compiler = SubmissionCompiler(limits, capabilities)
 
@@ -110,14 +110,15 @@ class Submitter:
             base_dir = submission.base_dir
 
         warnings = _compiler_warnings(compiled, submission.filename, has_code)
+        # Warn about approvers whose names may match no user or group.
         warnings += secret_warnings + subject_warnings(self._auth, compiled.approvers)
         warnings += await case_warnings(access.engine, self._auth, compiled.approvers)
         warnings += number_warnings(compiled.spec, submission.params_text)
         warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
 
         # Examine the tasks' files, which are in a code snapshot, in the submit directory, or nowhere.
-        digests: dict[str, str] = {}
-        modules: tuple[str, ...] = ()
+        digests: dict[str, str] = {}  # the hashes of the tasks' `cache.files`
+        modules: tuple[str, ...] = ()  # Python modules that may exist only on the client, which checks them
         # Requirements files cannot be read from a snapshot that has not been uploaded yet.
         if compiled.has_python and (has_snapshot or not has_code):
             compiled = await self._with_python_files(access, compiled, project, submission.code)
@@ -139,7 +140,9 @@ class Submitter:
 
         result = SubmitResult(workflow=0, handle="", project=project, warnings=warnings, python_modules=modules)
         command = await _build_command(access, submission, compiled, project, params, base_dir, digests)
-        if compiled.staging.has_roles:  # The core checks this too, but never sees a dry run or a new schedule.
+        if compiled.staging.has_roles:
+            # Reject gang roles that can never fit the cluster. The core would too, but it never sees a dry run or
+            # a new schedule.
             await access.engine.check_fit(command)
         if submission.dry_run:
             # Tell the client which files belong in the snapshot.
@@ -155,8 +158,11 @@ class Submitter:
 
         Returns the compiled definition and only the newly submitted parameters. The core later merges these parameters
         with the existing ones.
+
+        `project` serves only to look up `ref`. The file is checked against the workflow's own project.
         """
         self._check(submission)
+        # A workflow that inherits the daemon's environment may be changed only by the daemon's own user.
         await inherited_env.check_workflow(access, await access.locate(ref, project, to_change=True))
         # New values override the existing parameters, whether they are typed (`params`) or text (`params_text`).
         existing = await access.non_default_params(ref, project)
@@ -190,7 +196,11 @@ class Submitter:
         return Change(compiled.spec, params, warnings, code, commit, digests)
 
     async def code_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
-        """Combine the stored definition of the workflow `ref` with the code snapshot of `submission`."""
+        """Build the update for a retry of the workflow `ref` that sends new code, but no workflow file.
+
+        The stored definition is kept. Its Python requirements files and the digests of its `cache.files` are read again
+        from the new snapshot.
+        """
         from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
 
         self._check(submission)
@@ -219,12 +229,13 @@ class Submitter:
     async def _script_warnings(
         self, access: Access, compiled: CompiledFile, project: str, code: str, base_dir: str
     ) -> tuple[str, ...]:
-        """Return warnings about the tasks' job scripts, which are inline, in the snapshot or in `base_dir`.
+        """Return warnings about the scripts that the tasks run, such as ignored #SBATCH lines.
 
-        Files on the daemon's machine are read only if the caller is the user who runs the daemon.
+        A script is in the workflow file, in the snapshot `code` or in `base_dir`. Files on the daemon's machine are
+        read (with `read_head`) only if the caller is the user who runs the daemon.
         """
         scripts = compiled.scripts
-        warnings = scripts.inline
+        warnings = scripts.inline  # the warnings about scripts in the workflow file
         if not scripts.paths:
             return warnings
         if code not in ("", PENDING_CODE):
@@ -242,7 +253,10 @@ class Submitter:
         return warnings
 
     async def _with_python_files(self, access: Access, compiled: CompiledFile, project: str, code: str) -> CompiledFile:
-        """Add to the spec the files that its Python requirements refer to, reading them from the snapshot `code`."""
+        """Add to the spec the files that its Python requirements refer to, reading them from the snapshot `code`.
+
+        `code` is "" if the workflow has no snapshot. If nothing needs adding, return `compiled` itself.
+        """
         from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
 
         def complete(snapshot: Archive | None) -> CompiledFile:
@@ -259,6 +273,7 @@ class Submitter:
         assert isinstance(answer, Accepted)
         warnings = prepared.warnings + answer.warnings
         modules = prepared.python_modules
+        # There is no handle if a repeated idempotency key refers to a workflow that has been deleted.
         url = page_url(self._public_url, str(answer.workflow)) if answer.handle else ""
         return SubmitResult(
             workflow=answer.workflow,
@@ -272,7 +287,11 @@ class Submitter:
         )
 
     async def _check_policy(self, access: Access, compiled: CompiledFile, project: str) -> tuple[str, ...]:
-        """Check that the project may use what the workflow requests, and return warnings about its secrets."""
+        """Check that the project may use what the workflow requests, and return warnings about its secrets.
+
+        `compiled.asked` lists what needs permission, such as volume claims and secrets. A refusal is recorded in the
+        audit log and raised.
+        """
         if compiled.inherits_env:
             inherited_env.require_daemon_user(access, project)
         try:
@@ -364,13 +383,16 @@ class Submitter:
 
 
 def _compiler_warnings(compiled: CompiledFile, filename: str, has_code: bool) -> tuple[str, ...]:
-    """Format the warnings about a workflow file. If it has code, omit the warnings that advise sending code."""
+    """Format the compiler's warnings, followed by warnings about features that the runtime lacks.
+
+    If the workflow has a code snapshot (`has_code`), omit the warnings that advise sending one.
+    """
     faults = compiled.warnings
     unsupported = compiled.lacking
     if has_code:
         faults = tuple(fault for fault in faults if not fault.hint.endswith(ADD_CODE_HINT))
         unsupported = tuple(warning for warning in unsupported if warning not in RESOLVED_BY_CODE)
-    return tuple(render(fault, None, filename) for fault in faults) + unsupported
+    return tuple(render(fault, None, filename) for fault in faults) + unsupported  # None omits the source lines.
 
 
 async def _build_command(
@@ -382,10 +404,14 @@ async def _build_command(
     base_dir: str,
     digests: dict[str, str],
 ) -> Submit:
-    """Build the command that starts a workflow. A large workflow's graph is built here, off the event loop."""
+    """Build the command that starts a workflow. A large workflow's graph is built here, off the event loop.
+
+    `params` has all parameter values, including defaults. `digests` has the hashes of the tasks' `cache.files`.
+    """
     payload_digest = _payload_digest(submission, compiled.source_digest, project)
     prebuilt = None
-    if compiled.row and not submission.dry_run:
+    is_large = bool(compiled.row)  # A small spec's encoded form (`row`) is not kept.
+    if is_large and not submission.dry_run:
         prebuilt = await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, compiled.row)
     return Submit(
         by=access.principal.name,
@@ -401,7 +427,7 @@ async def _build_command(
         code_commit=submission.code_commit,
         no_cache=submission.no_cache,
         file_digests=digests,
-        given=tuple(sorted({*submission.params, *submission.params_text})),
+        given=tuple(sorted({*submission.params, *submission.params_text})),  # the parameters that the user set
         labels=submission.labels,
         draft=prebuilt,
     )
@@ -409,9 +435,9 @@ async def _build_command(
 
 def _with_spec(compiled: CompiledFile, spec: Spec) -> CompiledFile:
     """Return a copy of `compiled` with a new spec, and with its digest, encoding and `cache.files` paths updated."""
-    row = msgspec.msgpack.encode(spec)
-    # An empty `compiled.row` stays empty, because the encoded form of a small spec is not kept.
-    changes = {"spec": spec, "spec_digest": sha256(row).hexdigest(), "row": compiled.row and row}
+    encoded = msgspec.msgpack.encode(spec)
+    # `row` holds the encoded spec. It is empty for a small spec, and then stays empty.
+    changes = {"spec": spec, "spec_digest": sha256(encoded).hexdigest(), "row": compiled.row and encoded}
     return msgspec.structs.replace(compiled, cache_files=cache_file_paths(spec), **changes)
 
 

@@ -76,12 +76,14 @@ class SubmissionCompiler:
     def __init__(self, limits: ApiLimits, capabilities: Capabilities) -> None:
         self._limits = limits
         self._capabilities = capabilities
+        # Very large files have their own concurrency limit, so that smaller files never wait for them.
         self._compile_limiters = {
             is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)
         }
+        # The key is `(is_huge, team)`. A lock disappears when no request holds it or waits for it.
         self._team_locks: WeakValueDictionary[tuple[bool, str], anyio.Lock] = WeakValueDictionary()
         self._cached_bytes = 0
-        self._compiled: OrderedDict[tuple[str, ...], CompiledFile] = OrderedDict()
+        self._compiled: OrderedDict[tuple[str, ...], CompiledFile] = OrderedDict()  # least recently used first
 
     async def compile(self, submission: Submission, team: str) -> CompiledFile:
         """Return the compiled workflow, or raise `DocumentRefusal` if the file is invalid."""
@@ -106,7 +108,10 @@ class SubmissionCompiler:
 
     @asynccontextmanager
     async def _compile_slot(self, is_huge: bool, team: str) -> AsyncIterator[None]:
-        """Wait for a turn to compile. Each team can compile one very large file and one smaller file at a time."""
+        """Wait for a turn to compile. Each team can compile one very large file and one smaller file at a time.
+
+        All teams also share a limit on concurrent compilations. Very large files (`is_huge`) have a separate limit.
+        """
         lock = self._team_locks.get((is_huge, team))
         if lock is None:
             lock = self._team_locks[is_huge, team] = anyio.Lock()
@@ -201,12 +206,14 @@ async def _compile_in_thread(
     """
     has_ended = False
 
-    def checkpoint() -> None:
+    def stop_if_ended() -> None:
+        """Abort the compiler, which calls this often. A thread cannot be cancelled from outside."""
         if has_ended:
             raise Unavailable("the request ended before its workflow file was compiled")
 
+    # `keeps_row` keeps the encoded spec, so that the event loop need not encode it again to store it.
     work = partial(
-        _compile, submission, source_digest, capabilities, worker_output, keeps_row=True, checkpoint=checkpoint
+        _compile, submission, source_digest, capabilities, worker_output, keeps_row=True, checkpoint=stop_if_ended
     )
     try:
         return await anyio.to_thread.run_sync(work, abandon_on_cancel=True)
@@ -243,8 +250,8 @@ def _compile(
         )
         spec = compiled.spec
         faults, warnings = compiled.faults, compiled.warnings
-        by_params = compiled.by_params
-        row = msgspec.msgpack.encode(spec)
+        by_params = compiled.by_params  # whether the spec depends on the parameter values
+        row = msgspec.msgpack.encode(spec)  # the spec as the store will hold it
     else:
         result = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
         spec = result.spec()
@@ -254,13 +261,13 @@ def _compile(
         row = result.row
     if spec is None:
         raise DocumentRefusal(faults, submission.filename)
-    # Find the needed files before pod templates are applied, because a default template does not supply them.
+    # Find the scripts that the tasks need now, because a default pod template (added below) would seem to supply them.
     needed_files = local_files(spec, capabilities.runs_images)
     project = submitted_project(submission, spec)
     adjusted = tenant_policy.with_adjusted_tasks(spec, project, capabilities)
     adjusted = tenant_policy.with_templates(adjusted, capabilities)
     adjusted = tenant_policy.with_adjusted_resources(adjusted, project, capabilities)
-    lacking = capability_warnings(adjusted, capabilities) + recovery_hints(adjusted)
+    runtime_warnings = capability_warnings(adjusted, capabilities) + recovery_hints(adjusted)
     tasks = all_role_tasks(spec.tasks + spec.finally_tasks)
     inherits_env = any(task.env.get(_INHERIT_ENV) == "1" for task in tasks)
     if inherits_env and not capabilities.inherits_env:
@@ -281,7 +288,7 @@ def _compile(
         source_digest=source_digest,
         kept_bytes=kept_bytes,
         warnings=warnings,
-        lacking=lacking,
+        lacking=runtime_warnings,
         by_params=by_params,
         asked=tenant_policy.requested_resources(spec),
         cache_files=cache_file_paths(spec),

@@ -147,7 +147,10 @@ def _check_quotas(session: Session, config: Config) -> list[Finding]:
 
 
 def _check_periods(settings: Settings) -> list[Finding]:
-    """Warn about each retention period that can delete runs even though it is not written in the settings."""
+    """Warn about each default retention period that can delete runs although the operator never set it.
+
+    For example, setting a period only for failed runs also turns on the default period for successful runs.
+    """
     from ffd._daemon.write_path.periods import PERIOD_NAMES, implied_warning, source_of, stated_periods
 
     source = source_of(settings, previous=None)

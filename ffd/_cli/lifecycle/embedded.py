@@ -91,8 +91,8 @@ def own_settings(
 ) -> Settings:
     """Build the settings of a daemon that the CLI starts automatically (temporary, background or maintenance).
 
-    With `is_saved`, reuse the Slurm settings that the previous daemon saved, instead of reading FFD_CONFIG. See
-    `daemon` for `runtime`, `containers` and `pretend`.
+    Such a daemon uses default settings, except on Slurm, where it takes `[slurm]` and `[local]` from FFD_CONFIG or from
+    the previous daemon. With `is_saved`, FFD_CONFIG is ignored. See `daemon` for the other options.
     """
     from msgspec.structs import replace
 

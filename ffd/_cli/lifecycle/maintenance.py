@@ -31,7 +31,10 @@ STOP_S = 40.0  # covers the default grace period; a task that takes longer stops
 
 @asynccontextmanager
 async def daemon(session: Session, check: bootstrap.Change | None = None) -> AsyncIterator[bootstrap.Running]:
-    """Run a maintenance daemon during the block. Raise PluginError (conflict) if another daemon has started."""
+    """Run a maintenance daemon during the block. Raise PluginError (conflict) if another daemon has started.
+
+    `check` receives the daemon's dependencies before it starts, and can raise an error to prevent the start.
+    """
     state_dir = session.config.state.text
     has_state = embedded.has_state(session.config)
     runtime = "local"
@@ -104,9 +107,10 @@ def _attempts_in(term: LeaderTerm, *states: str) -> set[AttemptId]:
 
 
 async def confirm_restarts(session: Session) -> None:
-    """Ask the user before restarting each interrupted job that could overwrite its own earlier results.
+    """Ask the user before restarting each `ffd run -- COMMAND` job whose machine went down.
 
-    Cancel the job if the user declines. If prompting is not possible, print a warning and let the job restart.
+    This applies to jobs that run in the user's directory without a checkpoint, because a restart can overwrite their
+    results. Cancel the job if the user declines. If prompting is not possible, warn and let it restart.
     """
     async with daemon(session) as running:
         term = running.daemon.engine.term

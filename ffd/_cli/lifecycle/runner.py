@@ -52,8 +52,9 @@ def pretend_usage_error(config: Config) -> click.UsageError:
 def follows_retry(session: Session, pretend: str, containers: bool) -> bool:
     """Return whether `ffd retry` should show the workflow's progress until it ends, instead of returning at once.
 
-    It should if the daemon is a background daemon, or if there is a saved state but no daemon. Raise a usage error if
-    --pretend or --containers cannot apply to the running daemon.
+    It should if the user runs no daemon of their own: either ffd has started a background daemon, or the retry needs a
+    temporary daemon for the saved state. Raise a usage error if --pretend or --containers cannot apply to the running
+    daemon.
     """
     is_background = False
     if not session.config.chosen:
@@ -73,7 +74,10 @@ class _Suspended(Exception):
 
 
 class _MayRestartJobs(Exception):
-    """No temporary daemon was started, because it might restart a job and overwrite that job's earlier results."""
+    """No temporary daemon was started, because it might restart a job and overwrite that job's earlier results.
+
+    `Run._start_daemon` catches this, asks the user about those jobs, and then starts the daemon.
+    """
 
 
 async def _check_restarts(deps: Dependencies) -> Dependencies:
@@ -99,8 +103,8 @@ def _modified_ns(path: str) -> int:
 class Run:
     """A runner that starts one workflow and follows its progress.
 
-    If no daemon is running, the runner starts a temporary daemon in this process. It does the same if the daemon
-    that it found exits without a successor, unless that was a background daemon that someone stopped.
+    If no daemon is running, the runner starts a temporary daemon in this process. It also does so if the daemon
+    exits during the workflow. However, if someone stops a background daemon on purpose, it raises `Unavailable`.
 
     Args:
         begin: Submits or retries the workflow. Returns a `Follower`, or an exit code if there is nothing to follow.

@@ -105,7 +105,10 @@ async def run_background(background: spawn.Background, on_ready: OnReady) -> Non
 
 
 async def _wait_until_idle(daemon: Daemon, lock: TransitionLock) -> bool:
-    """Return True, with the lock held, once the daemon is idle. Return False if it is asked to stop."""
+    """Wait until the daemon is idle, and return True. Return False if it is asked to stop first.
+
+    After True, `lock` is still held, so that new commands wait instead of submitting to a daemon that is exiting.
+    """
     pause_s = RECONNECT_S
     while True:
         with anyio.move_on_after(pause_s):

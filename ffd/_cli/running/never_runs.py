@@ -44,7 +44,10 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
 
 
 async def _may_find_gpus() -> bool:
-    """Return whether the daemon may still detect GPUs, because nvidia-smi is failing or now lists some."""
+    """Return whether this machine may have GPUs that the daemon has not detected yet.
+
+    That is the case if nvidia-smi lists GPUs now, or if it fails, which may be temporary.
+    """
     import anyio.to_thread
 
     from ffd.plugins._runtime.local.machine import this_machine

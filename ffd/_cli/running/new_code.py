@@ -16,7 +16,11 @@ from ffd.sdk._code.archive import EXPANDED_BYTES, Archive
 
 
 async def code_only_submission(client: Client, ref: str, directory: str) -> Submission:
-    """Upload `directory` under the workflow's own `code` rules, and return a submission without a workflow file."""
+    """Upload `directory` as a new snapshot for the workflow `ref`, and return a submission with only that code.
+
+    The stored `code.include` and `code.exclude` select the files. Raise `Refusal` if the workflow has no snapshot, or
+    if `directory` has none of the old snapshot's files.
+    """
     page = await client.get(ref)
     if not page.code:
         hint = "omit --code, because its tasks read your files directly; to add a snapshot, also pass --with FILE"

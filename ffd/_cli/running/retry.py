@@ -176,7 +176,7 @@ def _check_options(
 
 
 async def _print_ranking(code_dir: str, client: Client, page: WorkflowPage) -> None:
-    """Print the trials of a one-line sweep, as `ffd run` does."""
+    """Print the ranked results if the workflow came from `ffd run --sweep`. `code_dir` is the value of --code."""
     from ffd._cli.running.one_line.results import print_results
     from ffd._cli.running.one_line.stored import stored_sweep
 
@@ -189,7 +189,8 @@ async def _update(
 ) -> Submission | None:
     """Build the submission with the new workflow file (--with) or code (--code), and upload any new code.
 
-    Return None if neither option was given.
+    `source` is the file of --with, and `document` is the submission made from it, or None without --with. Return None
+    if neither option was given.
     """
     if document is not None:
         return await with_new_snapshot(client, target, document, source, code_dir)

@@ -45,7 +45,10 @@ class WorkflowSubmission(NamedTuple):
     code_dir: str = ""
 
     async def send(self, client: Client, session: Session, is_quiet: bool = False) -> SubmitResult:
-        """Submit the workflow with its code. If the file is invalid, raise `DocumentRefusal` with its errors."""
+        """Submit the workflow with its code. If the file is invalid, raise `DocumentRefusal` with its errors.
+
+        `is_quiet` omits the summary of the code snapshot.
+        """
         from msgspec.structs import replace
 
         from ffd.client._client import Submission, with_snapshot
@@ -64,7 +67,7 @@ class WorkflowSubmission(NamedTuple):
             "no_cache": self.no_cache,
             "documents": self.source.documents,
         }
-        snapshot = None
+        snapshot = None  # stays None if the workflow turns out to have no code
         if self.code_dir or may_have_code(self.source):
             submission, snapshot = await with_snapshot(
                 client, Submission(source=self.source.data, **options), self.code_dir
@@ -82,7 +85,7 @@ class WorkflowSubmission(NamedTuple):
             warnings += local_module_warnings(result.python_modules, self.source.filename)
         if is_local and result.handle:
             warnings += await python_warnings(client, self.source, str(result.workflow))
-        if self.source.filename == COMMAND_SOURCE:  # The user has options, and no workflow file.
+        if self.source.filename == COMMAND_SOURCE:  # For `-- COMMAND`, name the option instead of the field.
             warnings = tuple(warning.replace("`code.exclude`", "--exclude") for warning in warnings)
         return replace(result, warnings=warnings)
 
@@ -173,19 +176,20 @@ def submit(
       ffd submit --nodes 4 --gpus 8 --launcher torchrun --checkpoint out -- train.py
     """
     workflow = None
-    # For `ffd submit -- COMMAND`, generate a workflow file. Otherwise, `job` and `workflow` are None.
+    # For `ffd submit -- COMMAND`, `job` is the parsed command with its options, and `workflow` is the file generated
+    # from it. Otherwise, both are None.
     if job := parse_job(files, options, code_dir, bool(pairs or params_file)):
         from ffd._cli.running.one_line.gpu_note import note_unused_gpus
         from ffd._cli.running.one_line.results import print_next_steps, print_results
         from ffd._cli.running.one_line.workflow import build_workflow, find_destination
 
         workflow = build_workflow(job, find_destination(session))
-        if job.print:
+        if job.print:  # --print shows the generated file instead of submitting it.
             output.write(workflow.source.data.decode())
             return exit_codes.OK
     elif key and len(files) > 1:
         raise click.UsageError("--idempotency-key can only be used with a single FILE")
-    typed, texts = collect_params(pairs, params_file)
+    typed, texts = collect_params(pairs, params_file)  # The daemon converts `texts` to the declared types.
     if workflow:
         sources = [workflow.source]
     else:
@@ -195,13 +199,15 @@ def submit(
     async def work(client: Client) -> int:
         """Submit the workflows, follow them if --wait was given, and return the exit code."""
         results, code = await _send_all(client, session, requests, form)
+        # `job` and `workflow` are set only for `ffd submit -- COMMAND`, which submits a single workflow.
         if job and results and progress != "quiet":
             await note_unused_gpus(client, job)
         follow_code = exit_codes.OK
         if wait and not dry_run:
             follow_code = await _follow_all(client, session, results, progress)
-        # A command submits one workflow, which has no handle in a dry run. Show its results, or how to get them.
-        if workflow and results and results[0].handle and progress not in ("json", "quiet"):
+        was_submitted = bool(results and results[0].handle)  # A dry run has no handle.
+        prints_text = progress not in ("json", "quiet")
+        if workflow and was_submitted and prints_text:
             if wait and follow_code != exit_codes.INTERRUPTED:
                 await print_results(client, workflow, str(results[0].workflow), results[0].handle)
             else:
@@ -240,7 +246,9 @@ def _print_result(result: SubmitResult, request: WorkflowSubmission, form: str) 
     if request.dry_run and form == "text":
         terminal.say(f"{request.source.filename} is valid; nothing was submitted")
         return
-    if result.handle or form not in ("text", "name"):  # a repeated key has no handle once its workflow is deleted
+    # There is no handle in a dry run, or if a repeated idempotency key refers to a deleted workflow.
+    prints_only_handle = form in ("text", "name")
+    if result.handle or not prints_only_handle:
         output.emit_object(result, form, lambda: terminal.cell(result.handle) + "\n", result.handle)
     if result.url and form == "text":
         terminal.say(result.url)

@@ -206,7 +206,8 @@ def logs(
 async def _use_size_of_attempt(query: Query, tasks: dict[str, TaskPage]) -> None:
     """Update `tasks` with the selected attempt's number of replicas, if the task has shrunk since that attempt.
 
-    Otherwise, the log lines of a task that now has one replica would not show their ranks.
+    Log lines show their rank only if the task has several replicas. Without this update, an old attempt's lines would
+    lose their ranks once the task has shrunk to one replica.
     """
     from msgspec.structs import replace
 
@@ -220,7 +221,7 @@ async def _use_size_of_attempt(query: Query, tasks: dict[str, TaskPage]) -> None
 
 
 async def _report_unwritten(query: Query, tasks: Mapping[str, TaskPage], printer: Printer) -> None:
-    """Say if the last attempt of a selected task could not write all of its log."""
+    """Tell the user if the last attempt of a selected task lost log output, for example on a full disk."""
     target = query.target
     pages: list[TaskPage | ItemPage] = [page for page in tasks.values() if target.task in ("", page.name)]
     if pages and target.item >= 0:

@@ -105,9 +105,11 @@ class CommandSender:
     async def _retry(self, command: Retry, attachment: Attachment | None) -> Answer:
         """Execute a user's request to retry a workflow.
 
-        A finished workflow is no longer in memory, so its rows are loaded from the store and attached to the command.
-        The `sweeping` lock prevents another retry or the retention job from changing those rows in the meantime.
-        A running workflow keeps its submitter's variables, because its other tasks use them too.
+        A finished workflow is no longer in memory, so its rows are loaded from the store and added to the command. The
+        `sweeping` lock prevents another retry or the retention job from changing those rows in the meantime.
+
+        For a running workflow, the caller's environment variables are dropped, so that all tasks keep the same ones.
+        `attachment` builds records, such as an audit entry, to store in the same commit.
         """
         async with self.sweeping:
             term = self._require_leader()

@@ -31,7 +31,10 @@ LISTED_COUNT = 1_000
 
 
 def directories_of(deps: Dependencies, periods: Sequence[Period], workflow: int) -> tuple[str, ...]:
-    """Return the directories in which ffd may keep a run's files. They need not exist."""
+    """Return the directories in which ffd may keep a run's files. They need not exist.
+
+    `periods` is the history of the daemon's work directories, which tells where this run was placed.
+    """
     daemon = deps.settings.daemon
     state_dir = daemon.state_dir or default_state_dir()
     roots = (period_of(periods, workflow).runs_dir, f"{state_dir}/runs", daemon.logs_dir)

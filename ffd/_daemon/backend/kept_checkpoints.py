@@ -1,4 +1,4 @@
-"""Answer the phase "checkpoints", in which the task wrapper reports what `checkpoint.each` has found."""
+"""Answer the task wrapper's "checkpoints" request, which reports what `checkpoint.each` has found."""
 
 from __future__ import annotations
 

@@ -53,7 +53,8 @@ class RemovalReport:
     async def finish(self, plan: Removal, sweeps: SweepRequests) -> Removal:
         """Run the retention job after the `Remove` command, and return `plan` updated with the outcome.
 
-        The outcome is "deleted", "archived" or "waiting". Raise `Refusal` if a retry or a new `ttl` undid the removal.
+        The outcome is "deleted", "archived", or "waiting" if the job could not remove the workflow yet. Raise `Refusal`
+        if a retry or a new `ttl` undid the removal.
         """
         await self._deps.clock.sleep_ms(EXPIRY_DELAY_MS)
         is_exported = await self._wait_for_sinks()

@@ -157,8 +157,8 @@ class Activity:
     async def _reported_step_ms(self, attempt: AttemptId) -> int:
         """Return when the attempt last reported a new step, or 0 if it has reported none.
 
-        This time is lost when the leader changes, and a hung program never reports again. If an attempt from before
-        this leader term has stored metrics, the start of the term therefore counts as its last step.
+        This time is lost when the leader changes, and a hung program never reports again. Stored metrics show that an
+        attempt made steps under an earlier leader. Until it reports again, return the start of this leader term.
         """
         current = self._state.current(attempt)
         series = self._deps.series
@@ -170,9 +170,10 @@ class Activity:
         return self._ephemeral.stepped_at_ms(attempt)
 
     async def _last_output_ms(self, attempt: AttemptId, contact: _Contact, ranks: Collection[int] | None) -> int:
-        """Return when any of `ranks` last wrote log output.
+        """Return when any of `ranks` (None for all) last wrote log output.
 
         If the log is unreadable or has disappeared, return the current time, so that the attempt does not time out.
+        `contact` remembers which ranks have had output, to tell a deleted log from an empty one.
         """
         unseen_ms = await optional.unseen_activity_ms(self._runtime, attempt, self._now_ms(), ranks)
         asked_at_ms = self._now_ms()

@@ -68,13 +68,13 @@ class Launcher:
         self._runtime = runtime
         self._lease_guard = lease_guard
         self._metrics = metrics
-        self.address = address
+        self.address = address  # the daemon's address, which tasks get in FFD_ADDRESS
         self.secrets: LaunchSecrets | None = None  # set by the leader term
-        self.submitter_envs: SubmitterEnvs | None = None  # likewise
+        self.submitter_envs: SubmitterEnvs | None = None  # set by the leader term
         self._queues: dict[AttemptId, EffectQueue] = {}  # bounded by the number of active attempts
         self._ready: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
         self._idle: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
-        self._to_forget: list[AttemptId] = []
+        self._to_forget: list[AttemptId] = []  # finished attempts whose records the runtime can delete
         self._forget_wakeup = asyncio.Event()
         self._has_logged_full_disk = False
 
@@ -108,8 +108,8 @@ class Launcher:
     def perform(self, order: AttemptEffect) -> None:
         """Queue a request for the runtime, such as launching or stopping an attempt, and return immediately.
 
-        A `Settled` effect means that the attempt's outcome is stored. The runtime is then told to forget the attempt,
-        after any requests that are still queued for it.
+        If `order` is `Settled`, the attempt's outcome is stored. The runtime is then told to delete its records of
+        the attempt, after any requests that are still queued for it.
         """
         queue = self._queues.get(order.attempt)
         if queue is None:
@@ -120,7 +120,8 @@ class Launcher:
             self._enqueue(order.attempt)
             return
         queue.orders.append(order)
-        if queue.alarm is not None:  # the new effect supersedes the one waiting for a retry, so skip the delay
+        if queue.alarm is not None:
+            # An earlier request failed and waits for its retry timer. Retry now, so as not to delay the new request.
             queue.alarm.cancel()
             self._resume(order.attempt)
 
@@ -174,8 +175,9 @@ class Launcher:
     def _handle_failure(self, error: Exception, attempt: AttemptId, queue: EffectQueue) -> bool:
         """Handle an error from a request to launch or stop an attempt.
 
-        PluginError and Fenced are re-raised because they affect the whole daemon. Other errors must not disturb other
-        attempts (invariant R6 in docs/invariants.md), so the failed request is normally retried later. However:
+        PluginError and Fenced (another daemon has become the leader) affect the whole daemon, and are re-raised.
+        Other errors must not disturb other attempts (invariant R6 in docs/invariants.md), so the failed request is
+        normally retried later. However:
 
         * A launch that raised an unexpected exception is replaced by a stop, to clean up any replicas that did start.
         * If the runtime was unavailable and the attempt has a newer request, the failed request is dropped.
@@ -183,7 +185,7 @@ class Launcher:
         Returns:
             True if the attempt's next request can be sent now, or False if the failed request will be retried later.
         """
-        effect = queue.orders[0]
+        effect = queue.orders[0]  # the request that failed
         if isinstance(error, PluginError | Fenced):
             raise error
         if not isinstance(error, Unavailable):
@@ -191,11 +193,13 @@ class Launcher:
                 "a runtime call raised an unexpected exception", attempt=attempt.label(), exc_info=error
             )
             if isinstance(effect, Launch):
+                # Stop all replicas with a grace period of 0, and give the failed launch as the reason.
                 queue.orders[0] = Stop(attempt, len(effect.places), 0, "launch", effect.project)
                 return True
         elif len(queue.orders) > 1:
             queue.orders.popleft()  # the next effect supersedes the failed one
             return True
+        # `is_full` refers to the disk. It lets `_resume_after_full_disk` retry this request early.
         queue.is_full = isinstance(error, Unavailable) and error.code == "storage_full"
         if queue.is_full and not self._has_logged_full_disk:
             self._has_logged_full_disk = True
@@ -209,6 +213,7 @@ class Launcher:
             queue.backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         delay_ms = queue.backoff.next_ms()
         if isinstance(error, Unavailable) and error.code == "queued":
+            # Nothing is broken: the attempt is waiting for its turn in the runtime, so ask again soon.
             delay_ms = min(delay_ms, QUEUED_RETRY_MAX_MS)
         at_ms = self._deps.clock.monotonic_ms() + delay_ms
         queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._resume(attempt))
@@ -216,7 +221,10 @@ class Launcher:
         self._deps.log.debug("the runtime is unavailable; retrying", attempt=attempt.label(), reason=str(error))
 
     def _resume_after_full_disk(self) -> None:
-        """Retry the launch and stop requests that failed because the disk was full, now that space is available."""
+        """Retry the launch and stop requests that failed because the disk was full, now that space is available.
+
+        A queue's `is_full` marks such a failure. Its `alarm` is the retry timer, which is cut short here.
+        """
         self._has_logged_full_disk = False
         for attempt, queue in self._queues.items():
             if queue.is_full and queue.alarm is not None:
@@ -225,7 +233,7 @@ class Launcher:
 
     async def _execute(self, effect: AttemptEffect) -> None:
         """Send one request to the runtime, first waiting until this daemon's leader lease is valid."""
-        if type(effect) is Settled:
+        if type(effect) is Settled:  # The attempt's outcome is stored, so the runtime can delete its records.
             self._schedule_forget(effect.attempt)
             return
         # A failpoint lets tests inject a fault at this exact place.
@@ -249,12 +257,14 @@ class Launcher:
             await self._deps.failpoints.reach("launch.after")
         elif isinstance(effect, Stop):
             self._metrics.stops.inc()
+            # This adapter passes only the arguments that the runtime's `stop` accepts.
             await optional.stop(self._runtime, effect)
 
     def _credentials(self, attempt: AttemptId) -> dict[str, str]:
         """Return the environment variables that an attempt needs to call the daemon."""
+        # `mint` creates the token that identifies this attempt to the API.
         env = {"FFD_ADDRESS": self.address, "FFD_TOKEN": self._deps.mint(attempt)}
-        authority = self._deps.authority
+        authority = self._deps.authority  # the CA certificate with which tasks verify the daemon
         if authority is not None:
             env["FFD_CA"] = authority.text()
         return env

@@ -34,7 +34,10 @@ class Metric:
     longest_gap_count: int = 0  # the highest `nan_count` that a finite point has ended
 
     def add(self, step: int, value: float | str) -> None:
-        """Add a point. Infinity counts as neither a NaN nor a recovery, because `best_loss` often starts with it."""
+        """Add a point. A `value` that is not finite is a string, such as "nan".
+
+        Infinity counts as neither a NaN nor a recovery, because `best_loss` often starts with it.
+        """
         self.step = step
         if value == "nan":
             if not self.nan_count:

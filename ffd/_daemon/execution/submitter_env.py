@@ -36,7 +36,7 @@ class SubmitterEnvs:
     """The submitters' environment variables for all unfinished runs. `live` contains the IDs of those runs.
 
     Attributes:
-        obstacles: The reason of each attempt that waits because its run's file is unreadable.
+        obstacles: An error message for each attempt that cannot start because its run's variables are unreadable.
     """
 
     def __init__(self, deps: Dependencies, live: Container[int]) -> None:
@@ -62,6 +62,8 @@ class SubmitterEnvs:
 
         If the core accepts the command, a temporary or background daemon saves the variables for the run's attempts.
         The answer to a submission also gets warnings about variables that its tasks will not receive.
+
+        `attachment` builds records, such as an audit entry, to store in the same commit as the command.
         """
         variables = command.submitter_env
         command = replace(command, submitter_env={})

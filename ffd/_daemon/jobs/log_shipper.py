@@ -197,7 +197,10 @@ class LogShipper:
         return has_more
 
     def _report_late(self, term: LeaderTerm | None, limit_ms: int) -> None:
-        """Report that a round is overdue, unless shipping is already known to fail."""
+        """Warn in the daemon's log and status that a round of shipping has taken longer than `limit_ms`.
+
+        Do nothing on a standby (`term` is None), or if the delay or a failure has already been reported.
+        """
         problem = f"logs take more than {limit_ms / 1000:g} s to reach the cold store"
         if term is None or self._logs.is_failing or term.shipping_problem == problem:
             return

@@ -21,8 +21,8 @@ DELETING = "retention/deleting"  # the record with the IDs of the batch whose fi
 async def note_removal(deps: Dependencies, term: LeaderTerm, listings: Sequence[Listing]) -> None:
     """Write the records that are needed before the workflows in `listings` are deleted from the store.
 
-    The records say which events will be lost to clients and to export sinks. They also list the workflow IDs, so that
-    the workflows' files are still deleted if the daemon crashes after deleting their rows.
+    The workflows' events are deleted too, so the records let ffd tell subscribers and export sinks that they have
+    missed some. The records also list the workflow IDs, so that the files are still deleted after a crash.
     """
     if not listings:
         return

@@ -147,7 +147,10 @@ class Replay:
 
 
 def _may_have_changed(stored: Rows, replayed: Workflow) -> bool:
-    """Return whether the workflow may have changed after its end, through a retry, a new `ttl` or a removal."""
+    """Return whether the workflow may have changed after its end, through a retry, a new `ttl` or a removal.
+
+    `replayed` is the workflow as rebuilt from the event log. It is compared with its current row in `stored`.
+    """
     try:
         row = msgspec.msgpack.decode(stored.workflows.get(replayed.id, b""), type=Workflow)
     except msgspec.MsgspecError:

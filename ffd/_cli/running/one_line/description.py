@@ -20,8 +20,8 @@ REMARK_COLUMNS = 100
 def describe_job(job: Job, is_local: bool) -> str:
     """Describe a job in one printable line of limited length.
 
-    The directory is included only for a local daemon. The description is part of the submission, so a directory would
-    make the daemon reject a request that is repeated from another checkout with the same idempotency key.
+    The directory is included only for a local daemon. A remote daemon can get the same request from two checkouts, and
+    would reject the repeated idempotency key if the descriptions differed.
     """
     remarks = []
     if job.sweep:

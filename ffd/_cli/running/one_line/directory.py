@@ -55,7 +55,7 @@ def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
     """Decide what to copy, link and create in a job's private directory.
 
     `shares_files` means that tasks can see the user's file system, which links require. `is_own` means that the user
-    runs the daemon. Only then are `.env*` files copied, because other users cannot read the copies.
+    runs the daemon. Only then are the private `.env*` files copied.
     """
     root = os.path.realpath(job.code_dir)
     if not job.code_dir and root in (home_directory(), "/"):

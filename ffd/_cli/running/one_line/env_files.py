@@ -13,7 +13,10 @@ from ffd.sdk._code.tree import LEFT_OUT, Tree
 
 
 def env_files(tree: Tree, start: str) -> dict[str, str]:
-    """Return the `.env*` files to copy. Map each path, relative to the directory `start`, to the original file."""
+    """Find the `.env*` files that were left out of `tree`, the selection of files for the code snapshot.
+
+    Map each file's path, relative to the command's working directory `start`, to the path of the original.
+    """
     left_out = [path for path, reason in tree.left_out.items() if reason == LEFT_OUT[".env*"] and path.isprintable()]
     originals = [os.path.join(tree.root, path) for path in sorted(left_out)]
     return {os.path.relpath(path, start): path for path in originals if os.path.isfile(path)}

@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 
 
 async def stored_sweep(client: Client, page: WorkflowPage, code_dir: str) -> Workflow | None:
-    """Return what `print_results` needs to know about a sweep, or None if the workflow is not a one-line sweep."""
+    """Rebuild enough of an `ffd run --sweep` job from the workflow `page` to print its results.
+
+    Return None for any other workflow. `code_dir` is the value of --code, or "".
+    """
     if page.task_count > 2:  # A job has its command, and may have a task that resolves its Python requirements.
         return None
     spec = await client.spec(str(page.id))
