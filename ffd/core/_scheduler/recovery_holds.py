@@ -110,7 +110,8 @@ def has_holds_left(state: State, progress: _Progress | None, holds_count: int, u
     The first `MAX_HOLDS_IN_A_ROW` holds are allowed unless holds are disabled. For a further hold, the gang must have
     made progress, and its period (see `period_end_ms`) must end after `until_ms`, the earliest time of its restart.
 
-    `holds_count` is the number of the gang's holds in a row. It is used only if `progress` is None.
+    `progress` is the gang's last progress, which counts the holds since then. If the gang has made none, `progress` is
+    None and `holds_count` gives the number of its holds.
     """
     if not state.policy.recovery_ms:
         return False
@@ -130,8 +131,8 @@ def period_end_ms(state: State, progress: _Progress | None) -> int:
 def hold_end_ms(state: State, live: LiveWorkflow, task: Task, item: Item) -> int:
     """Return when an item's hold expires.
 
-    A hold normally lasts `recovery_ms`. The stricter limit of `_idle_end_ms` applies if the gang has used up its holds
-    in a row, if its workflow is suspended, or if it needs more replicas than before.
+    A hold normally lasts `recovery_ms`. The stricter limit of `_shortened_end_ms` applies if the gang has used up
+    its holds in a row, if its workflow is suspended, or if it needs more replicas than before.
     """
     recovery = item.recovery
     progress = item.last_progress
@@ -139,7 +140,7 @@ def hold_end_ms(state: State, live: LiveWorkflow, task: Task, item: Item) -> int
     # `holds_count` includes the current hold.
     earlier_count = progress.holds_count - 1 if progress else 0
     if earlier_count >= MAX_HOLDS_IN_A_ROW or live.row.state == "suspended" or has_grown(task, item):
-        return _idle_end_ms(state, progress, recovery.since_at_ms, earlier_count)
+        return _shortened_end_ms(state, progress, recovery.since_at_ms, earlier_count)
     return recovery.since_at_ms + state.policy.recovery_ms
 
 
@@ -166,7 +167,7 @@ def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId)
     progress = item.last_progress
     if item.recovery is not None:  # The item already has a hold, which `holds_count` includes.
         earlier_count = progress.holds_count - 1 if progress else 0
-        return _idle_end_ms(state, progress, item.recovery.since_at_ms, earlier_count)
+        return _shortened_end_ms(state, progress, item.recovery.since_at_ms, earlier_count)
     attempt = item.live
     if attempt is None:
         return 0
@@ -178,10 +179,10 @@ def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId)
     if not has_holds_left(state, progress, holds_count, state.now_ms):
         return 0
     earlier_count = progress.holds_count if progress else 0
-    return _idle_end_ms(state, progress, state.now_ms, earlier_count)
+    return _shortened_end_ms(state, progress, state.now_ms, earlier_count)
 
 
-def _idle_end_ms(state: State, progress: _Progress | None, since_ms: int, earlier_count: int) -> int:
+def _shortened_end_ms(state: State, progress: _Progress | None, since_ms: int, earlier_count: int) -> int:
     """Return when a hold ends if it does not get the full `recovery_ms`, for example because its gang is paused.
 
     It normally ends with the gang's period. But each of the first `MAX_HOLDS_IN_A_ROW` holds lasts at least
@@ -196,34 +197,40 @@ def _idle_end_ms(state: State, progress: _Progress | None, since_ms: int, earlie
 
 
 def stopping_to_recover(state: State) -> list[AttemptId]:
-    """Return the stopping attempts that are expected to get a hold, so that their resources will not become free.
+    """Return the stopping attempts that are expected to get a hold, so that their resources will not become free."""
+    return [attempt_id for attempt_id in state.allocations.stopping if _expects_hold(state, attempt_id)]
 
-    An attempt is listed if its cause of stopping qualifies, its item will run again soon, and it has holds left.
+
+def _expects_hold(state: State, attempt_id: AttemptId) -> bool:
+    """Return whether a stopping attempt is expected to get a hold when it has ended.
+
+    Its cause of stopping must qualify, its item must run again soon, and it must have holds left.
     """
-    found = []
-    for attempt_id in state.allocations.stopping:
-        live = state.workflows[attempt_id.workflow]
-        item = live.tasks[attempt_id.task].items[attempt_id.item]
-        attempt = item.live
-        if attempt is None or attempt.stop_cause is None or not deserves_hold(item, attempt, attempt.stop_cause):
-            continue
-        task = live.dag.tasks[attempt_id.task]
-        cause = attempt.stop_cause
-        if cause.kind == "leader-done":
-            continue  # The attempt has succeeded, and only its remaining replicas are stopping.
-        if not may_use_hold(live, task.name, item):
-            continue
-        has_progressed = has_made_progress(item, attempt, state.now_ms)
-        progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
+    live = state.workflows[attempt_id.workflow]
+    item = live.tasks[attempt_id.task].items[attempt_id.item]
+    attempt = item.live
+    if attempt is None or attempt.stop_cause is None:
+        return False
+    cause = attempt.stop_cause
+    if not deserves_hold(item, attempt, cause):
+        return False
+    if cause.kind == "leader-done":
+        return False  # The attempt has succeeded, and only its remaining replicas are stopping.
+    task = live.dag.tasks[attempt_id.task]
+    if not may_use_hold(live, task.name, item):
+        return False
+
+    has_progressed = has_made_progress(item, attempt, state.now_ms)
+    progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
+    if cause.kind not in REQUEUED_CAUSES:  # A requeued item, as after a drain, needs no retry.
         left_ms = window_left_ms(task, progress, state.now_ms)
         has_retry = will_retry(task, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms)
-        has_retry = has_retry or has_failed_on_suspect(task, item, attempt, cause, state.now_ms)
-        # A requeued item, as after a drain, needs no retry. A long backoff would leave the nodes idle.
-        reruns_soon = cause.kind in REQUEUED_CAUSES or (has_retry and task.retry.backoff_ms <= MAX_BACKOFF_MS)
-        holds_count = 0 if has_progressed else item.recoveries_count
-        if reruns_soon and has_holds_left(state, progress, holds_count, state.now_ms):
-            found.append(attempt_id)
-    return found
+        if not has_retry and not has_failed_on_suspect(task, item, attempt, cause, state.now_ms):
+            return False
+        if task.retry.backoff_ms > MAX_BACKOFF_MS:
+            return False
+    holds_count = 0 if has_progressed else item.recoveries_count
+    return has_holds_left(state, progress, holds_count, state.now_ms)
 
 
 # ------------------------------------------------------------------------------------------------------ Enforcing holds

@@ -33,7 +33,7 @@ from ffd.core.model import AttemptId, Place
 def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, list[RecoveryHold]]]:
     """Yield (gang, holds that it may override now) for each pending gang that lacks capacity or quota.
 
-    If a gang must wait longer before it may reclaim quota, also ask the scheduler to check again at that time.
+    Only the first gang of each lane is considered. Gangs that are recovering or already preempting are left out.
     """
     if state.policy.preempt == "off":
         return
@@ -47,22 +47,30 @@ def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, lis
         if not may_be_entitled:
             continue
         is_recovering = lane.kind.shape.owner is not None
-        if is_recovering or _is_preempting(state, lane):
+        if is_recovering or _has_chosen_victims(state, lane):
             continue
         candidate = head_of(state, lane)
         if candidate is None:
             continue
-        entry = candidate.entry
-        live = state.workflows[entry[ENTRY_WORKFLOW]]
-        overridden, reclaimable = overridable_holds(state, lane, live)
-        queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM]) or 0
-        reclaim_at_ms = queued_ms + state.policy.patience_ms
-        if reclaimable and now_ms < reclaim_at_ms:
-            _check_again(state, reclaim_at_ms)
-        else:
-            overridden += reclaimable
-        if overridden and _is_blocked(state, lane, live, holds):
+        live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        overridden = _holds_overridable_now(state, candidate, live, now_ms)
+        if overridden and _lacks_capacity_or_quota(state, lane, live, holds):
             yield candidate, overridden
+
+
+def _holds_overridable_now(state: State, candidate: Candidate, live: LiveWorkflow, now_ms: int) -> list[RecoveryHold]:
+    """Return the holds that a pending gang of the workflow `live` may override at `now_ms`.
+
+    If the gang must wait longer before it may reclaim quota, ask the scheduler to check again at that time.
+    """
+    entry = candidate.entry
+    outranked, reclaimable = overridable_holds(state, candidate.lane, live)
+    queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM]) or 0
+    reclaim_at_ms = queued_ms + state.policy.patience_ms
+    if reclaimable and now_ms < reclaim_at_ms:
+        _check_again(state, reclaim_at_ms)
+        return outranked
+    return outranked + reclaimable
 
 
 def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[list[RecoveryHold], list[RecoveryHold]]:
@@ -75,22 +83,32 @@ def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[lis
     if is_recovering or state.policy.preempt == "off":
         return [], []
     holds = active_holds(state)
-    outranked = [hold for hold in holds if _has_lower_priority(state, hold, live)]
+    outranked = [hold for hold in holds if _could_preempt_by_priority(state, hold, live)]
+    return outranked, _holds_with_weaker_guarantee(state, lane, live, holds)
+
+
+def _holds_with_weaker_guarantee(
+    state: State, lane: Lane, live: LiveWorkflow, holds: Sequence[RecoveryHold]
+) -> list[RecoveryHold]:
+    """Return the `holds` whose quota guarantee is weaker than that of a gang in `lane`, from the workflow `live`.
+
+    Two gangs' guarantees are compared at the closest common ancestor of their projects.
+    """
     if not live.tenant.has_quota:
-        return outranked, []
+        return []
     with quota_set_aside(state, holds):
         guarantees = best_claims(state, lane.kind.shape, live.tenant)
     if not guarantees:
-        return outranked, []
+        return []
     reclaimable = []
     for hold in holds:
         ancestor = common_ancestor(live.tenant, hold.live.tenant)
         if guarantees.get(ancestor, NONE) > claims_of(hold.live.tenant, hold.usage).get(ancestor, NONE):
             reclaimable.append(hold)
-    return outranked, reclaimable
+    return reclaimable
 
 
-def _has_lower_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) -> bool:
+def _could_preempt_by_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) -> bool:
     """Return whether the workflow `live` could preempt the hold's gang by priority if that gang were running.
 
     A task with `preemptible: false` is protected, but only if its gang alone fits in its project's nominal quota.
@@ -101,12 +119,12 @@ def _has_lower_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) ->
     return hold.live.row.priority < live.row.priority and not is_protected
 
 
-def _is_preempting(state: State, lane: Lane) -> bool:
+def _has_chosen_victims(state: State, lane: Lane) -> bool:
     """Return whether victims have already been chosen for a gang in `lane`."""
     return any(found.victims and found.lane is lane for found in state.reservations.values())
 
 
-def _is_blocked(state: State, lane: Lane, live: LiveWorkflow, holds: Sequence[RecoveryHold]) -> bool:
+def _lacks_capacity_or_quota(state: State, lane: Lane, live: LiveWorkflow, holds: Sequence[RecoveryHold]) -> bool:
     """Return whether a gang lacks capacity or quota, counting the quota of `holds` as used.
 
     A gang that only waits behind a reservation is not blocked, and therefore may not override a hold.
@@ -128,7 +146,8 @@ def _check_again(state: State, at_ms: int) -> None:
 def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHold], now_ms: int) -> Reservation | None:
     """Choose running attempts to preempt for a gang that does not fit even after overriding holds.
 
-    `kept` lists the holds that the gang must still respect. Return a reservation that names the victims, or None.
+    `kept` lists the holds that the gang must still respect. Return a reservation that names the victims. Return None
+    if the gang may not preempt, is already preempting, or finds no victims.
 
     After a failed search, schedule another check if an attempt is still protected by `min_runtime_ms`. Otherwise, cache
     the failure until the allocations, nodes or tenant settings change. A dry run does neither.
@@ -139,24 +158,34 @@ def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHo
     cache_key = (f"{live.tenant.path} with {len(kept)} holds", live.row.priority)
     versions = state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
     is_dry_run = state.ready_queue.journal.is_open
-    uses_cache = not is_dry_run
-    if uses_cache and shape.has_search_failed(cache_key, versions, state.allocations.version):
+    if not is_dry_run and shape.has_search_failed(cache_key, versions, state.allocations.version):
         return None
     if is_preempting(state, shape) or not may_preempt(state, shape, live):
         return None
-    name = live.dag.names[candidate.entry[ENTRY_TASK]]
-    domains = affinity_domains(state, live, live.dag.tasks[name])
-    with quota_set_aside(state, kept):
-        block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])  # at its smallest size
-        found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    found = _search_victims(state, candidate, live, kept, now_ms)
     if found is not None:
         return found
     unprotected_ms = next_unprotected_ms(state, now_ms)
     if unprotected_ms:
         _check_again(state, unprotected_ms)
-    elif uses_cache:
+    elif not is_dry_run:
         shape.record_failed_search(cache_key, versions, state.allocations.version)
     return None
+
+
+def _search_victims(
+    state: State, candidate: Candidate, live: LiveWorkflow, kept: Sequence[RecoveryHold], now_ms: int
+) -> Reservation | None:
+    """Search for attempts that a gang of the workflow `live` can preempt, counting the `kept` holds' quota as used.
+
+    Return a reservation that names the victims, or None.
+    """
+    shape = candidate.lane.kind.shape
+    name = live.dag.names[candidate.entry[ENTRY_TASK]]
+    domains = affinity_domains(state, live, live.dag.tasks[name])
+    with quota_set_aside(state, kept):
+        block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])  # at its smallest size
+        return choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
 
 
 def holds_ended_by(

@@ -56,8 +56,8 @@ def failed_devices(state: State, live: LiveWorkflow, name: str, number: int) -> 
 def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Device | None:
     """Return the suspect hardware on which an item must not be retried now, or None.
 
-    An item does not wait if it has failed in several places, which points to its program, or if it cannot run without
-    the suspect.
+    An item avoids a suspect only if it has failed on that node and nowhere else, and if it can run without the suspect.
+    Failures in several places point to its program.
     """
     devices = failed_devices(state, live, task.name, number)
     if len(devices) != 1:
@@ -68,18 +68,23 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
         return None
     if gpus and is_whole_node(state, node, gpus):
         gpus = ()
-    # Check that the gang would fit without the suspect if the usable nodes were idle.
+    suspect: Device = (node, gpus)
+    if not _fits_without_device(state, task, suspect):
+        return None
+    return suspect
+
+
+def _fits_without_device(state: State, task: Task, avoided: Device) -> bool:
+    """Return whether a task's smallest gang would fit without the device `avoided` if all usable hardware were idle."""
     empty = state.capacity.emptied()
     with empty.trial():
-        _exclude(empty, (node, gpus))
+        _exclude(empty, avoided)
         for name in state.capacity.closed:  # unschedulable nodes
             _exclude(empty, (name, ()))
         for device in state.capacity.withheld.items():  # quarantined GPUs
             _exclude(empty, device)
         places = find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas)
-    if places is None:
-        return None
-    return node, gpus
+    return places is not None
 
 
 def is_whole_node(state: State, node: str, gpus: Sequence[int]) -> bool:
@@ -168,7 +173,8 @@ def avoidance_ends(state: State, live: LiveWorkflow, task: Task, number: int, no
     suspect = suspect_to_avoid(state, live, task, number, now_ms)
     if suspect is not None:
         node = suspect[0]
-        yield state.failures.suspect(node, state.policy)[1], node
+        _, suspected_until_ms = state.failures.suspect(node, state.policy)
+        yield suspected_until_ms, node
         for attempt, running, _ in state.active_attempts():
             if any(place.node == node for place in running.places):
                 yield end_at_ms(state, attempt, now_ms), node
@@ -195,17 +201,11 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     devices = failed_devices(state, live, attempt.task, attempt.item)
     if not devices:
         return proposal
-    models = state.models_of(proposal.places, shape.ask)
-    own_reservation = state.reservations.get(shape)
-    # A gang on mixed GPU models moves only if it has roles. It may then use no more of each model than it does now.
-    if type(shape.ask) is RoleRequest and len(models) > 1:
-        gpu_millis_by_model = Counter[str]()
-        for model, request in zip(models, by_rank(shape.ask, len(models)), strict=True):
-            gpu_millis_by_model[model] += request.held_gpu_millis
-        models = ModelLimits(gpu_millis_by_model)
-    elif len(models) > 1:
+    models = _models_for_move(state, proposal)
+    if models is None:
         return proposal
     # Stay on the resources that a preemption has freed for this request.
+    own_reservation = state.reservations.get(shape)
     if own_reservation is not None and own_reservation.victims:
         return proposal
     domains = affinity_domains(state, live, live.dag.tasks[attempt.task])
@@ -213,7 +213,7 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     devices.sort(key=lambda device: state.failures.failed_at_ms(key, device[0]))
     for avoided in _avoidance_choices(devices):
         if not any(_is_on(place, device) for place in proposal.places for device in avoided):
-            break
+            return proposal  # It already avoids this hardware.
         with state.capacity.trial():
             for device in avoided:
                 _exclude(state.capacity, device)
@@ -221,6 +221,24 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
         if places is not None:
             return Proposal(attempt, places, proposal.lane)
     return proposal
+
+
+def _models_for_move(state: State, proposal: Proposal) -> tuple[str, ...] | None:
+    """Return the GPU models that a proposed gang may move to, `()` if it has no GPUs, or None if it must not move.
+
+    A gang on one model keeps that model. A gang on mixed models moves only if it has roles, and may then use no more of
+    each model than it does now.
+    """
+    ask = proposal.lane.kind.shape.ask
+    models = state.models_of(proposal.places, ask)
+    if len(models) <= 1:
+        return models
+    if type(ask) is not RoleRequest:
+        return None
+    gpu_millis_by_model = Counter[str]()
+    for model, request in zip(models, by_rank(ask, len(models)), strict=True):
+        gpu_millis_by_model[model] += request.held_gpu_millis
+    return ModelLimits(gpu_millis_by_model)
 
 
 def _avoidance_choices(devices: list[Device]) -> list[list[Device]]:

@@ -46,14 +46,19 @@ def review_if_due(state: State) -> None:
     if state.now_ms < queue.review_at_ms:
         return
     queue.review_at_ms = state.now_ms + REVIEW_INTERVAL_MS
-    # Forget the attempts that have ended and the workflows that have left memory.
-    # `rescued` has the attempts that started through a hold. A key of `preempted_for` begins with a workflow ID.
-    queue.rescued = {attempt: None for attempt in queue.rescued if attempt in state.allocations}
-    queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
+    _forget_ended_work(state)
     update_holds(state)
     if has_unreviewed_changes(state):
         queue.mark_reviewed(state.allocations.version)
         _request_searches(state)
+
+
+def _forget_ended_work(state: State) -> None:
+    """Remove the queue's records of attempts that have ended, and of workflows that have left memory."""
+    queue = state.ready_queue
+    queue.rescued = {attempt: None for attempt in queue.rescued if attempt in state.allocations}
+    # Each key begins with a workflow ID.
+    queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
 
 
 def _request_searches(state: State) -> None:
@@ -61,7 +66,7 @@ def _request_searches(state: State) -> None:
     queue = state.ready_queue
     lanes_mix_projects = not state.is_fair  # Without fair share, no lane can be ruled out by its project.
     projects_compete = state.tenancy.has_quotas or state.policy.fair_share_preemption
-    may_be_held_back = projects_compete and is_any_reserved_to_borrow(state)
+    has_borrower_reserved = projects_compete and is_any_reserved_to_borrow(state)
     outranking = _lanes_above_running_work(state)
     lanes: Iterable[Lane] = outranking
     if lanes_mix_projects or projects_compete or state.recovering:
@@ -69,13 +74,13 @@ def _request_searches(state: State) -> None:
     for lane in lanes:
         shape = lane.kind.shape
         has_recovery_hold = shape.owner is not None
-        needs_search = lanes_mix_projects or lane in outranking or has_recovery_hold
-        if not needs_search and projects_compete:
-            needs_search = may_preempt_other_projects(state, shape, lane.branch.tenant)
-        # A gang that may fit can use its quota guarantee to override the reservation of a gang that would borrow.
-        may_fit = shape.blocked_at != state.capacity.version
-        if not needs_search and may_be_held_back and may_fit:
-            needs_search = bool(best_claims(state, shape, lane.branch.tenant))
+        needs_search = (
+            lanes_mix_projects
+            or lane in outranking
+            or has_recovery_hold
+            or (projects_compete and may_preempt_other_projects(state, shape, lane.branch.tenant))
+            or (has_borrower_reserved and _may_override_borrower(state, lane))
+        )
         if needs_search:
             shape.failed_searches.clear()
             shape.deferred_searches.clear()
@@ -84,6 +89,16 @@ def _request_searches(state: State) -> None:
             lane.entitled_at_ms = NEVER  # Forget since when the lane has had the right to preempt.
     if queue.preemption_checks:
         queue.is_dirty = True
+
+
+def _may_override_borrower(state: State, lane: Lane) -> bool:
+    """Return whether a lane's gang may be able to override the reservation of a gang that would borrow quota.
+
+    The lane's gang must have a quota guarantee, and must not be known to lack free capacity.
+    """
+    shape = lane.kind.shape
+    may_fit = shape.blocked_at != state.capacity.version
+    return may_fit and bool(best_claims(state, shape, lane.branch.tenant))
 
 
 def _lanes_above_running_work(state: State) -> dict[Lane, None]:

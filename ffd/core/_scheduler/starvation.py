@@ -77,44 +77,68 @@ def update_holds(state: State) -> None:
     queue = state.ready_queue
     holds: dict[Lane, Hold] = {}
     plans_count = 0
-    for position, candidate in enumerate(_starving(state)):
+    for position, candidate in enumerate(_starving_gangs(state)):
         lane = candidate.lane
-        ask = lane.kind.shape.ask
-        hold: Hold | None = queue.holds.get(lane)
-        if hold is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
+        previous: Hold | None = queue.holds.get(lane)
+        if previous is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
             continue
         live, task = _task_of(state, candidate)
-        # `block` is the quota that stops the gang even at its smallest size, or None if the gang lacks only nodes.
-        block = check_gang(state.tenancy, live.tenant, ask, lane.kind.shape.sizes()[-1])
-        if hold is not None and hold.reservation.places:
-            block = None  # Once it holds nodes, the gang keeps them.
-        if any(_competes(state, older, ask, block) for older in holds.values()):
+        block = _awaited_quota(state, lane, live.tenant, previous)
+        if any(_competes(state, older, lane.kind.shape.ask, block) for older in holds.values()):
             continue
-        if hold is None and block is None and _waits_its_turn(state, candidate):
+        if previous is None and block is None and _waits_its_turn(state, candidate):
             continue
         if is_outranked(state, lane, live.row.priority):
             _restart_wait(state, lane)
             continue
         if unschedulable_reason(state, live.tenant, task):
-            hold = None
-        elif hold is None or _is_outdated(state, hold, block):
-            plans_count += 1
-            with exclude_expiring_nodes(state, live, task, state.now_ms):
-                hold = _plan_around_recoveries(state, candidate, hold, holds_nodes=block is None)
-        if hold is None:
-            # A node may be down. If the wait started over at every failure, a very large gang would never get a hold.
-            # Instead, make the lane count as starving again in `_RETRY_MS`.
-            lane.stalled_at_ms = state.now_ms - max(0, state.policy.starvation_ms - _RETRY_MS)
+            _postpone_hold(state, lane)
+            continue
+        if previous is not None and not _is_outdated(state, previous, block):
+            holds[lane] = previous._replace(tenant=live.tenant, priority=live.row.priority)
+            continue
+
+        plans_count += 1
+        with exclude_expiring_nodes(state, live, task, state.now_ms):
+            planned: Hold | None = _plan_around_recoveries(state, candidate, previous, holds_nodes=block is None)
+        if planned is None:
+            _postpone_hold(state, lane)
         else:
-            holds[lane] = hold._replace(tenant=live.tenant, priority=live.row.priority)
+            holds[lane] = planned
     if holds != queue.holds:
-        for hold in queue.holds.values():
-            state.tenancy.touch(hold.tenant.path)  # Gangs that the held quota blocked must be checked again.
-        queue.holds = holds
-        queue.mark_dirty()
+        _replace_holds(state, holds)
 
 
-def _starving(state: State) -> list[Candidate]:
+def _awaited_quota(state: State, lane: Lane, tenant: Tenant, hold: Hold | None) -> QuotaBlock | None:
+    """Return the quota that blocks a lane's gang even at its smallest size, or None if the gang waits for nodes.
+
+    `hold` is the gang's current hold, if any. Once that has nodes, the result is None, so that the gang keeps them.
+    """
+    shape = lane.kind.shape
+    block = check_gang(state.tenancy, tenant, shape.ask, shape.sizes()[-1])
+    if hold is not None and hold.reservation.places:
+        return None
+    return block
+
+
+def _postpone_hold(state: State, lane: Lane) -> None:
+    """Make a lane whose gang cannot fit count as starving again after `_RETRY_MS`, or `starvation_ms` if that is less.
+
+    A node may be down. If the whole wait started over at every failure, a very large gang would never get a hold.
+    """
+    lane.stalled_at_ms = state.now_ms - max(0, state.policy.starvation_ms - _RETRY_MS)
+
+
+def _replace_holds(state: State, holds: dict[Lane, Hold]) -> None:
+    """Replace all holds, and make the scheduler reconsider the gangs that the old holds blocked."""
+    queue = state.ready_queue
+    for hold in queue.holds.values():
+        state.tenancy.touch(hold.tenant.path)
+    queue.holds = holds
+    queue.mark_dirty()
+
+
+def _starving_gangs(state: State) -> list[Candidate]:
     """Return the first gang of each starving lane, longest wait first.
 
     For a lane that is seen for the first time, also start counting the gangs that overtake it.
@@ -226,16 +250,16 @@ def _plan_around_recoveries(
 ) -> Hold | None:
     """Plan a hold that avoids the resources kept for recovering gangs. If that fails, plan with all resources.
 
-    The arguments and the result are those of `_plan`.
+    The arguments and the result are those of `_plan_hold`.
     """
     hold = None
     if state.recovering:
         with set_aside(state, active_holds(state)):
-            hold = _plan(state, candidate, previous, holds_nodes=holds_nodes)
-    return hold or _plan(state, candidate, previous, holds_nodes=holds_nodes)
+            hold = _plan_hold(state, candidate, previous, holds_nodes=holds_nodes)
+    return hold or _plan_hold(state, candidate, previous, holds_nodes=holds_nodes)
 
 
-def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool) -> Hold | None:
+def _plan_hold(state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool) -> Hold | None:
     """Plan the gang's earliest start, or return None if it would not fit even after all running attempts had ended.
 
     Simulate the end of running attempts, in their expected order, until the gang fits. `previous` is the hold that the
@@ -257,15 +281,7 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
                 return None
             ended, places = result
     held_places = places if holds_nodes else ()
-    nodes = {place.node for place in held_places}  # membership tests only
-    limiting = _limiting_tenants(live.tenant)
-    # The hold waits only for the attempts that occupy its nodes or share a limited quota with the gang.
-    counts_on: list[AttemptId] = []
-    for attempt in (*ended, *state.allocations.stopping):
-        is_on_held_node = any(place.node in nodes for place in allocation_of(state, attempt)[0])
-        owner = state.workflows[attempt.workflow].tenant
-        if is_on_held_node or any(level in limiting for level in owner.chain()):
-            counts_on.append(attempt)
+    awaited = _awaited_attempts(state, live.tenant, held_places, ended)
     # Other work may backfill until `start_at_ms`. A renewed hold starts now, so it allows no more backfill.
     # Extending a hold from quota to nodes is not a renewal.
     is_renewal = previous is not None and bool(previous.reservation.places) == holds_nodes
@@ -277,12 +293,30 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
         ask=shape.ask,
         start_at_ms=start_at_ms,
         places=held_places,
-        counts_on=tuple(counts_on),
+        counts_on=awaited,
         # Backdate the reservation, as if the maximum number of gangs had already overtaken it.
         made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,
     )
     usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
     return Hold(reservation, live.tenant, usage, live.row.priority)
+
+
+def _awaited_attempts(
+    state: State, tenant: Tenant, held_places: tuple[Place, ...], ended: list[AttemptId]
+) -> tuple[AttemptId, ...]:
+    """Return the attempts that a hold waits for, because they use its nodes or share a limited quota with `tenant`.
+
+    They are chosen from `ended`, whose end the hold's plan has simulated, and from the attempts that are stopping.
+    """
+    nodes = {place.node for place in held_places}  # membership tests only
+    limiting = _limiting_tenants(tenant)
+    awaited: list[AttemptId] = []
+    for attempt in (*ended, *state.allocations.stopping):
+        is_on_held_node = any(place.node in nodes for place in allocation_of(state, attempt)[0])
+        owner = state.workflows[attempt.workflow].tenant
+        if is_on_held_node or any(level in limiting for level in owner.chain()):
+            awaited.append(attempt)
+    return tuple(awaited)
 
 
 def _end_times(state: State) -> dict[AttemptId, int]:
@@ -343,9 +377,11 @@ def binding_holds(state: State, lane: Lane, priority: int) -> list[Hold]:
     a gang also ignores a hold if its priority is more than `aging_points_count` higher.
     """
     has_recovery_hold = lane.kind.shape.owner is not None
+    if has_recovery_hold:
+        return []
     binding = []
     for held_lane, hold in state.ready_queue.holds.items():
-        if held_lane is lane or has_recovery_hold:  # The holds are ordered oldest first.
+        if held_lane is lane:  # The holds are ordered oldest first.
             break
         if held_lane.project != lane.project or priority <= hold.priority + state.policy.aging_points_count:
             binding.append(hold)
@@ -365,19 +401,23 @@ def held_quota_block(
     for hold in holds:
         if _ends_in_time(state, hold, ends_at_ms) or not any(level in limiting for level in hold.tenant.chain()):
             continue
-        # Simulate the starving gang's start, and check whether the request would still be within quota.
         with state.tenancy.trial():
-            for attempt in hold.reservation.counts_on:  # the attempts that must end before the gang starts
-                current = state.current(attempt)
-                if current is not None:
-                    live, _, _, running = current
-                    usage = amounts_on(state.resources_of(attempt, live), len(running.places), running.models)
-                    state.tenancy.discharge(live.tenant, usage)
-            state.tenancy.charge(hold.tenant, hold.usage)
+            _charge_as_if_started(state, hold)
             block = check_quota(tenant, requested)
         if block is not None:
             return block
     return None
+
+
+def _charge_as_if_started(state: State, hold: Hold) -> None:
+    """Change the quota usage as if a hold's gang had started. Call this inside `state.tenancy.trial()`."""
+    for attempt in hold.reservation.counts_on:  # the attempts that must end before the gang starts
+        current = state.current(attempt)
+        if current is not None:
+            live, _, _, running = current
+            usage = amounts_on(state.resources_of(attempt, live), len(running.places), running.models)
+            state.tenancy.discharge(live.tenant, usage)
+    state.tenancy.charge(hold.tenant, hold.usage)
 
 
 def _ends_in_time(state: State, hold: Hold, ends_at_ms: int) -> bool:
@@ -388,36 +428,60 @@ def _ends_in_time(state: State, hold: Hold, ends_at_ms: int) -> bool:
 def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Place, ...], binding: list[Hold]) -> None:
     """Record that a gang from `lane` is about to start, and release the holds that it uses or overrides.
 
-    `binding` lists the holds that the gang had to respect.
+    `binding` lists the holds that the gang had to respect. A recovering gang releases no holds: if it takes held nodes,
+    their holds are planned again.
     """
     queue = state.ready_queue
-    ask = lane.kind.shape.ask
     _restart_wait(state, lane)
     if not queue.holds:
         return
-    # A recovering gang releases no holds. The holds whose nodes it takes are planned again.
-    if lane.kind.shape.owner is not None:
-        for held_lane, hold in queue.holds.items():
-            if conflicts(state, [hold.reservation], places, ask):  # The next review then finds the hold outdated.
-                queue.holds[held_lane] = hold._replace(reservation=hold.reservation._replace(counts_on=()))
-        return
-    uses_own_hold = lane in queue.holds
-    # Except in a dry run, record the use. It makes the attempt harder to preempt, and delays the project's next hold.
-    if uses_own_hold and not queue.journal.is_open:
+    is_recovering = lane.kind.shape.owner is not None
+    if is_recovering:
+        _outdate_conflicting_holds(state, places, lane.kind.shape.ask)
+    elif lane in queue.holds:
+        _use_own_hold(state, lane, attempt)
+    else:
+        _release_overridden_holds(state, lane, attempt, places, binding)
+
+
+def _outdate_conflicting_holds(state: State, places: tuple[Place, ...], ask: Resources) -> None:
+    """Make the next review plan each hold again whose nodes a gang with the request `ask` takes at `places`."""
+    holds = state.ready_queue.holds
+    for lane, hold in holds.items():
+        if conflicts(state, [hold.reservation], places, ask):
+            # A hold that waits for no attempts is outdated.
+            holds[lane] = hold._replace(reservation=hold.reservation._replace(counts_on=()))
+
+
+def _use_own_hold(state: State, lane: Lane, attempt: AttemptId) -> None:
+    """Release a lane's hold because its gang starts as `attempt`.
+
+    Except in a dry run, record the use. It makes the attempt harder to preempt, and delays the project's next hold.
+    """
+    queue = state.ready_queue
+    if not queue.journal.is_open:
         queue.rescued[attempt] = None
         queue.rescued_at_ms[lane.project] = state.now_ms
+    release_hold(state, lane)
+
+
+def _release_overridden_holds(
+    state: State, lane: Lane, attempt: AttemptId, places: tuple[Place, ...], binding: list[Hold]
+) -> None:
+    """Release each hold whose nodes or quota a gang from `lane` takes by starting at `places`.
+
+    A hold stays if it is in `binding`, the holds that the gang has respected, or if the gang only backfills it.
+    """
+    ask = lane.kind.shape.ask
     tenant = state.workflows[attempt.workflow].tenant
     requested = amounts_on(ask, len(places), state.models_of(places, ask))
     ends_at_ms = state.now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
-    # Release the lane's own hold, and each hold that the gang could ignore and whose nodes or quota it takes.
-    for held_lane, hold in list(queue.holds.items()):
-        if held_lane is not lane:
-            if uses_own_hold or hold in binding or _ends_in_time(state, hold, ends_at_ms):
-                continue
-            takes_nodes = bool(conflicts(state, [hold.reservation], places, ask))
-            if not takes_nodes and held_quota_block(state, [hold], tenant, requested, ends_at_ms) is None:
-                continue
-        release_hold(state, held_lane)
+    for held_lane, hold in list(state.ready_queue.holds.items()):
+        if hold in binding or _ends_in_time(state, hold, ends_at_ms):
+            continue
+        takes_nodes = bool(conflicts(state, [hold.reservation], places, ask))
+        if takes_nodes or held_quota_block(state, [hold], tenant, requested, ends_at_ms) is not None:
+            release_hold(state, held_lane)
 
 
 def release_hold(state: State, lane: Lane) -> None:
