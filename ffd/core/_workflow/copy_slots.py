@@ -43,7 +43,7 @@ class CopySlots:
         self._waiting.setdefault(copy.task, {})[order] = None
 
     def release(self, copy: SubworkflowCopy) -> list[int]:
-        """Free the copy's slot if it has one, and return the indexes of the tasks that should try again."""
+        """Free the copy's slot if it has one, and return the indexes of the waiting tasks to check again."""
         holders = self.holders.get(copy.task, {})
         if copy.prefix not in holders:
             return []

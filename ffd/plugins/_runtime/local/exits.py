@@ -126,15 +126,19 @@ class Exits:
     def _finalize(self, replica: Replica, record: RecordContents) -> None:
         """Clean up after a replica that has no processes left, and report its exit."""
         # `kill_at_s` is the end of the grace period, or 0 if the replica was not being stopped.
-        is_killed = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
-        exited = self._exit_report(replica.key, replica.own, record, is_killed)
+        is_past_grace = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
+        exited = self._exit_report(replica.key, replica.own, record, is_past_grace)
         self._clean_up(replica)
         self.report(exited)
 
-    def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_killed: bool = False) -> ReplicaExited:
-        """Build a replica's exit report. `is_killed` means that its grace period is over, which explains a SIGKILL."""
+    def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_past_grace: bool = False) -> ReplicaExited:
+        """Build a replica's exit report from its record, output file and log.
+
+        A SIGKILL is attributed to lack of memory if the kernel has counted a new out-of-memory kill and no other cause
+        is known. `is_past_grace` gives such a cause: the replica was being stopped, and its grace period is over.
+        """
         status = exit_of(record, self._boot_id)
-        is_unexplained = not (status.kind or is_killed)  # `kind` is set if the cause is already known.
+        is_unexplained = not (status.kind or is_past_grace)  # `kind` is set if the cause is already known.
         got_sigkill = signal.SIGKILL in (status.signal, status.code - 128)  # A shell reports signal N as code 128 + N.
         if got_sigkill and is_unexplained and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")

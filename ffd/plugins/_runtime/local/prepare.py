@@ -51,6 +51,7 @@ from ffd.plugins._runtime.local.images import Images
 from ffd.plugins._runtime.local.inline_files import SharedFiles, resolve_paths, write_atomically, write_file
 from ffd.plugins._runtime.local.machine import Devices
 from ffd.plugins._runtime.local.processes import MARK
+from ffd.plugins._runtime.local.program_lookup import find_task_program
 from ffd.plugins._runtime.local.reserved_ports import ReservedPorts
 from ffd.plugins._runtime.local.sdk_copy import SdkCopy
 from ffd.plugins._runtime.local.secret_files import read_secret
@@ -232,18 +233,15 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         host_cwd = cwd
     if inherits_env:
         variables = sbatch_variables(cwd, order.resources.cpu_millis) | variables
-    # A checkpoint in the scratch directory would be lost. `checkpoint` is the path to link to a lasting directory.
-    checkpoint = ""
+    checkpoint_link = ""
     if order.checkpoint_path and _is_scratch(cwd, prefix) and _is_relative(order.checkpoint_path):
-        variables["FFD_CHECKPOINT_DIR"] = _checkpoint_dir(pool, order)  # The next attempt has a new scratch directory.
-        if can_link(order.checkpoint_path, order.workdir):
-            checkpoint = order.checkpoint_path
+        checkpoint_link = _redirect_checkpoints(pool, order, variables)
     if order.files or order.roles:
         _provide_files(here, order, prefix, cwd)
     # With `code` or `inputs` (`is_private`), the task wrapper adds those files first and then creates the link.
     is_linked_by_wrapper = order.staging and order.staging.is_private
-    if checkpoint and not is_linked_by_wrapper:
-        _link_checkpoint(order, os.path.join(cwd, checkpoint), variables["FFD_CHECKPOINT_DIR"])
+    if checkpoint_link and not is_linked_by_wrapper:
+        _link_checkpoint(order, os.path.join(cwd, checkpoint_link), variables["FFD_CHECKPOINT_DIR"])
 
     command = _command(order, rank, here, prefix, variables, leader_record, image)
     if not command:
@@ -251,7 +249,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if "\0" in "".join(command):
         raise Unstartable("the command contains a NUL character")
     program, command, variables = _add_wrappers(
-        here, order, command, variables, rank=rank, prefix=prefix, cwd=cwd, checkpoint=checkpoint, image=image
+        here, order, command, variables, rank=rank, prefix=prefix, cwd=cwd, checkpoint=checkpoint_link, image=image
     )
     # A GPU task adopts its orphaned descendants, so that all processes that may hold a GPU can be found.
     return Prepared(program, command, cwd=host_cwd, env=variables, log=f"{prefix}.log", adopts=order.resources.has_gpus)
@@ -283,7 +281,7 @@ def _add_wrappers(
         # The program may come from the image, or from code or a Python environment that does not exist yet.
         program = command[0]
     else:
-        program = _find_programs(order, command[0], cwd, variables)
+        program = find_task_program(order, command[0], cwd, variables)
     artifact_places = declared_places(order)
     if artifact_places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
         options = _wrapper_options(pool.root, order, image)
@@ -294,19 +292,24 @@ def _add_wrappers(
             command = (BASH, "--posix", *command[1:])
         program = command[0]
     if order.staging:
-        command = _stage(here, order, rank, prefix, command, variables, checkpoint, image)
+        command = _in_task_wrapper(here, order, rank, prefix, command, variables, checkpoint, image)
         program = command[0]
     if image:
-        # The container mounts these caches, so they must exist.
-        stores = (here._envs_dir(), here._inputs_dir())
-        for store in stores:
-            os.makedirs(store, mode=0o700, exist_ok=True)
-        command, variables = image.wrap(command, cwd, variables, (pool.root, *stores, uv_program()))
+        caches = _create_cache_dirs(here)
+        command, variables = image.wrap(command, cwd, variables, (pool.root, *caches, uv_program()))
         program = command[0]
     if order.secrets and order.confidential_secrets():
         command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
         program = command[0]
     return program, command, variables
+
+
+def _create_cache_dirs(host: HostContext) -> tuple[str, str]:
+    """Create and return the cache directories for Python environments and inputs, which a container mounts."""
+    caches = (host._envs_dir(), host._inputs_dir())
+    for cache in caches:
+        os.makedirs(cache, mode=0o700, exist_ok=True)
+    return caches
 
 
 def _task_variables(launch: Launch, inherited: dict[str, str], image: Container | None) -> dict[str, str]:
@@ -353,11 +356,15 @@ def _inherited_by(host: HostContext, launch: Launch) -> dict[str, str]:
 
 
 def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str, str]) -> Container | None:
-    """Return the replica's container, or None if it runs on the host."""
+    """Return the replica's container, or None if it runs on the host.
+
+    A replica runs on the host if its task has no image, containers are disabled, or it is an MPI rank that only waits.
+    Raise Unstartable if containers were disabled after the task was submitted.
+    """
     if not launch.image:
         return None
     if host.images is None:
-        if _IMAGE_ID in launch.env:  # Containers were enabled when the task was submitted.
+        if _IMAGE_ID in launch.env:  # Containers were enabled at submission.
             raise Unstartable(
                 "the task was submitted to run in its `image`, but this daemon runs no containers; "
                 "set local.containers, or pass --containers to `ffd retry`"
@@ -365,12 +372,12 @@ def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str
         return None
     # This raises if the image has not been pulled yet. Do it first, so that even MPI ranks that run nothing wait.
     image = Container(host.images, launch, inherited, host._environ(launch))
-    if _is_placeholder(host, launch, rank):
+    if _only_waits(host, launch, rank):
         return None
     return image
 
 
-def _is_placeholder(host: HostContext, launch: Launch, rank: int) -> bool:
+def _only_waits(host: HostContext, launch: Launch, rank: int) -> bool:
     """Return whether a replica only waits, because the gang's first replica starts all processes, as with MPI."""
     return rank != replica_ranks(launch).start and host._runs_all_ranks(launch)
 
@@ -417,7 +424,8 @@ def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
     """Return the replica's working directory.
 
     A relative or empty `workdir` is resolved against the directory from which the workflow was submitted. If there is
-    no such directory in the launch request, a scratch directory is used instead.
+    no such directory in the launch request, a scratch directory is created and used instead. Raise Unstartable if the
+    resulting directory does not exist.
     """
     base = launch.base_dir
     if not base and not launch.workdir.startswith("/"):
@@ -458,6 +466,17 @@ def _is_relative(path: str) -> bool:
     return not (SCHEME.match(path) or os.path.isabs(path))
 
 
+def _redirect_checkpoints(pool: DirectoryPool, launch: Launch, env: dict[str, str]) -> str:
+    """Set FFD_CHECKPOINT_DIR in `env` to a lasting directory, because the next attempt gets a new scratch directory.
+
+    Return the task's own checkpoint path if it can be made a link to that directory, and otherwise "".
+    """
+    env["FFD_CHECKPOINT_DIR"] = _checkpoint_dir(pool, launch)
+    if can_link(launch.checkpoint_path, launch.workdir):
+        return launch.checkpoint_path
+    return ""
+
+
 def _link_checkpoint(launch: Launch, path: str, directory: str) -> None:
     """Replace `path` by a link to the checkpoint directory. Any `files` under `path` become the first checkpoint."""
     link = CheckpointLink.at(path, directory)
@@ -471,14 +490,14 @@ def _link_checkpoint(launch: Launch, path: str, directory: str) -> None:
 
 def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> None:
     """Write the task's `files`. Outside a scratch directory, coordinate with other replicas through `SharedFiles`."""
-    if not _is_scratch(cwd, prefix):
-        if launch.roles:
-            launch = msgspec.structs.replace(launch, files=files_of_all_roles(launch))
-        if launch.files:
-            host.shared_files.provide(launch, prefix, cwd)
+    if _is_scratch(cwd, prefix):
+        for path, content in resolve_paths(launch.files, cwd).items():
+            write_file(path, content, cwd)
         return
-    for path, content in resolve_paths(launch.files, cwd).items():
-        write_file(path, content, cwd)
+    if launch.roles:
+        launch = replace(launch, files=files_of_all_roles(launch))
+    if launch.files:
+        host.shared_files.provide(launch, prefix, cwd)
 
 
 def files_of_all_roles(launch: Launch) -> dict[str, str]:
@@ -515,26 +534,31 @@ def _command(
     """
     if launch.script:
         shell = container.SHELL_COMMAND if image else SHELL_COMMAND
-        command = (*shell, _script(launch, prefix))
+        command = (*shell, _write_script(launch, prefix))
     elif launch.function:
-        command = _call(launch, host, prefix, env)
+        command = _function_command(launch, host, prefix, env)
     elif launch.launcher == "torchrun":
         command = ("torchrun", *launch.argv)
     else:
         command = launch.argv
     rank_in_role = rank - replica_ranks(launch).start
-    is_mpi = host._runs_all_ranks(launch)
-    if is_mpi:
+    if host._runs_all_ranks(launch):
         command = gang_env.mpi_command(command, rank_in_role, env["WORLD_SIZE"], leader_record)
-        needs_launcher = rank_in_role == 0
-    else:
+        if rank_in_role == 0:
+            return _with_launcher(host, launch, command, image, is_alone=True)
+    elif launch.launcher in HEAD_LAUNCHERS and command:
         # The first replica runs the program, and the launcher lends it the other replicas' resources, as with Ray.
-        needs_launcher = launch.launcher in HEAD_LAUNCHERS and bool(command)
-    if needs_launcher:
-        sdk = os.path.dirname(host.sdk.install(host.folders.root))
-        python = container.PYTHON if image else sys.executable
-        return under_launcher(launch, command, python, sdk, is_alone=is_mpi)
+        return _with_launcher(host, launch, command, image, is_alone=False)
     return command
+
+
+def _with_launcher(
+    host: HostContext, launch: Launch, command: tuple[str, ...], image: Container | None, *, is_alone: bool
+) -> tuple[str, ...]:
+    """Return `command` wrapped in the task's launcher. `is_alone` means that no other replica runs the launcher."""
+    sdk = os.path.dirname(host.sdk.install(host.folders.root))
+    python = container.PYTHON if image else sys.executable
+    return under_launcher(launch, command, python, sdk, is_alone=is_alone)
 
 
 def _wrapper_options(root: str, launch: Launch, image: Container | None) -> WrapperOptions:
@@ -560,7 +584,7 @@ def _wrapper_options(root: str, launch: Launch, image: Container | None) -> Wrap
     )
 
 
-def _stage(
+def _in_task_wrapper(
     host: HostContext,
     launch: Launch,
     rank: int,
@@ -575,7 +599,7 @@ def _stage(
     `checkpoint` is the relative path that must be a link to the checkpoint directory, or "" if no link is needed.
     """
     assert launch.staging is not None
-    if _is_placeholder(host, launch, rank):
+    if _only_waits(host, launch, rank):
         # This replica only waits, so the wrapper has nothing to fetch or store.
         launch = replace(launch, staging=Staging())
         checkpoint = ""
@@ -611,7 +635,7 @@ def _stage(
     return command
 
 
-def _script(launch: Launch, prefix: str) -> str:
+def _write_script(launch: Launch, prefix: str) -> str:
     """Write the task's script to a file and return its path.
 
     The script is not passed as an argument, because other users can read process arguments. With the torchrun launcher,
@@ -642,7 +666,7 @@ def link_sdk(root: str) -> None:
         os.replace(temp_path, link)
 
 
-def _call(launch: Launch, host: HostContext, prefix: str, env: dict[str, str]) -> tuple[str, ...]:
+def _function_command(launch: Launch, host: HostContext, prefix: str, env: dict[str, str]) -> tuple[str, ...]:
     """Return the command that runs a `call` task's Python function, after writing the function's arguments to a file.
 
     The command uses the first python3 on the task's PATH, as a script would, or torchrun if that is the launcher.
@@ -652,35 +676,6 @@ def _call(launch: Launch, host: HostContext, prefix: str, env: dict[str, str]) -
     write_atomically(env["FFD_WITH_FILE"], msgspec.json.encode(launch.with_))
     python = "torchrun" if launch.launcher == "torchrun" else "python3"
     return (python, f"{host.sdk.install(host.folders.root)}/sdk/start.py", launch.function)
-
-
-def _find_programs(launch: Launch, name: str, cwd: str, env: dict[str, str]) -> str:
-    """Return the path of the command `name`, and check that the task's launcher is installed."""
-    program = _find_program(name, cwd, env)
-    if launch.launcher == "torchrun" and launch.script:
-        _find_program("torchrun", cwd, env)
-    if launch.launcher == "mpi":
-        _find_program("mpirun", cwd, env)
-    return program
-
-
-def _find_program(name: str, cwd: str, env: dict[str, str]) -> str:
-    """Resolve a command to an absolute path, using the task's PATH and working directory.
-
-    Raises Unstartable if the command does not exist or is not executable.
-    """
-    if "/" in name:
-        path = name if name.startswith("/") else os.path.join(cwd, name)
-        if os.path.isfile(path) and os.access(path, os.X_OK):
-            return path
-        problem = "is not executable" if os.path.exists(path) else "does not exist"
-        raise Unstartable(f"the command {name} {problem} (working directory: {cwd})")
-    search_path = env.get("PATH", os.defpath).split(os.pathsep)
-    absolute_path = os.pathsep.join(os.path.join(cwd, directory) for directory in search_path)
-    resolved = shutil.which(name, path=absolute_path)
-    if resolved is None:
-        raise Unstartable(f"the command {name} was not found on the task's PATH")
-    return resolved
 
 
 # ------------------------------------------------------------------------------------------------------ environment
@@ -704,13 +699,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     resources = launch.resources
     env["FFD_GPU_COUNT"] = str(resources.gpu_count + resources.mig_count)
     if resources.gpu_count or resources.mig_count:
-        # mpirun starts all processes from rank 0, which therefore needs the GPUs of the whole gang or gang role.
-        ranks = replica_ranks(launch) if host._runs_all_ranks(launch) else (rank,)
-        names: list[str] = []
-        for each in ranks:
-            visible = host.devices.visible(launch.places[each], resources.mig_profile)
-            names += visible.split(",")
-        env[host.devices.variable] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
+        env[host.devices.variable] = _visible_gpus(host, launch, rank)
     elif host.is_in_slurm:
         # Hide the Slurm job's GPUs from a task that requested none.
         env[host.devices.variable] = ""
@@ -722,6 +711,19 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     if "\0" in "".join((*env, *env.values())):
         name = next(name for name, value in env.items() if "\0" in name + value)
         raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")
+
+
+def _visible_gpus(host: HostContext, launch: Launch, rank: int) -> str:
+    """Return the comma-separated names of the GPUs that a replica may use.
+
+    With MPI, one replica starts all processes, so these are the GPUs of the whole gang or gang role.
+    """
+    ranks = replica_ranks(launch) if host._runs_all_ranks(launch) else (rank,)
+    names: list[str] = []
+    for each in ranks:
+        visible = host.devices.visible(launch.places[each], launch.resources.mig_profile)
+        names += visible.split(",")
+    return ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs, so names can repeat.
 
 
 def run_dir_of(root: str, launch: Launch) -> str:

@@ -49,26 +49,26 @@ class Replica(msgspec.Struct, eq=False):
     def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
         """Stop the replica by sending SIGTERM, followed by SIGKILL after the grace period.
 
-        A repeated call can shorten the grace period but not extend it. Once the processes that got SIGTERM have
-        exited, the runtime searches for leftover ones.
+        If `grace_ms` is 0, send only SIGKILL. A repeated call can shorten the grace period but not extend it. Do
+        nothing if the main process has exited (`is_over`). The task can read the first `reason` from its stop file.
         """
         loop = asyncio.get_running_loop()
         kill_at_s = loop.time() + grace_ms / 1000
-        is_first = not self.kill_at_s
-        has_earlier_deadline = not is_first and self.kill_at_s <= kill_at_s
-        if self.is_over or has_earlier_deadline:  # `is_over` means that the main process has exited.
+        is_first_stop = not self.kill_at_s
+        has_earlier_deadline = not is_first_stop and self.kill_at_s <= kill_at_s
+        if self.is_over or has_earlier_deadline:
             return
         self.kill_at_s = kill_at_s
         if self.kill_timer is not None:
             self.kill_timer.cancel()
-        if is_first:
+        if is_first_stop:
             self._write_stop_file(reason)
         kill = partial(supervisor.signal, self.name, signal.SIGKILL)
         if grace_ms <= 0:
             kill()
             return
         self.kill_timer = loop.call_at(kill_at_s, kill)
-        if is_first:
+        if is_first_stop:
             supervisor.signal(self.name, signal.SIGTERM)
 
     def _write_stop_file(self, reason: str) -> None:

@@ -29,7 +29,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import anyio.lowlevel
 import anyio.to_thread
@@ -91,6 +91,14 @@ SUPERVISOR_TIMEOUT_S = 60.0  # Time limit for the supervisor to list the running
 BATCH_SIZE = 64  # Number of entries to process before yielding to the event loop.
 FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 SPACE_BYTES = 1 << 16  # Slightly more than the disk space needed to start a replica.
+
+
+class _WaitingStart(NamedTuple):
+    """A replica's postponed start. It waits for `file_in_use`, or for its image if that is None."""
+
+    file_in_use: FileInUse | None
+    launch: Launch
+    credentials: Credentials
 
 
 class LocalRuntime:
@@ -183,8 +191,7 @@ class LocalRuntime:
             output_bytes=output_bytes,
             tail_bytes=tail_bytes,
         )
-        # The replicas that cannot start yet, in launch order. A replica without a FileInUse waits for its image.
-        self._waiting: dict[Key, tuple[FileInUse | None, Launch, Credentials]] = {}
+        self._waiting: dict[Key, _WaitingStart] = {}  # The replicas that cannot start yet, in launch order.
         self._supervisor = SupervisorClient(self._root, self._on_message, self._on_disconnect)
         self._recovery_task: asyncio.Task[None] | None = None
         self._prune_task: asyncio.Task[None] | None = None
@@ -239,11 +246,15 @@ class LocalRuntime:
         if snapshot is not None and snapshot.facts.is_spent:
             self._reconcile([key], self._report_started)
         elif launch.report_only:
-            self._prevent_start(key)
-            message = "this machine has no record of the replica"
-            self._exits.report(ReplicaExited(*key, kind="node-lost", message=message, at_ms=now_ms()))
+            self._report_lost(key)
         else:
             self._start(launch, rank, credentials)
+
+    def _report_lost(self, key: Key) -> None:
+        """Report a replica that was never started here as lost, and prevent it from starting later."""
+        self._prevent_start(key)
+        message = "this machine has no record of the replica"
+        self._exits.report(ReplicaExited(*key, kind="node-lost", message=message, at_ms=now_ms()))
 
     def _start(self, launch: Launch, rank: int, credentials: Credentials) -> None:
         """Prepare a replica and ask the supervisor to start it.
@@ -253,7 +264,7 @@ class LocalRuntime:
         A replica whose image or `files` are not available yet goes into `_waiting`. Other problems are reported as
         `LaunchFailed`.
         """
-        replica = self._replica((launch.attempt, rank))
+        replica = self._new_replica((launch.attempt, rank))
         try:
             self._check_disk_space()
             leader_record = self._records.path((launch.attempt, replica_ranks(launch).start))
@@ -261,22 +272,20 @@ class LocalRuntime:
             # Save the replica's GPUs for the next daemon, and hide the other GPUs where necessary.
             self._positions.save(replica, launch)
             self._gpus.restrict(launch, prepared.env)
-            # `VARIABLE` is CUDA_VISIBLE_DEVICES. `CONTAINER` is set if the replica runs in a container.
-            if CONTAINER in prepared.env and VARIABLE in prepared.env:
-                container_variable = override_prefix(prepared.env[CONTAINER]) + VARIABLE
-                prepared.env[container_variable] = prepared.env[VARIABLE]  # The container must see the same GPUs.
+            if CONTAINER in prepared.env:
+                _pass_gpus_to_container(prepared.env)
             self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
             # Warn in the replica's log if programs outside ffd fill the memory of its GPUs.
             warn_if_filled(self._positions.filled, prepared.env.get(VARIABLE, ""), prepared.log)
             replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))
         except FileInUse as in_use:
-            self._waiting[replica.key] = (in_use.with_traceback(None), launch, credentials)
+            self._waiting[replica.key] = _WaitingStart(in_use.with_traceback(None), launch, credentials)
             return
         except GpuGone as gone:
             self._report(LaunchFailed(*replica.key, "evicted", str(gone), now_ms()))
         except Unstartable as invalid:
             if isinstance(invalid, ImageMissing) and self._pulls.start(launch.image):
-                self._waiting[replica.key] = (None, launch, credentials)
+                self._waiting[replica.key] = _WaitingStart(None, launch, credentials)
                 return
             self._report(LaunchFailed(*replica.key, "error", str(invalid), now_ms()))
         except OSError as error:
@@ -302,14 +311,14 @@ class LocalRuntime:
 
     def _on_pulled(self, image: str, error: str) -> None:
         """Start the replicas that waited for `image`, or fail them if the pull ended with an `error`."""
-        for key, (_, launch, _) in list(self._waiting.items()):
-            if error and launch.image == image:
+        for key, waiting in list(self._waiting.items()):
+            if error and waiting.launch.image == image:
                 del self._waiting[key]
                 self._report(LaunchFailed(*key, "error", error, now_ms()))
         self._start_waiting()
 
     def _start_waiting(self) -> None:
-        """Start the replicas whose image and `files` are now available."""
+        """Start the replicas whose image and `files` are now available. If the disk is full, try again later."""
         for (_, rank), (in_use, launch, credentials) in list(self._waiting.items()):
             try:
                 is_blocked = in_use and self._host.shared_files.is_still_blocked(in_use)
@@ -356,7 +365,7 @@ class LocalRuntime:
                 file.write(bytes(SPACE_BYTES))
             self._is_disk_full = False
 
-    def _replica(self, key: Key) -> Replica:
+    def _new_replica(self, key: Key) -> Replica:
         """Create a `Replica` object, without tracking or starting it."""
         return Replica(key, name_of(key), replica_path(self._root, *key))
 
@@ -429,7 +438,7 @@ class LocalRuntime:
             """Track the running replicas, whose `pids` are keyed by name, and report the others' exits by time."""
             earlier_count = len(self._reports)
             for name, key in names.items():
-                replica = self._replicas.get(name) or self._replica(key)
+                replica = self._replicas.get(name) or self._new_replica(key)
                 if name in pids:
                     self._track(replica, pids[name])
                     on_running(replica)
@@ -461,7 +470,8 @@ class LocalRuntime:
         for replica in replicas:
             if replica.request:
                 self._exits.call_with_retry(self._retry_start, replica)
-        self._reconcile([replica.key for replica in replicas if not replica.request], lambda replica: None)
+        confirmed = [replica.key for replica in replicas if not replica.request]
+        self._reconcile(confirmed, on_running=lambda replica: None)
 
     # ------------------------------------------------------------------------------------------------------------ exits
 
@@ -567,14 +577,11 @@ class LocalRuntime:
         except OSError as error:
             raise _unavailable(error) from None
         started = [key for key, snapshot in entries if snapshot.facts.is_spent]
-        for key, snapshot in entries:  # Once a replica has ended, any change to its files may be the user's.
-            is_tracked_or_reported = name_of(key) in self._replicas or self._exits.is_reported(key)
-            may_be_running = snapshot.facts.has_started and not snapshot.facts.has_ended
-            if may_be_running and not is_tracked_or_reported:
-                self._host.shared_files.restore(replica_path(self._root, *key))
-        tracked = [replica.key for replica in self._replicas.values()]
-        existing_keys = (*started, *self._waiting, *tracked)
-        self._host.ports.keep_only({attempt for attempt, _ in existing_keys})
+        for key, snapshot in entries:
+            # Once a replica has ended, any change to its files may be the user's.
+            if snapshot.facts.has_started and not snapshot.facts.has_ended:
+                self._restore_file_reservations(key)
+        self._free_unused_ports(started)
         running: list[Found] = []
 
         def on_running(replica: Replica) -> None:
@@ -587,6 +594,18 @@ class LocalRuntime:
         except TimeoutError:
             raise Unavailable("the process supervisor is not responding") from None
         return running
+
+    def _restore_file_reservations(self, key: Key) -> None:
+        """Reserve the `files` of an earlier daemon's replica, unless it is tracked or its exit has been reported."""
+        if name_of(key) in self._replicas or self._exits.is_reported(key):
+            return
+        self._host.shared_files.restore(replica_path(self._root, *key))
+
+    def _free_unused_ports(self, started: Iterable[Key]) -> None:
+        """Free all reserved ports, except for attempts with a replica that is in `started`, waiting or tracked."""
+        tracked = [replica.key for replica in self._replicas.values()]
+        existing_keys = (*started, *self._waiting, *tracked)
+        self._host.ports.keep_only({attempt for attempt, _ in existing_keys})
 
     async def _prune_path_records(self) -> None:
         """Periodically delete the records of artifacts and `files` that no longer exist."""
@@ -654,6 +673,13 @@ class LocalRuntime:
         await self._exits.close()
         await self._truncator.close()
         await self._directories.close()
+
+
+def _pass_gpus_to_container(env: dict[str, str]) -> None:
+    """If `env` sets CUDA_VISIBLE_DEVICES, add the variable that gives it the same value inside the container."""
+    if VARIABLE in env:
+        container_variable = override_prefix(env[CONTAINER]) + VARIABLE
+        env[container_variable] = env[VARIABLE]
 
 
 def _unavailable(error: OSError) -> Unavailable:

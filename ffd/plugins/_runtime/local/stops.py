@@ -73,7 +73,7 @@ class Stops:
 
         SIGTERM starts the grace period, and skips some helper processes (see `_terminate`). SIGKILL ends that period.
         """
-        tree = self._tree(replica)
+        tree = self._all_pids(replica)
         if number == signal.SIGTERM:
             self._terminate(replica, tree)
             return
@@ -84,8 +84,7 @@ class Stops:
     def _terminate(self, replica: int, tree: list[int]) -> None:
         """Send SIGTERM to the replica's program, but not to `tee` or to Apptainer's own processes.
 
-        Remember the program's processes, so that `is_stopping` can wait for them. Pause Apptainer's parent processes
-        first, to keep the image mounted. `resume_finished` lets them continue.
+        Remember the program's processes, so that `is_stopping` can wait for them.
 
         `tree` has all of the replica's PIDs. Processes with FFD_SPARED=1, such as Ray's servers, do not count as part
         of the program.
@@ -98,11 +97,18 @@ class Stops:
         if not parents and not tees:
             _signal_group(replica, program, signal.SIGTERM)
             return
+        self._pause_apptainer(parents, program)
+        _signal_each([pid for pid in program if pid not in tees], signal.SIGTERM)
+
+    def _pause_apptainer(self, parents: list[int], program: list[int]) -> None:
+        """Pause Apptainer's parent processes, so that the image stays mounted while the program shuts down.
+
+        `resume_finished` resumes each parent once its descendants among the PIDs in `program` have exited.
+        """
         for parent in parents:
             contained = set(descendants(parent)).intersection(program)
             self.paused.setdefault(parent, process_tree.read_processes(contained))
         _signal_each(parents, signal.SIGSTOP)
-        _signal_each([pid for pid in program if pid not in tees], signal.SIGTERM)
 
     def expect_sigterm(self) -> None:
         """Treat all replicas as stopping for `SIGTERM_WAIT_S`, because Slurm's SIGCONT is followed by SIGTERM."""
@@ -115,7 +121,7 @@ class Stops:
         stop file tells the replica's processes about the shutdown.
         """
         for replica in self._stop_files.keys() - self._stops.keys():
-            self._stops[replica] = Stop(self._tree(replica), until_s)
+            self._stops[replica] = Stop(self._all_pids(replica), until_s)
         self._expects_sigterm_until_s = 0.0  # The signal that `expect_sigterm` announced has arrived.
         for stop_file in filter(None, self._stop_files.values()):
             with contextlib.suppress(OSError):
@@ -157,7 +163,7 @@ class Stops:
                 del self.paused[parent]
                 _signal_each([parent], signal.SIGCONT)
 
-    def _tree(self, replica: int) -> list[int]:
+    def _all_pids(self, replica: int) -> list[int]:
         """Return the PIDs of all of a replica's processes.
 
         The search starts from the main process, the orphans in its session and the processes that have got SIGTERM.

@@ -211,10 +211,7 @@ class Supervisor:
                     self.reap_children()
                 elif fd in self.connections:
                     self.serve(self.connections[fd])
-            while self._filters.waiting:
-                ended = self._filters.pop_finished()
-                if not ended:
-                    break
+            while self._filters.waiting and (ended := self._filters.pop_finished()):
                 self.ended(ended)
                 self.reap_children()
             self._stops.resume_finished()
@@ -232,8 +229,7 @@ class Supervisor:
         A request's `do` key selects the method: `{"do": "start"}` calls `do_start`.
         """
         try:
-            requests = connection.receive()
-            for request in requests:
+            for request in connection.receive():
                 getattr(self, f"do_{request['do']}")(connection, request)
         except BlockingIOError:
             return
@@ -290,6 +286,9 @@ class Supervisor:
         * `started`: The process was created. The response includes its PID.
         * `failed`: The start failed, and no process or record file remains. The response includes an errno.
         * `known`: Nothing was started, because the replica was started or stopped earlier or its record file is locked.
+
+        `request` has the fields of `prepare.Prepared`, the record file's `name`, the machine's `boot_id`, and
+        `is_piped`, which makes the replica print to a pipe that the supervisor copies to the log.
         """
         name = str(request["name"])
         path = f"live/{name}"
@@ -304,7 +303,8 @@ class Supervisor:
             if not self.file_pool.link_to(request["log"]):
                 os.close(os.open(request["log"], os.O_WRONLY | os.O_CREAT, 0o600))
             if request.get("is_piped"):
-                output = request["output"] = self._pipes.open(request["log"])
+                output = self._pipes.open(request["log"])
+                request["output"] = output  # for `spawn` and `fork`
             is_subreaper = self.adopts and request.get("adopts", False)  # supported here, and requested
             try:
                 if is_subreaper:
@@ -492,7 +492,9 @@ class Supervisor:
                 orphans.remove(pid)
         killed_earlier = {pid for ending in self.ending.values() for pid in ending.rest}
         for name, ending in list(self.ending.items()):
-            ending.rest = (ending.rest & orphans) | (orphans - killed_earlier)  # A kill can create new orphans.
+            still_exiting = ending.rest & orphans
+            newly_found = orphans - killed_earlier  # A kill can create new orphans.
+            ending.rest = still_exiting | newly_found
             if not ending.rest:
                 del self.ending[name]
                 self._report_exit(name, ending)

@@ -81,7 +81,7 @@ class SupervisorClient(asyncio.Protocol):
         self._partial_line = b""  # The incomplete last line received.
         self._queries: dict[int, tuple[dict[str, object], QueryCallback]] = {}  # Unanswered queries by ID.
         self._query_count = 0
-        self._pipes_count = 0  # How many replicas' output the connected supervisor can copy.
+        self._max_pipes_count = 0  # How many replicas' output the connected supervisor can copy.
 
     async def open(self) -> None:
         """Connect to the supervisor unless already connected. Raises Unavailable if the connection fails.
@@ -96,7 +96,7 @@ class SupervisorClient(asyncio.Protocol):
                     await self._connect()
                 except OSError as error:
                     raise Unavailable(f"cannot connect to the process supervisor: {error.strerror or error}") from None
-                self._pipes_count = read_capacity(self._root)
+                self._max_pipes_count = read_capacity(self._root)
                 for query, _ in self._queries.values():
                     self._send(query)
 
@@ -118,7 +118,7 @@ class SupervisorClient(asyncio.Protocol):
         number of pipes. If the `running_count` existing replicas have reached that limit, the new replica runs under
         the script `mask_secrets`, which reads the pipe instead but costs an extra process.
         """
-        if running_count < self._pipes_count:
+        if running_count < self._max_pipes_count:
             return start_request(name, prepared, boot_id, is_piped=True)
         is_already_wrapped = mask_secrets.__file__ in prepared.argv[:4]  # python -I -S SCRIPT
         if is_already_wrapped:
@@ -228,7 +228,11 @@ class SupervisorClient(asyncio.Protocol):
 
 
 def start_request(name: str, prepared: Prepared, boot_id: str, *, is_piped: bool = False) -> bytes:
-    """Encode the supervisor request that starts a replica. `name` is the file name of the replica's record."""
+    """Encode the supervisor request that starts a replica. `name` is the file name of the replica's record.
+
+    `boot_id` identifies the machine's current boot. With `is_piped`, the replica prints to a pipe that the supervisor
+    copies to the log. Otherwise, it writes to the log directly.
+    """
     request = {"do": "start", "name": name, "boot_id": boot_id, "is_piped": is_piped}
     return _encode(request | msgspec.structs.asdict(prepared)) + b"\n"
 

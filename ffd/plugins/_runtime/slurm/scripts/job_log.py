@@ -25,7 +25,7 @@ _log = logging.getLogger(__name__)
 
 
 class Disk:
-    """The file operations of all jobs. They take turns, so that they need only one thread."""
+    """Runs the blocking file operations of all jobs one at a time, so that they need only one worker thread."""
 
     def __init__(self, logs: OffsetLogs, logs_dir: str, log_bytes: int) -> None:
         self.logs_dir = logs_dir

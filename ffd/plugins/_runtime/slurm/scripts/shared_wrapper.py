@@ -122,7 +122,7 @@ def _handle(request: Unpack | ReadMetrics, readers: dict[str, JobMetrics], respo
 
 
 def _exit_with_parent(parent: int) -> None:
-    """End this process once the daemon is gone. A call to its API would otherwise wait forever."""
+    """End this process once the daemon, whose PID is `parent`, is gone. API calls would otherwise wait forever."""
     while os.getppid() == parent:
         time.sleep(PARENT_CHECK_S)
     os._exit(0)

@@ -25,7 +25,7 @@ _UNIX_TIMES = {"SLURM_TIME_FORMAT": "%s"}
 
 
 class Description(msgspec.Struct, frozen=True):
-    """What determines the paths of a job's output files. Only squeue reports it."""
+    """The job properties from which the paths of its output files are computed. Only squeue reports them."""
 
     name: str
     user: str
