@@ -80,11 +80,7 @@ def main(command: Sequence[str]) -> NoReturn:
             failure_store.note_stop()
     except (StagingError, FfdError) as error:
         code = 1
-        message = " ".join(str(error).split())  # on one line
-        notice(message)
-        cause = getattr(error, "cause", "error")
-        with suppress(OSError):
-            append_lines(output, [f"FFD_FAILURE={cause} {message[:MESSAGE_CHARS]}"])
+        _report_failure(error, output)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     if code and failure_store is not None:
         failure_store.store(code)
@@ -93,6 +89,15 @@ def main(command: Sequence[str]) -> NoReturn:
         shutil.rmtree(plan["scratch"], ignore_errors=True)
         setup.remove_copies()
     exit_as(code)
+
+
+def _report_failure(error: StagingError | FfdError, output: str) -> None:
+    """Write the wrapper's own failure to the log and, if possible, to the runtime's `output` file."""
+    message = " ".join(str(error).split())  # on one line
+    notice(message)
+    cause = getattr(error, "cause", "error")
+    with suppress(OSError):
+        append_lines(output, [f"FFD_FAILURE={cause} {message[:MESSAGE_CHARS]}"])
 
 
 def _pop_plan(env: dict[str, str]) -> Plan:
@@ -119,7 +124,8 @@ def _raise_stopped(number: int, frame: object) -> None:
 def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore) -> int:
     """Run the setup steps and the program, then pass on its outputs and store its artifacts.
 
-    Return the program's exit code, or -N if signal N ended it.
+    Return the program's exit code, or -N if signal N ended it. A program with artifacts that exits with 0 after a stop
+    request counts as ended by SIGTERM.
 
     `setup.plan` says which features the task uses (see `Plan` for its keys). `cleanup` closes the helpers that run
     beside the program. `failure_store` learns which artifacts to store if the attempt fails.
@@ -157,29 +163,9 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
         redirections = reader.redirections if reader else []
         forwards_stop = plan.get("forwards_stop", False)
         run = partial(_run, program, command, env, forwards_stop, artifacts, failure_store, redirections)
-        if reporter is not None:
-            run = partial(reporter.run, run)
-        if "service" in plan:
-            code, was_stopped = _run_service(setup, run)
-        else:
-            code, was_stopped = run()
+        code, was_stopped = _supervise(setup, run, reporter)
 
-    if not was_stopped:
-        _verify_checkpoint(setup, "while the task ran")
-    add_unchanged_copies(setup)
-    last_values: list[str] = []
-    if reader:
-        last_values = reader.finish(has_succeeded=code == 0)
-    # The program may have moved or replaced the link to its checkpoint directory.
-    if code == 0 and not was_stopped:
-        follow_moved_link(setup)
-    elif not save_replacement(setup):  # A directory that replaced the link is saved for the next attempt.
-        progress.check(has_ended=True)
-    if setup.shared_inputs:
-        setup.shared_inputs.finish(has_succeeded=code == 0)
-    content = _pass_on_outputs(setup, output, last_values, has_succeeded=code == 0)
-    if setup.directory and _has_artifact_in(setup.directory, content):
-        setup.copies.clear()  # An artifact that stays at its path may contain copies or link to them.
+    _collect_results(setup, output, reader, progress, has_succeeded=code == 0, was_stopped=was_stopped)
     if code != 0:
         return code
 
@@ -192,6 +178,37 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
         with failing_as("cannot write $FFD_OUTPUT"):
             append_lines(output, lines)
     return code
+
+
+def _collect_results(
+    setup: Setup,
+    output: str,
+    reader: MetricsReader | None,
+    progress: ProgressWatch,
+    has_succeeded: bool,
+    was_stopped: bool,
+) -> None:
+    """After the program has ended, check its inputs, keep its checkpoint, and pass on its outputs and last metrics.
+
+    `output` is the runtime's output file. `has_succeeded` means that the exit code was 0, which is possible even if the
+    program was asked to stop (`was_stopped`). This also updates `setup.copies`, the files to remove at the end.
+    """
+    if not was_stopped:
+        _verify_checkpoint(setup, "while the task ran")
+    add_unchanged_copies(setup)
+    last_values: list[str] = []
+    if reader:
+        last_values = reader.finish(has_succeeded=has_succeeded)
+    # The program may have moved or replaced the link to its checkpoint directory.
+    if has_succeeded and not was_stopped:
+        follow_moved_link(setup)
+    elif not save_replacement(setup):  # A directory that replaced the link is saved for the next attempt.
+        progress.check(has_ended=True)
+    if setup.shared_inputs:
+        setup.shared_inputs.finish(has_succeeded=has_succeeded)
+    content = _pass_on_outputs(setup, output, last_values, has_succeeded=has_succeeded)
+    if setup.directory and _has_artifact_in(setup.directory, content):
+        setup.copies.clear()  # An artifact that stays at its path may contain copies or link to them.
 
 
 def _verify_checkpoint(setup: Setup, when: str) -> None:
@@ -221,8 +238,17 @@ def _metrics_reader(setup: Setup) -> MetricsReader:
     return MetricsReader(setup)
 
 
-def _run_service(setup: Setup, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
-    """Run the program of a gang role with `service: true`. Return (exit code, whether it was asked to stop)."""
+def _supervise(
+    setup: Setup, run_program: Callable[[], tuple[int, bool]], reporter: CheckpointReporter | None
+) -> tuple[int, bool]:
+    """Call `run_program`, and return the program's exit code and whether it was asked to stop.
+
+    Meanwhile, `reporter` reports new checkpoints. The program of a gang role with `service: true` may be restarted.
+    """
+    if reporter is not None:
+        run_program = partial(reporter.run, run_program)
+    if "service" not in setup.plan:
+        return run_program()
     from ffd._runner.service_role import Service
 
     return Service(setup).run(run_program)
@@ -251,7 +277,8 @@ def _run(
     """Run the program. Return its exit code (-N for signal N), and whether it was asked to stop.
 
     `program` is the path of `command[0]`. With `forwards_stop`, the wrapper passes the signals that it receives on to
-    the program. `redirections` are file actions for `os.posix_spawn`.
+    the program. `redirections` are file actions for `os.posix_spawn`. `failure_store` is told of a stop request, so
+    that it can store the `artifacts` that have `store_on_failure`.
     """
     pid = 0
     received: list[int] = []
@@ -270,20 +297,12 @@ def _run(
 
     for number in GROUP_SIGNALS:
         signal.signal(number, on_signal)
-    try:
-        ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
-        pid = os.posix_spawn(program, list(command), env, file_actions=redirections, setsigdef=ignored_by_python)
-    except OSError as error:
-        hint = "; check that a script starts with a line such as #!/bin/sh, and that this interpreter exists"
-        raise StagingError(f"cannot start {command[0]}: {error.strerror}{hint}") from None
+    pid = _spawn(program, command, env, redirections)
     processes = ProgramProcesses(pid)
     if signal.SIGTERM in received:  # It may have arrived before the program existed.
         os.kill(pid, signal.SIGTERM)
     with failure_store.watching(processes, artifacts):
-        while True:  # The main process of a GPU task also adopts the program's orphans.
-            child, status = os.wait()
-            if child == pid:
-                break
+        status = _wait_for_child(pid)
         pid = 0  # The PID can now be reused, so `on_signal` must not signal it.
         code = os.waitstatus_to_exitcode(status)
         if forwards_stop:
@@ -300,6 +319,29 @@ def _run(
         code = -signal.SIGTERM
     was_stopped = signal.SIGTERM in received
     return code, was_stopped
+
+
+def _spawn(
+    program: str, command: Sequence[str], env: dict[str, str], redirections: Sequence[tuple[int, int, int]]
+) -> int:
+    """Start `command` with the executable at the path `program`. Return its PID, or raise `StagingError`."""
+    try:
+        ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
+        return os.posix_spawn(program, list(command), env, file_actions=redirections, setsigdef=ignored_by_python)
+    except OSError as error:
+        hint = "; check that a script starts with a line such as #!/bin/sh, and that this interpreter exists"
+        raise StagingError(f"cannot start {command[0]}: {error.strerror}{hint}") from None
+
+
+def _wait_for_child(pid: int) -> int:
+    """Wait for the child process `pid` to exit, and return its wait status.
+
+    Other children are reaped meanwhile, because the main process of a GPU task adopts the program's orphans.
+    """
+    while True:
+        child, status = os.wait()
+        if child == pid:
+            return status
 
 
 def exit_as(code: int) -> NoReturn:

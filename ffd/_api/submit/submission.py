@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import anyio
 import anyio.to_thread
@@ -57,6 +57,14 @@ SAME_CODE_WARNING = (
 )
 
 
+class _FileFindings(NamedTuple):
+    """The result of examining the files that a workflow's tasks use."""
+
+    warnings: tuple[str, ...]
+    digests: dict[str, str]  # the hashes of the tasks' `cache.files`
+    python_modules: tuple[str, ...] = ()  # modules that may exist only on the client, which checks them
+
+
 class Submitter:
     """The handler for a server's workflow submissions."""
 
@@ -95,7 +103,7 @@ class Submitter:
         Returns `(result, command)`. `result` has the project and the warnings, but no workflow ID or handle yet.
         `command` is the `Submit` command that starts the workflow, or None for a dry run.
         """
-        self._check(submission)
+        self._check_request(submission)
         compiled = await self._compiler.compile(submission, access.team)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(submitted_project(submission, compiled.spec))
@@ -116,30 +124,19 @@ class Submitter:
         warnings += number_warnings(compiled.spec, submission.params_text)
         warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
 
-        # Examine the tasks' files, which are in a code snapshot, in the submit directory, or nowhere.
-        digests: dict[str, str] = {}  # the hashes of the tasks' `cache.files`
-        modules: tuple[str, ...] = ()  # Python modules that may exist only on the client, which checks them
         # Requirements files cannot be read from a snapshot that has not been uploaded yet.
         if compiled.has_python and (has_snapshot or not has_code):
             compiled = await self._with_python_files(access, compiled, project, submission.code)
-        if has_snapshot:
-            digests = await self._snapshots.digests(access.engine, project, submission.code, compiled.cache_files)
-            warnings += await leftover_warnings(self._snapshots, access.engine, project, submission.code, compiled.spec)
-        elif base_dir:
-            warnings += compiled.shared_dir_warnings
-            if compiled.cache_files:
-                digests = await access.engine.file_digests(base_dir, compiled.cache_files)
-        elif not has_code:
-            warnings += compiled.local_files.warnings
-            modules = compiled.local_files.modules
-            if compiled.cache_files and self._capabilities.has_files:
-                warnings += (NO_BASE_DIR_WARNING,)
+        files = await self._examine_files(access, compiled, project, submission.code, base_dir)
+        warnings += files.warnings
         warnings += await self._script_warnings(access, compiled, project, submission.code, base_dir)
         if not submission.dry_run:
             compiled = await self._with_image_ids(compiled)
 
-        result = SubmitResult(workflow=0, handle="", project=project, warnings=warnings, python_modules=modules)
-        command = await _build_command(access, submission, compiled, project, params, base_dir, digests)
+        result = SubmitResult(
+            workflow=0, handle="", project=project, warnings=warnings, python_modules=files.python_modules
+        )
+        command = await _build_command(access, submission, compiled, project, params, base_dir, files.digests)
         if compiled.staging.has_roles:
             # Reject gang roles that can never fit the cluster. The core would too, but it never sees a dry run or
             # a new schedule.
@@ -150,18 +147,43 @@ class Submitter:
             return msgspec.structs.replace(result, code=code), None
         return result, command
 
+    async def _examine_files(
+        self, access: Access, compiled: CompiledFile, project: str, code: str, base_dir: str
+    ) -> _FileFindings:
+        """Hash the tasks' `cache.files`, and collect warnings about the files that the tasks use.
+
+        The files are in the snapshot `code`, or else in `base_dir`, which is "" unless the tasks run there.
+        """
+        engine = access.engine
+        if code not in ("", PENDING_CODE):
+            digests = await self._snapshots.digests(engine, project, code, compiled.cache_files)
+            warnings = await leftover_warnings(self._snapshots, engine, project, code, compiled.spec)
+            return _FileFindings(warnings, digests)
+        if code == PENDING_CODE or compiled.spec.code is not None:  # a dry run that has not uploaded its snapshot
+            return _FileFindings(warnings=(), digests={})
+        if base_dir:
+            digests = {}
+            if compiled.cache_files:
+                digests = await engine.file_digests(base_dir, compiled.cache_files)
+            return _FileFindings(compiled.shared_dir_warnings, digests)
+        # The tasks get none of the user's files.
+        warnings = compiled.local_files.warnings
+        if compiled.cache_files and self._capabilities.has_files:
+            warnings += (NO_BASE_DIR_WARNING,)
+        return _FileFindings(warnings, digests={}, python_modules=compiled.local_files.modules)
+
     async def compile_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Compile an updated workflow file (`submission`) for retrying the existing workflow `ref`.
 
         Some fields of a workflow file need parameter values at compile time. The compiler takes these values from
         `submission`, or else from the existing workflow.
 
-        Returns the compiled definition and only the newly submitted parameters. The core later merges these parameters
-        with the existing ones.
+        Returns the compiled definition, its code snapshot and only the newly submitted parameters. The core later
+        merges these parameters with the existing ones.
 
         `project` serves only to look up `ref`. The file is checked against the workflow's own project.
         """
-        self._check(submission)
+        self._check_request(submission)
         # A workflow that inherits the daemon's environment may be changed only by the daemon's own user.
         await inherited_env.check_workflow(access, await access.locate(ref, project, to_change=True))
         # New values override the existing parameters, whether they are typed (`params`) or text (`params_text`).
@@ -203,7 +225,7 @@ class Submitter:
         """
         from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
 
-        self._check(submission)
+        self._check_request(submission)
         if submission.params or submission.params_text or submission.documents:
             raise Refusal("new params require `source`", field="source", hint="send the workflow file too")
         engine = access.engine
@@ -303,7 +325,7 @@ class Submitter:
             raise access.refused(refusal, project) from None
         return await check_secrets(access, compiled.asked.secrets, project, self._capabilities)
 
-    def _check(self, submission: Submission) -> None:
+    def _check_request(self, submission: Submission) -> None:
         """Raise `Refusal` if a field of the request is invalid or exceeds a limit."""
         limits = self._limits
         if source_bytes(submission) > limits.document_bytes:
@@ -436,9 +458,13 @@ async def _build_command(
 def _with_spec(compiled: CompiledFile, spec: Spec) -> CompiledFile:
     """Return a copy of `compiled` with a new spec, and with its digest, encoding and `cache.files` paths updated."""
     encoded = msgspec.msgpack.encode(spec)
-    # `row` holds the encoded spec. It is empty for a small spec, and then stays empty.
-    changes = {"spec": spec, "spec_digest": sha256(encoded).hexdigest(), "row": compiled.row and encoded}
-    return msgspec.structs.replace(compiled, cache_files=cache_file_paths(spec), **changes)
+    return msgspec.structs.replace(
+        compiled,
+        spec=spec,
+        spec_digest=sha256(encoded).hexdigest(),
+        row=encoded if compiled.row else b"",  # The encoding is kept only if the old spec's encoding was.
+        cache_files=cache_file_paths(spec),
+    )
 
 
 def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:

@@ -29,7 +29,7 @@ from ffd._api.submit.recovery_hints import recovery_hints
 from ffd._api.submit.staging_checks import StagingNeeds, staging_needs
 from ffd._api.submit.task_environments import without_inherit_env
 from ffd._source import compile_source, compile_worker
-from ffd.core._document import DocumentLimits, Fault, Given, cache_file_paths
+from ffd.core._document import Compiled, DocumentLimits, Fault, Given, cache_file_paths
 from ffd.core._roles import all_role_tasks
 from ffd.core.spec import _INHERIT_ENV, Spec
 from ffd.errors import Unavailable
@@ -133,7 +133,7 @@ class SubmissionCompiler:
     def _cache_put(self, submission: Submission, compiled: CompiledFile) -> CompiledFile:
         """Cache a compiled workflow, evicting the least recently used entries as needed.
 
-        A workflow larger than the whole cache is not stored.
+        Return `compiled`. A workflow larger than the whole cache is not stored.
         """
         key = _cache_key(submission, compiled.source_digest, compiled.by_params)
         if key not in self._compiled and compiled.kept_bytes <= self._limits.compile_cache_bytes:
@@ -211,9 +211,9 @@ async def _compile_in_thread(
         if has_ended:
             raise Unavailable("the request ended before its workflow file was compiled")
 
-    # `keeps_row` keeps the encoded spec, so that the event loop need not encode it again to store it.
+    # Keep the encoded spec, so that the event loop need not encode it again to store it.
     work = partial(
-        _compile, submission, source_digest, capabilities, worker_output, keeps_row=True, checkpoint=stop_if_ended
+        _compile, submission, source_digest, capabilities, worker_output, keeps_encoding=True, checkpoint=stop_if_ended
     )
     try:
         return await anyio.to_thread.run_sync(work, abandon_on_cancel=True)
@@ -226,41 +226,23 @@ def _compile(
     source_digest: str,
     capabilities: Capabilities,
     worker_output: bytes | None = None,
-    keeps_row: bool = False,
+    keeps_encoding: bool = False,
     checkpoint: Callable[[], None] | None = None,
 ) -> CompiledFile:
     """Compile a submission and build its entry for the cache of compiled workflows.
 
     The compiled spec is adjusted to the runtime and the project, and is encoded again only if that changes it.
+    Raises `DocumentRefusal` if the file is invalid, or if its spec is too large to store.
 
     Args:
         worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
-        keeps_row: Whether the entry also keeps the workflow definition in encoded form. The daemon can then store the
-            definition without encoding it again.
+        keeps_encoding: Whether to keep the encoded spec (`row`) even if it is small. A large one is always kept.
         checkpoint: Called often during the work, which it can abandon by raising an exception.
     """
-    if worker_output is None:
-        compiled = compile_source(
-            submission.source,
-            submission.filename,
-            submission.format,
-            given=_compile_params(submission),
-            documents=submission.documents,
-            checkpoint=checkpoint,
-        )
-        spec = compiled.spec
-        faults, warnings = compiled.faults, compiled.warnings
-        by_params = compiled.by_params  # whether the spec depends on the parameter values
-        row = msgspec.msgpack.encode(spec)  # the spec as the store will hold it
-    else:
-        result = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
-        spec = result.spec()
-        faults = result.faults
-        warnings = result.warnings
-        by_params = result.by_params
-        row = result.row
+    compiled, row = _compile_or_decode(submission, worker_output, checkpoint)
+    spec = compiled.spec
     if spec is None:
-        raise DocumentRefusal(faults, submission.filename)
+        raise DocumentRefusal(compiled.faults, submission.filename)
     # Find the scripts that the tasks need now, because a default pod template (added below) would seem to supply them.
     needed_files = local_files(spec, capabilities.runs_images)
     project = submitted_project(submission, spec)
@@ -276,20 +258,16 @@ def _compile(
     if adjusted is not spec:
         spec = adjusted
         row = msgspec.msgpack.encode(adjusted)
-    if len(row) > STORED_BYTES:
-        message = (
-            f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
-        )
-        raise DocumentRefusal((Fault(message, hint="split the workflow", code="limit"),), submission.filename)
+    _check_stored_size(row, submission.filename)
     kept_bytes = max(source_bytes(submission), len(row))  # sub-workflows can make the spec far larger than its source
     return CompiledFile(
         spec=spec,
         spec_digest=sha256(row).hexdigest(),
         source_digest=source_digest,
         kept_bytes=kept_bytes,
-        warnings=warnings,
+        warnings=compiled.warnings,
         lacking=runtime_warnings,
-        by_params=by_params,
+        by_params=compiled.by_params,
         asked=tenant_policy.requested_resources(spec),
         cache_files=cache_file_paths(spec),
         shared_dir_warnings=shared_files_warnings(spec),
@@ -297,7 +275,38 @@ def _compile(
         has_python=any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
         staging=staging_needs(spec, capabilities),
         approvers=tuple(dict.fromkeys(name for task in (*spec.tasks, *spec.finally_tasks) for name in task.approve)),
-        row=row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
+        row=row if keeps_encoding or len(row) > SMALL_SPEC_BYTES else b"",
         inherits_env=inherits_env,
         scripts=job_scripts(tasks),
     )
+
+
+def _compile_or_decode(
+    submission: Submission, worker_output: bytes | None, checkpoint: Callable[[], None] | None
+) -> tuple[Compiled, bytes]:
+    """Return the compiler's result for a submission, and the spec encoded for the store.
+
+    If a subprocess has already compiled the file, decode its `worker_output`. Otherwise, run the compiler, which calls
+    `checkpoint` often so that it can be interrupted.
+    """
+    if worker_output is not None:
+        answer = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
+        return Compiled(answer.spec(), answer.faults, answer.warnings, answer.by_params), answer.row
+    compiled = compile_source(
+        submission.source,
+        submission.filename,
+        submission.format,
+        given=_compile_params(submission),
+        documents=submission.documents,
+        checkpoint=checkpoint,
+    )
+    return compiled, msgspec.msgpack.encode(compiled.spec)
+
+
+def _check_stored_size(row: bytes, filename: str) -> None:
+    """Raise `DocumentRefusal` if the encoded spec `row` is too large to store."""
+    if len(row) > STORED_BYTES:
+        message = (
+            f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
+        )
+        raise DocumentRefusal((Fault(message, hint="split the workflow", code="limit"),), filename)

@@ -30,7 +30,7 @@ BLOBS_NOTE = "stored artifacts and code that nothing else uses are freed in one 
 
 
 class Plan(NamedTuple):
-    """What the user sees of one run before confirming."""
+    """The preview of one run's deletion, which the user sees before confirming."""
 
     page: WorkflowPage
     files: RunFiles

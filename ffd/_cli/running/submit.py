@@ -77,8 +77,14 @@ class WorkflowSubmission(NamedTuple):
         else:
             report_snapshot(snapshot, is_uploaded=not self.dry_run, is_quiet=is_quiet)
             result = await client.submit_one(submission)
+        return replace(result, warnings=await self._all_warnings(client, result, is_local))
+
+    async def _all_warnings(self, client: Client, result: SubmitResult, is_local: bool) -> tuple[str, ...]:
+        """Return the daemon's warnings in `result`, followed by warnings about the user's files and Python environment.
+
+        The Python environment is checked only if the daemon is on this machine (`is_local`) and created a workflow.
+        """
         warnings = result.warnings
-        # Add the warnings that need the user's files or Python environment, which only the client can inspect.
         if result.python_modules:
             from ffd.sdk._code.upload import local_module_warnings
 
@@ -87,7 +93,7 @@ class WorkflowSubmission(NamedTuple):
             warnings += await python_warnings(client, self.source, str(result.workflow))
         if self.source.filename == COMMAND_SOURCE:  # For `-- COMMAND`, name the option instead of the field.
             warnings = tuple(warning.replace("`code.exclude`", "--exclude") for warning in warnings)
-        return replace(result, warnings=warnings)
+        return warnings
 
 
 def may_have_code(source: Source) -> bool:
@@ -220,7 +226,7 @@ def submit(
 async def _send_all(
     client: Client, session: Session, requests: list[WorkflowSubmission], form: str
 ) -> tuple[list[SubmitResult], int]:
-    """Submit every workflow, even if some are rejected.
+    """Submit every workflow, even if some are rejected, and print each result in the output format `form`.
 
     Return the results of the accepted submissions and the exit code of the first error, or 0.
     """
@@ -255,7 +261,10 @@ def _print_result(result: SubmitResult, request: WorkflowSubmission, form: str) 
 
 
 async def _follow_all(client: Client, session: Session, results: list[SubmitResult], mode: str) -> int:
-    """Follow the workflows in order. Return the exit code of the first unsuccessful workflow, or 0."""
+    """Follow the workflows in order. Return the exit code of the first unsuccessful workflow, or 0.
+
+    `mode` is the value of --progress. If the user stops following, skip the rest and return `exit_codes.INTERRUPTED`.
+    """
     from ffd._cli.running import progress
     from ffd._cli.running.interrupts import Interrupts
 

@@ -15,7 +15,7 @@ from ffd._daemon.clock import Clock
 
 
 class SweepRequests:
-    """The callers that wait for the next sweep."""
+    """The callers that wait for the next sweep, which is one pass of the retention job."""
 
     def __init__(self) -> None:
         self._next_done: asyncio.Event | None = None
@@ -30,7 +30,7 @@ class SweepRequests:
         await self._next_done.wait()
 
     async def pause(self, clock: Clock, pause_ms: int) -> None:
-        """Sleep until the time has passed or a sweep is requested."""
+        """Sleep for `pause_ms`, or until a caller requests a sweep."""
         if self._next_done is None:
             with anyio.CancelScope() as self._pause:
                 await clock.sleep_ms(pause_ms)

@@ -95,7 +95,7 @@ class Launcher:
         The caller must run each loop in its own asyncio task for as long as this daemon is the leader.
         """
         workers = [self._run_worker] * self._deps.settings.limits.launches_count
-        return [*workers, self._forget]
+        return [*workers, self._run_cleanup]
 
     def close(self) -> None:
         """Cancel the scheduled retries of failed launch and stop requests when this daemon stops being the leader."""
@@ -126,7 +126,7 @@ class Launcher:
             self._resume(order.attempt)
 
     def _schedule_forget(self, attempt: AttemptId) -> None:
-        """Add a finished attempt to the next batch that `_forget` sends to the runtime."""
+        """Add a finished attempt to the next batch that `_run_cleanup` sends to the runtime."""
         self._to_forget.append(attempt)
         self._forget_wakeup.set()
 
@@ -155,57 +155,56 @@ class Launcher:
                 self._idle.append(waiter)
                 await waiter
                 last_yield_ms = self._deps.clock.monotonic_ms()
-            await self._drain(self._ready.popleft())
+            await self._send_queued(self._ready.popleft())
             # A runtime call may return without suspending, so a busy worker could otherwise starve the event loop.
             if self._deps.clock.monotonic_ms() - last_yield_ms > YIELD_INTERVAL_MS:
                 await anyio.lowlevel.checkpoint()
                 last_yield_ms = self._deps.clock.monotonic_ms()
 
-    async def _drain(self, attempt: AttemptId) -> None:
-        """Send an attempt's queued launch and stop requests until none remain or a request must be retried later."""
+    async def _send_queued(self, attempt: AttemptId) -> None:
+        """Send an attempt's queued launch and stop requests until none remain or a request must be retried later.
+
+        PluginError and Fenced (another daemon has become the leader) affect the whole daemon, and are raised. Other
+        errors must not disturb other attempts (invariant R6 in docs/invariants.md).
+        """
         queue = self._queues[attempt]
         while queue.orders:
             failure = await capture_error(partial(self._execute, queue.orders[0]))
             if failure is None:
                 queue.orders.popleft()
-            elif not self._handle_failure(failure, attempt, queue):
-                return  # a retry is scheduled, so free the worker
+            elif isinstance(failure, PluginError | Fenced):
+                raise failure
+            elif not self._abandon_request(attempt, queue, failure):
+                self._note_disk_state(queue, failure)
+                self._schedule_retry(attempt, queue, failure)
+                return
         del self._queues[attempt]
 
-    def _handle_failure(self, error: Exception, attempt: AttemptId, queue: EffectQueue) -> bool:
-        """Handle an error from a request to launch or stop an attempt.
+    def _abandon_request(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> bool:
+        """Remove the failed request at the front of `queue`, unless it should be retried. Return True if removed.
 
-        PluginError and Fenced (another daemon has become the leader) affect the whole daemon, and are re-raised.
-        Other errors must not disturb other attempts (invariant R6 in docs/invariants.md), so the failed request is
-        normally retried later. However:
-
-        * A launch that raised an unexpected exception is replaced by a stop, to clean up any replicas that did start.
-        * If the runtime was unavailable and the attempt has a newer request, the failed request is dropped.
-
-        Returns:
-            True if the attempt's next request can be sent now, or False if the failed request will be retried later.
+        * If the runtime was unavailable, the request is removed only if a newer request supersedes it.
+        * Any other `error` is logged. A launch is then replaced by a stop, to clean up the replicas that did start.
         """
-        effect = queue.orders[0]  # the request that failed
-        if isinstance(error, PluginError | Fenced):
-            raise error
-        if not isinstance(error, Unavailable):
-            self._deps.log.error(
-                "a runtime call raised an unexpected exception", attempt=attempt.label(), exc_info=error
-            )
-            if isinstance(effect, Launch):
-                # Stop all replicas with a grace period of 0, and give the failed launch as the reason.
-                queue.orders[0] = Stop(attempt, len(effect.places), 0, "launch", effect.project)
-                return True
-        elif len(queue.orders) > 1:
-            queue.orders.popleft()  # the next effect supersedes the failed one
-            return True
-        # `is_full` refers to the disk. It lets `_resume_after_full_disk` retry this request early.
+        if isinstance(error, Unavailable):
+            is_superseded = len(queue.orders) > 1
+            if is_superseded:
+                queue.orders.popleft()
+            return is_superseded
+        self._deps.log.error("a runtime call raised an unexpected exception", attempt=attempt.label(), exc_info=error)
+        request = queue.orders[0]
+        if not isinstance(request, Launch):
+            return False
+        # Stop all replicas with a grace period of 0, and give the failed launch as the reason.
+        queue.orders[0] = Stop(attempt, len(request.places), 0, "launch", request.project)
+        return True
+
+    def _note_disk_state(self, queue: EffectQueue, error: Exception) -> None:
+        """Record in `queue.is_full` whether a full disk caused `error`. Log only the first such error of an outage."""
         queue.is_full = isinstance(error, Unavailable) and error.code == "storage_full"
         if queue.is_full and not self._has_logged_full_disk:
             self._has_logged_full_disk = True
             self._deps.log.error("storage is full; tasks cannot start until space is freed", reason=str(error))
-        self._schedule_retry(attempt, queue, error)
-        return False
 
     def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
         """Set a timer to resend the attempt's failed request, with a delay that grows after each failure."""
@@ -271,7 +270,7 @@ class Launcher:
 
     # ---------------------------------------------------------------------------------------------- attempt cleanup
 
-    async def _forget(self) -> None:
+    async def _run_cleanup(self) -> None:
         """Tell the runtime to delete its records of finished attempts once the store has saved their outcomes.
 
         This loop sends the attempts in batches and runs until cancelled.

@@ -23,6 +23,7 @@ BATCH_BYTES = 32 << 20
 
 
 def _json_bytes(value: Any) -> int:
+    """Return the size of `value` as JSON, or 0 if it is empty or cannot be encoded."""
     if not value:
         return 0
     try:

@@ -273,14 +273,15 @@ class Controller:
         is_typical = not self.state.deferred_work and not any(map(_is_large_retry, entries))
 
         inputs = [entry.given for entry in entries]
-        cpu_ms = [self._cpu_ms()]  # at the start of the step, and before and after the scheduler's run
+        started_cpu_ms = self._cpu_ms()
+        scheduler_times_ms: list[float] = []  # the CPU clock before and after the scheduler's run
         decision = step(
             self.state,
             inputs,
             now_ms,
             _has_backlog=len(self._inbox) > 0,
             _may_schedule=self._deps.lifetime != "maintenance",  # A daemon started for maintenance starts no task.
-            _on_scheduling=lambda: cpu_ms.append(self._cpu_ms()),
+            _on_scheduling=lambda: scheduler_times_ms.append(self._cpu_ms()),
         )
         # An input's attachment returns records, such as an audit entry, that belong in the same commit.
         records: dict[str, bytes] = {}
@@ -292,8 +293,8 @@ class Controller:
         step_ms = clock.monotonic_ms() - started_ms
 
         if is_typical and not self.state.deferred_work:  # This step may itself have postponed work.
-            step_cpu_ms = self._cpu_ms() - cpu_ms[0]
-            scheduler_cpu_ms = cpu_ms[2] - cpu_ms[1]
+            step_cpu_ms = self._cpu_ms() - started_cpu_ms
+            scheduler_cpu_ms = scheduler_times_ms[1] - scheduler_times_ms[0]
             self._batch_sizer.took(len(entries), step_cpu_ms, scheduler_cpu_ms)
 
         batch = None
@@ -326,10 +327,11 @@ class Controller:
     async def _commit_queued(self) -> None:
         """Store each queued decision, then start its effects and respond to its clients.
 
-        The failpoints are places at which tests can inject a fault.
+        Runs until cancelled, or raises `CommitRejected` if the store refuses a batch. Tests inject faults at the
+        failpoints.
         """
         while True:
-            prepared = await self._next()
+            prepared = await self._take_queued()
             commit_ms = 0.0
             if prepared.batch is not None:
                 await self._deps.failpoints.reach("commit.before")
@@ -343,9 +345,12 @@ class Controller:
             self._finish(prepared)
             self._record_step(len(prepared.entries), prepared.step_ms)  # record metrics last to keep latency low
             if prepared.batch is not None:
+                self._backoff.reset()
                 self._record_commit(prepared.batch, commit_ms)
+                if self.degraded:
+                    self._resume_normal_operation(prepared.batch)
 
-    async def _next(self) -> Prepared:
+    async def _take_queued(self) -> Prepared:
         """Wait for a queued decision and return it, freeing the slot for the next one."""
         while self._queued is None:
             self._slot_filled.clear()
@@ -387,7 +392,7 @@ class Controller:
         except Refusal as error:
             if error.code != "storage_full":
                 raise
-            self._degrade(error)
+            self._become_read_only(error)
         finally:
             self._committing.shield = False
         return False
@@ -412,22 +417,23 @@ class Controller:
         self._metrics.inputs.inc(input_count)
 
     def _record_commit(self, batch: Batch, commit_ms: float) -> None:
-        """Update the metrics after a successful commit. If commits had been failing, resume normal operation."""
-        self._backoff.reset()
+        """Update the metrics after a successful commit."""
         self._metrics.commit_s.observe(commit_ms / 1000)
         self._metrics.commits.inc()
         self._metrics.events.inc(len(batch.events))
-        if self.degraded:
-            if self._is_storage_full:
-                message = "storage is no longer full"
-            else:
-                message = "the store is available again"
-            self.degraded = ""
-            self._is_storage_full = False
-            self._inbox.refuse_commands(None)
-            self._deps.log.info(message, commit=batch.number)
 
-    def _degrade(self, error: Refusal) -> None:
+    def _resume_normal_operation(self, batch: Batch) -> None:
+        """End a store outage or read-only mode, because `batch` has been committed."""
+        if self._is_storage_full:
+            message = "storage is no longer full"
+        else:
+            message = "the store is available again"
+        self.degraded = ""
+        self._is_storage_full = False
+        self._inbox.refuse_commands(None)
+        self._deps.log.info(message, commit=batch.number)
+
+    def _become_read_only(self, error: Refusal) -> None:
         """Switch to read-only mode because the storage is full.
 
         Client commands are rejected. Task status reports wait in the input queue until commits succeed again.

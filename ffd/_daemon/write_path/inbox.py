@@ -110,7 +110,7 @@ class Inbox:
         """
         await self._wait_until_not_full()
         waiter: Waiter = asyncio.get_running_loop().create_future()
-        self._put(Entry(report, waiter))
+        self._queue_report(Entry(report, waiter))
         await waiter
 
     async def report(self, reports: Sequence[AnyReport]) -> None:
@@ -133,13 +133,14 @@ class Inbox:
         """
         if not self._is_poked:
             self._is_poked = True
-            self._put(Entry(Poke(), None))
+            self._queue_report(Entry(Poke(), None))
 
-    def _put(self, entry: Entry) -> None:
+    def _queue_report(self, entry: Entry) -> None:
         self._reports.append(entry)
         self._filled.set()
 
     async def _wait_until_not_full(self) -> None:
+        """Wait for room in the report queue. If the inbox is closed, raise the error that was passed to `close`."""
         while len(self._reports) >= self._limit_count and not self._closed:
             self._not_full.clear()
             await self._not_full.wait()
@@ -157,7 +158,7 @@ class Inbox:
         """Wait for commands or reports, then remove and return a batch of them.
 
         The batch lists commands before reports, each oldest first. If both queues have a backlog, each gets half of the
-        batch.
+        batch. Fewer inputs are taken if they carry too much data for one commit.
 
         Args:
             most: The maximum batch size.

@@ -185,13 +185,17 @@ class _Compiler:
         evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits, self.budget)
         self.mapping = evaluator.evaluate_document()
         self.by_params = evaluator.has_expressions  # The result can then depend on the submitted parameters.
-        raw = read_document(self._merged(), self.faults)
+        raw = read_document(self._apply_defaults(), self.faults)
         if raw is None:
             return None
         return self.build(raw, default_name)
 
     def build(self, raw: RawDocument, default_name: str) -> Spec | None:
-        """Compile a decoded file: read the tasks, check the graph and the expressions, and inline sub-workflows."""
+        """Compile a decoded file: read the tasks, check the graph and the expressions, and inline sub-workflows.
+
+        Errors go to `self.faults`, and the result is valid only if there are none. Return None if an error prevents the
+        remaining passes. `default_name` is the workflow's name if the file has no `name`.
+        """
         is_main_file = not self.place.trail
         finals = self._finals(raw)  # the tasks under `finally`
         if self.too_many_tasks(len(raw.tasks) + len(finals)):
@@ -210,17 +214,8 @@ class _Compiler:
             message = f"the workflow has more than {self.limits.edges_count} dependencies (limit edges_count)"
             self.faults.add((), message, code="limit")
             return None
-        check_cycles(tasks, ("tasks",), self.faults)
-        check_cycles(final_tasks, self._final_path(raw), self.faults)
-        # Warn about tasks that need both the success and the failure of the same task.
-        check_joins(tasks, ("tasks",), self.faults)
-        check_joins(final_tasks, self._final_path(raw), self.faults)
-        check_staging(tasks, final_tasks, self._final_path(raw), self.faults)
-        code = None if raw.code is UNSET else read_code(raw.code, self.faults)
-        if code is not None and not is_main_file:
-            check_subworkflow_code(code, self.place.file, self.main_code, self.faults)
-        elif code is not None:
-            self.main_code = MainCode.of(code, self.place.file)
+        self._check_graph(tasks, final_tasks, self._final_path(raw))
+        self._read_code(raw)
         check_caches(tasks, ("tasks",), self.faults, has_code=self.main_code is not None)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
         results = ResultReader({} if raw.outputs is UNSET else raw.outputs, self.faults, self.limits)
@@ -229,7 +224,8 @@ class _Compiler:
         # Mark the tasks that run for each of another task's checkpoints.
         tasks = link_readers(tasks, sites, ("tasks",), self.faults)
         final_tasks = link_readers(final_tasks, sites, self._final_path(raw), self.faults)
-        subworkflow_reader = self._subworkflow_reader(raw, finals, params)
+        self._reject_final_subworkflows(raw, finals)
+        subworkflow_reader = self._subworkflow_reader(raw, params)
         subworkflows: dict[str, Subworkflow] = {}
         if subworkflow_reader is not None:
             errors_before = len(self.faults)
@@ -237,7 +233,7 @@ class _Compiler:
             self.by_params |= subworkflow_reader.by_params
             if len(self.faults) > errors_before:
                 return None  # Avoid follow-on errors in expressions that read the sub-workflows' outputs.
-        spec = self._spec(raw, default_name, tasks, final_tasks, params)
+        spec = self._assemble_spec(raw, default_name, tasks, final_tasks, params)
         self._check_header(raw, reader.texts)
         check_expressions(spec, reader.texts.sites, self.faults, self.limits)
         with_results = results.add_to(spec)
@@ -253,11 +249,33 @@ class _Compiler:
             self.too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
         return spec
 
+    def _check_graph(self, tasks: tuple[Task, ...], final_tasks: tuple[Task, ...], final_path: Path) -> None:
+        """Check the tasks' dependencies and staging. `final_tasks` is the `finally` section at `final_path`."""
+        check_cycles(tasks, ("tasks",), self.faults)
+        check_cycles(final_tasks, final_path, self.faults)
+        # Warn about tasks that need both the success and the failure of the same task.
+        check_joins(tasks, ("tasks",), self.faults)
+        check_joins(final_tasks, final_path, self.faults)
+        check_staging(tasks, final_tasks, final_path, self.faults)
+
+    def _read_code(self, raw: RawDocument) -> None:
+        """Save the main file's `code` field in `main_code`, or check a sub-workflow file's `code` against it."""
+        if raw.code is UNSET:
+            return
+        code = read_code(raw.code, self.faults)
+        if code is None:
+            return
+        is_main_file = not self.place.trail
+        if is_main_file:
+            self.main_code = MainCode.of(code, self.place.file)
+        else:
+            check_subworkflow_code(code, self.place.file, self.main_code, self.faults)
+
     def _task_names(self, raw: RawDocument, finals: dict[str, RawTask]) -> dict[str, bool]:
         """Validate the task names, and map each name to whether its task is under `finally`."""
-        known = dict.fromkeys(self._names("tasks", raw.tasks), False)
+        known = dict.fromkeys(self._section_names("tasks", raw.tasks), False)
         section = "on_exit" if raw.finally_ is UNSET else "finally"
-        for name in self._names(section, finals):
+        for name in self._section_names(section, finals):
             if name in known:
                 message = f"a task named `{name}` is already defined under `tasks`"
                 self.faults.add(self._final_path(raw, name), message, key=True)
@@ -266,19 +284,17 @@ class _Compiler:
             self.faults.add(("tasks",), "expected at least one task, got an empty map")
         return known
 
-    def _subworkflow_reader(
-        self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]
-    ) -> SubworkflowReader | None:
-        """Return the compiler for the workflow's sub-workflows, or None if no task includes one with `use`.
-
-        Also report an error for each task in `finals`, the `finally` section, that has `use`.
-        """
+    def _reject_final_subworkflows(self, raw: RawDocument, finals: dict[str, RawTask]) -> None:
+        """Report an error for each task in `finals`, the `finally` section, that has `use`."""
         for name, task in finals.items():
             if task.use is UNSET or task.roles is not UNSET:  # `use` beside `roles` gets its own error.
                 continue
             hint = "copy the sub-workflow's tasks here, or move this task to `tasks`"
             message = "`use` is not allowed under `finally`"
             self.faults.add(self._final_path(raw, name, "use"), message, hint=hint, key=True)
+
+    def _subworkflow_reader(self, raw: RawDocument, params: tuple[Param, ...]) -> SubworkflowReader | None:
+        """Return the compiler for the workflow's sub-workflows, or None if no task includes one with `use`."""
         if all(task.use is UNSET for task in raw.tasks.values()):
             return None
         return SubworkflowReader(
@@ -307,30 +323,33 @@ class _Compiler:
 
     # --- defaults -----------------------------------------------------------------------------------------------------
 
-    def _merged(self) -> Any:
-        """Return the workflow with `defaults` merged into each task.
+    def _apply_defaults(self) -> Any:
+        """Return the workflow with `defaults` merged into each task. Invalid defaults are reported and left out.
 
         A later error in an inherited value is reported at that value's position under `defaults`.
         """
         mapping = self.mapping
         defaults = mapping.get("defaults")
-        if defaults is None and "defaults" not in mapping:
+        if "defaults" not in mapping:
             return mapping
-        errors_before = len(self.faults)
-        raw = read_as(RawTask, defaults, ("defaults",), self.faults)
-        for field in ("needs", "when", "use", "roles"):
-            if raw is not None and getattr(raw, field) is not UNSET:
-                message = f"`{field}` is not allowed in `defaults`: set it on individual tasks"
-                self.faults.add(("defaults", field), message, key=True)
         merged = {key: value for key, value in mapping.items() if key != "defaults"}
-        are_defaults_invalid = len(self.faults) > errors_before or raw is None
-        if are_defaults_invalid or not isinstance(defaults, dict):
+        if not self._check_defaults(defaults) or not isinstance(defaults, dict):
             return merged
         for group in ("tasks", "finally", "on_exit"):
             if isinstance(mapping.get(group), dict):
                 merged[group] = {name: with_defaults(defaults, task) for name, task in mapping[group].items()}
         self.faults.origin = self._origin
         return merged
+
+    def _check_defaults(self, defaults: Any) -> bool:
+        """Report the errors in the file's `defaults` section, and return whether it is valid."""
+        errors_before = len(self.faults)
+        raw = read_as(RawTask, defaults, ("defaults",), self.faults)
+        for field in ("needs", "when", "use", "roles"):
+            if raw is not None and getattr(raw, field) is not UNSET:
+                message = f"`{field}` is not allowed in `defaults`: set it on individual tasks"
+                self.faults.add(("defaults", field), message, key=True)
+        return raw is not None and len(self.faults) == errors_before
 
     def _origin(self, path: Path) -> Path:
         """Return where a task's value was written: under `defaults` if it is inherited, or else at `path`."""
@@ -364,9 +383,10 @@ class _Compiler:
 
     @staticmethod
     def _final_path(raw: RawDocument, *names: str) -> Path:
+        """Return the path of `names` in the `finally` section, which the file may call `on_exit`."""
         return ("finally" if raw.finally_ is not UNSET else "on_exit", *names)
 
-    def _names(self, group: str, tasks: dict[str, RawTask]) -> list[str]:
+    def _section_names(self, group: str, tasks: dict[str, RawTask]) -> list[str]:
         """Validate and return the task names in one section of the workflow file, such as `tasks` or `finally`.
 
         The result includes invalid tasks, so that depending on one does not cause an extra "unknown task" error.
@@ -399,7 +419,7 @@ class _Compiler:
 
     # -------------------------------------------------------------------------------------------- workflow-level fields
 
-    def _spec(
+    def _assemble_spec(
         self,
         raw: RawDocument,
         default_name: str,
@@ -420,7 +440,7 @@ class _Compiler:
             params=params,
             max_parallel=0 if raw.max_parallel is UNSET else raw.max_parallel,
             fail_fast=raw.fail_fast is not False,
-            timeout_ms=0 if raw.timeout is UNSET else self._duration(raw.timeout, ("timeout",)),
+            timeout_ms=0 if raw.timeout is UNSET else self._parse_duration(raw.timeout, ("timeout",)),
             ttl_success_ms=success_ms,
             ttl_failure_ms=failure_ms,
             rules=SEMANTICS_VERSION,  # records which version of ffd's rules the workflow was compiled for
@@ -428,6 +448,7 @@ class _Compiler:
         )
 
     def _name(self, raw: RawDocument, default_name: str) -> str:
+        """Return the file's `name`, or else `default_name`. Report an error if that name is invalid."""
         name = default_name if raw.name is UNSET else raw.name
         if not WORKFLOW_NAME.fullmatch(name):
             message = "expected a name that starts with a letter and has at most 63 lower-case letters, digits, "
@@ -435,6 +456,7 @@ class _Compiler:
         return name
 
     def _project(self, project: str) -> str:
+        """Return `project` unchanged, and report an error if it is not a valid project path."""
         if project.count("/") >= PROJECT_LEVELS or len(project) > PROJECT_CHARS or not PROJECT.fullmatch(project):
             path = f"a project path with at most {PROJECT_LEVELS} levels, such as research/llm"
             hint = "each path segment must start with a letter or digit and use only letters, digits, `.`, `_` and `-`"
@@ -458,15 +480,15 @@ class _Compiler:
         if raw.ttl is UNSET:
             return 0, 0
         if not isinstance(raw.ttl, RawTtl):
-            period_ms = self._period(raw.ttl, ("ttl",))
+            period_ms = self._parse_ttl(raw.ttl, ("ttl",))
             return period_ms, period_ms
         success, failure = raw.ttl.success, raw.ttl.failure
         return (
-            0 if success is UNSET else self._period(success, ("ttl", "success")),
-            0 if failure is UNSET else self._period(failure, ("ttl", "failure")),
+            0 if success is UNSET else self._parse_ttl(success, ("ttl", "success")),
+            0 if failure is UNSET else self._parse_ttl(failure, ("ttl", "failure")),
         )
 
-    def _period(self, value: str, path: Path) -> int:
+    def _parse_ttl(self, value: str, path: Path) -> int:
         """Parse a `ttl` into milliseconds. Report an invalid value, and return 0 for it."""
         try:
             period_ms = ttl_ms(value)
@@ -478,7 +500,8 @@ class _Compiler:
             self.faults.add(path, message, hint="to keep the workflow forever, write `never`", warning=True)
         return period_ms
 
-    def _duration(self, value: str, path: Path) -> int:
+    def _parse_duration(self, value: str, path: Path) -> int:
+        """Parse a duration into milliseconds. Report an invalid value, and return 0 for it."""
         try:
             return duration_ms(value)
         except InvalidScalar as error:
