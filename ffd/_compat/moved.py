@@ -1207,6 +1207,9 @@ RENAMED: dict[str, dict[str, str]] = {
         "CapacityArrays.tight": "non_gpu_bottlenecks",
     },
     "ffd.core._scheduler.cycle": {
+        "amounts_on": "ffd.core._resources:amounts_on",
+        "check_quota": "ffd.core._quota.admission:check_quota",
+        "reserved_quota_block": "ffd.core._scheduler.backfill:reserved_quota_block",
         "ModelLimits": "ffd.core._role_request:ModelLimits",
         "Resources": "ffd.core.spec:Resources",
         "TenantTree": "ffd.core._quota.tenant_tree:TenantTree",

@@ -148,8 +148,8 @@ def by_node(ask: Resources, places: Sequence[Place]) -> dict[str, tuple[tuple[Pl
 def compact_models(models: tuple[str, ...], ask: Resources) -> tuple[str, ...]:
     """Shorten `models`, the GPU model of each replica's node, to one entry if all replicas with GPUs use one model.
 
-    For example, ("h100", "h100") becomes ("h100",). If the models differ, return one entry per replica, with "" for
-    each replica that needs no GPUs according to the gang's request `ask`.
+    For example, ("h100", "h100") becomes ("h100",). If the models differ, keep one entry per replica. In that case,
+    a replica gets "" if its role needs no GPUs. `ask` is the gang's resource request.
     """
     used = models
     if type(ask) is RoleRequest:

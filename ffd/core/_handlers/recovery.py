@@ -59,7 +59,7 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
     # Any progress of the attempt has already been recorded in the item.
     may_hold_again = has_holds_left(state, item.last_progress, item.recoveries_count, state.now_ms + delay_ms)
     is_deserved = may_hold_again and delay_ms <= MAX_BACKOFF_MS and deserves_hold(item, attempt, cause)
-    if is_deserved and not _obstacle(state, attempt_id):
+    if is_deserved and not _unusable_reason(state, attempt_id):
         nodes = tuple(place.node for place in attempt.places)
         task = state.workflows[attempt_id.workflow].dag.tasks[attempt_id.task]
         until_ms = _suspect_until_ms(state, task, item, delay_ms)
@@ -158,12 +158,8 @@ def review_recoveries(work: StepContext) -> None:
     """
     state = work.state
     queue = state.ready_queue
-    for workflow, order, number in list(state.recovering):
-        live = state.workflows[workflow]
-        name = live.dag.names[order]
-        attempt = AttemptId(workflow, name, number, live.tasks[name].items[number].number)
-        if why := _obstacle(state, attempt) or _expiry(state, attempt):
-            work.emit(ev.RecoveryEnded(attempt, why))
+    if state.recovering:
+        _end_unusable_holds(work)
     is_due = queue.recovery_check_ms <= state.now_ms
     change_counters = (state.capacity.version, queue.stamp)
     if is_due or queue.recovery_planned_at != change_counters:
@@ -179,6 +175,17 @@ def review_recoveries(work: StepContext) -> None:
         queue.recovery_check_ms = NEVER
 
 
+def _end_unusable_holds(work: StepContext) -> None:
+    """End each recovery hold that has expired or that its gang cannot use."""
+    state = work.state
+    for workflow, order, number in list(state.recovering):
+        live = state.workflows[workflow]
+        name = live.dag.names[order]
+        attempt = AttemptId(workflow, name, number, live.tasks[name].items[number].number)
+        if why := _unusable_reason(state, attempt) or _expiry_reason(state, attempt):
+            work.emit(ev.RecoveryEnded(attempt, why))
+
+
 def update_after(work: StepContext, proposal: Proposal) -> None:
     """End the holds that a scheduler decision (`proposal`) has overridden, and plan the remaining holds again.
 
@@ -189,7 +196,7 @@ def update_after(work: StepContext, proposal: Proposal) -> None:
     plan_holds(work.state)
 
 
-def _expiry(state: State, attempt: AttemptId) -> str:
+def _expiry_reason(state: State, attempt: AttemptId) -> str:
     """Return why a hold has expired, or ""."""
     live = state.workflows[attempt.workflow]
     item = live.tasks[attempt.task].items[attempt.item]
@@ -201,7 +208,7 @@ def _expiry(state: State, attempt: AttemptId) -> str:
     return "it has gone too long without progress" if is_over else ""
 
 
-def _obstacle(state: State, attempt: AttemptId) -> str:
+def _unusable_reason(state: State, attempt: AttemptId) -> str:
     """Return why a gang could not use its hold even if it had all its nodes, or ""."""
     live = state.workflows[attempt.workflow]
     name = attempt.task

@@ -132,7 +132,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     """Read the failure cause, outputs and warnings from a replica's exit report, and record the exit."""
     current = work.state.current(report.attempt)
     if current is None:
-        _stale(work, report.attempt)
+        _discard_stale_exit(work, report.attempt)
         return
     _, task, _, attempt = current
     if not _is_active_rank(attempt, report.rank):
@@ -146,13 +146,8 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     gang = spec.gang
     cause = _cause_of(report, attempt, limits.tail_bytes)
     if gang.roles:
-        start_failure: Cause | None = None
-        if cause is None and report.exit_code < 0:
-            start_failure = unstarted_cause(spec, attempt, report.rank)
+        cause = _role_failure(report, spec, attempt, cause, limits.tail_bytes)
         spec = role_task(spec, gang.role_of(report.rank))
-        tail = _truncate_tail(report.tail, limits.tail_bytes)
-        cause = start_failure or failure_of(gang, attempt, report.rank, cause, report.at_ms, tail)
-        cause = with_unready_log(attempt, report.rank, cause, tail)
     may_leak = bool(spec.secrets) and not report.masks_secrets
     if cause is not None:
         cause = _with_log_details(work, report, spec, cause, may_leak)
@@ -167,7 +162,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         is_text = not report.outputs_are_json
         pairs, values = split_metric_values(spec, report.outputs, report.rank, attempt.metric_values)
         outputs, errors = read_outputs(spec, pairs, attempt.outputs, limits, is_text=is_text)
-        warnings = _warnings(errors)
+        warnings = _output_warnings(errors)
         if may_leak:  # Cut off the rejected value, which may contain a secret.
             warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
     if cause is None:
@@ -179,6 +174,22 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         warnings[EDITED_FILES_WARNING] = f"{edited} changed after the workflow started, so this result is not cached"
     code = 128 + report.signal if report.signal else report.exit_code  # as a shell reports it
     _replica_ended(work, report, current, code, cause, outputs, warnings, report.metrics, values)
+
+
+def _role_failure(
+    report: reports.ReplicaExited, spec: Task, attempt: Attempt, cause: Cause | None, tail_bytes: int
+) -> Cause | None:
+    """Return the failure that a replica's exit means for a gang with roles, or None.
+
+    `cause` is the replica's own failure, if any. Even without one, the gang fails if the replica missed the start
+    timeout, or if it is a service that is still needed. Keep at most `tail_bytes` of its log.
+    """
+    start_failure: Cause | None = None
+    if cause is None and report.exit_code < 0:
+        start_failure = unstarted_cause(spec, attempt, report.rank)
+    tail = _truncate_tail(report.tail, tail_bytes)
+    failure = start_failure or failure_of(spec.gang, attempt, report.rank, cause, report.at_ms, tail)
+    return with_unready_log(attempt, report.rank, failure, tail)
 
 
 def _with_log_details(
@@ -202,7 +213,7 @@ def _with_log_details(
     return cause
 
 
-def _warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
+def _output_warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
     """Convert output errors to warnings. Keep only the first few, because a task can cause any number of errors."""
     return {name[:WARNING_CHARS]: str(error)[:WARNING_CHARS] for name, error in islice(errors.items(), WARNINGS_COUNT)}
 
@@ -211,7 +222,7 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     """Record a replica that the runtime could not start as having exited with code -1."""
     current = work.state.current(report.attempt)
     if current is None:
-        _stale(work, report.attempt)
+        _discard_stale_exit(work, report.attempt)
         return
     _, task, _, running = current
     if not _is_active_rank(running, report.rank):
@@ -219,7 +230,7 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     _correct_place(work, report.attempt, current, report.rank, report.place)
     message = report.message[: work.state.limits.tail_bytes]
     node = running.places[report.rank].node
-    cause: Cause | None = Cause(_kind(report.kind), message, rank=report.rank, node=node)
+    cause: Cause | None = Cause(_cause_kind(report.kind), message, rank=report.rank, node=node)
     gang = task.vertex_of(report.attempt.item).spec.gang
     if gang.roles:
         cause = failure_of(gang, running, report.rank, cause, at_ms=0, tail="")  # It has no exit time or log.
@@ -269,7 +280,7 @@ def _replica_ended(
             at_ms = 0  # Record the time only for the exit that becomes the attempt's cause.
         work.emit(ev.ReplicaEnded(attempt_id, rank, code, root, at_ms))
         if len(attempt.exited) < len(attempt.places):
-            _stop_rest(work, attempt_id, item, attempt, rank, cause, spec)
+            _stop_remaining_replicas(work, attempt_id, item, attempt, rank, cause, spec)
             if item.state == "launching" and len(_started_ranks(attempt)) == len(attempt.places):
                 work.emit(ev.AttemptRunning(attempt_id))  # the last replica exited before its start was reported
             return
@@ -327,7 +338,7 @@ def _update_node_health(
         review_hardware(work, attempt_id, attempt, outcome, cause)
 
 
-def _stop_rest(
+def _stop_remaining_replicas(
     work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
 ) -> None:
     """Stop a gang's remaining replicas if the exit of one replica decides the attempt's outcome.
@@ -375,10 +386,10 @@ def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) 
     tail = _truncate_tail(report.tail, tail_bytes)
     node = attempt.places[report.rank].node
     message = report.message[:tail_bytes] or exit_status_text(report.exit_code, report.signal)
-    return Cause(_kind(report.kind), message, report.rank, report.exit_code, report.signal, tail, node=node)
+    return Cause(_cause_kind(report.kind), message, report.rank, report.exit_code, report.signal, tail, node=node)
 
 
-def _kind(kind: str) -> CauseKind:
+def _cause_kind(kind: str) -> CauseKind:
     """Return the failure kind that a runtime reported, or `error` if runtimes may not report that kind."""
     if kind in RUNTIME_CAUSES or kind == "output":
         return cast(CauseKind, kind)
@@ -410,7 +421,7 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
     if fatal is not None:
         work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
         return
-    warnings = _warnings(errors)
+    warnings = _output_warnings(errors)
     known = attempt.warnings or {}
     is_new = any(name not in attempt.outputs or attempt.outputs[name] != value for name, value in outputs.items())
     if is_new or any(known.get(name) != text for name, text in warnings.items()):
@@ -467,7 +478,7 @@ def records_queued(work: StepContext, report: reports.RecordsQueued) -> None:
     work.answer(None)
 
 
-def _stale(work: StepContext, attempt: AttemptId) -> None:
+def _discard_stale_exit(work: StepContext, attempt: AttemptId) -> None:
     """Count a stale report of a replica's end, and tell the runtime that the attempt's outcome is already recorded."""
     work.state.stale_count += 1
     work.effect(effects.Settled(attempt))

@@ -81,7 +81,7 @@ def restart(work: StepContext, command: Restart) -> None:
         return
     row = live.row
     name = command.task
-    warnings = list(_warnings(work, live, command, items))
+    warnings = list(_restart_warnings(work, live, command, items))
     grace_ms = work._program_grace_ms(live.dag.tasks[name])
     # The time until which the task keeps its nodes, or 0 if it gives them up.
     held_until_ms = min([restart_keeps_nodes(work.state, live, attempt) for attempt in items], default=0)
@@ -100,13 +100,8 @@ def restart(work: StepContext, command: Restart) -> None:
     if review is not None:
         warnings += review_warnings(live, name, review)
         warnings += _update_warnings(live.dag.tasks[name], updated)
-        _update(work, live, command, review)
-    cause = Cause("preempted", f"{_RESTARTED} {command.by or 'an unnamed user'}")
-    for attempt, item in items.items():
-        if item.state == "backoff":
-            work.emit(ev.ItemReady(attempt))
-        elif item.state in ("launching", "running"):
-            work.emit(ev.AttemptStopping(attempt, cause, grace_ms))
+        _switch_definition(work, live, command, review)
+    _interrupt_items(work, command, items, grace_ms)
     remember_key(work, command, live)
     paused_until_ms = held_until_ms if row.state == "suspended" else 0
     work.answer(
@@ -124,7 +119,17 @@ def restart(work: StepContext, command: Restart) -> None:
     )
 
 
-def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: RestartReview) -> None:
+def _interrupt_items(work: StepContext, command: Restart, items: Items, grace_ms: int) -> None:
+    """Stop the items' active attempts, which get `grace_ms` to exit. Queue at once each item that waits to retry."""
+    cause = Cause("preempted", f"{_RESTARTED} {command.by or 'an unnamed user'}")
+    for attempt, item in items.items():
+        if item.state == "backoff":
+            work.emit(ev.ItemReady(attempt))
+        elif item.state in ("launching", "running"):
+            work.emit(ev.AttemptStopping(attempt, cause, grace_ms))
+
+
+def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, review: RestartReview) -> None:
     """Switch the workflow to the updated definition, and set the timers of its pending items again."""
     diff = review.diff
     task = live.tasks[command.task]
@@ -169,12 +174,8 @@ def _only_active_task(live: LiveWorkflow) -> str:
     return names[0]
 
 
-def _select_items(live: LiveWorkflow, command: Restart) -> Items:
-    """Return the selected items that have had an attempt and have not ended. A `command.item` of -1 selects all.
-
-    Raise `Refusal` if the task cannot be restarted now. The result is empty only when the command updates a task that
-    reads another task's checkpoints, because such a task can be idle between two checkpoints.
-    """
+def _check_restartable(live: LiveWorkflow, command: Restart) -> None:
+    """Raise `Refusal` if the command's task or item is unknown, has ended, or cannot be restarted in this way."""
     name = command.task
     handle = live.handle
     if name not in live.tasks:
@@ -200,6 +201,19 @@ def _select_items(live: LiveWorkflow, command: Restart) -> Items:
     selects_one_item = bool(task.items) and command.item >= 0
     if task.row.state in TERMINAL or (selects_one_item and task.items[command.item].state in TERMINAL):
         raise Refusal(f"{ref} has already ended", code="conflict", hint=retry_hint)
+
+
+def _select_items(live: LiveWorkflow, command: Restart) -> Items:
+    """Return the selected items that have had an attempt and have not ended. A `command.item` of -1 selects all.
+
+    Raise `Refusal` if the task cannot be restarted now. The result is empty only when the command updates a task that
+    reads another task's checkpoints, because such a task can be idle between two checkpoints.
+    """
+    _check_restartable(live, command)
+    name = command.task
+    task = live.tasks[name]
+    task_ref = f"{live.handle}/{name}"
+    ref = task_ref if command.item < 0 else f"{task_ref}[{command.item}]"
     items: Items = {}
     for number, item in enumerate(task.items):
         if command.item not in (-1, number) or item.state in TERMINAL:
@@ -232,8 +246,15 @@ def _check_update(state: State, live: LiveWorkflow, command: Restart, review: Re
             )
     unfinished = [name for name, task in live.tasks.items() if task.row.state not in TERMINAL]
     check_retry_fits(state, review.diff.dag.spec, frozenset(unfinished))
-    # Refuse while another task is launching, because a new leader must be able to rebuild the same launch request.
-    # Also refuse while a cached result is being verified, because it was found with the old definition's cache key.
+    _check_nothing_is_starting(live, command, unfinished)
+
+
+def _check_nothing_is_starting(live: LiveWorkflow, command: Restart, unfinished: list[str]) -> None:
+    """Raise `Refusal` if another of the `unfinished` tasks is launching, or if a cached result is being verified.
+
+    Both depend on the old definition. A new leader must be able to rebuild the same launch request, and the cached
+    result was found with the old cache key.
+    """
     starting = [name for name, _ in live.artifact_checks]
     for name in unfinished:
         if name != command.task and any(item.state == "launching" for item in live.tasks[name].items):
@@ -299,7 +320,7 @@ def _update_warnings(old: Task, new: Task) -> Iterator[str]:
         yield f"{new.name} has no `retry`, so it loses its nodes if the new version fails"
 
 
-def _warnings(work: StepContext, live: LiveWorkflow, command: Restart, items: Items) -> Iterator[str]:
+def _restart_warnings(work: StepContext, live: LiveWorkflow, command: Restart, items: Items) -> Iterator[str]:
     """Yield warnings about what the user may not expect of this restart, such as starting over without a checkpoint."""
     name = command.task
     attempts = [item.live for item in items.values() if item.live is not None]

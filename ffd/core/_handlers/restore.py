@@ -17,7 +17,8 @@ from __future__ import annotations
 
 from ffd.core import events as ev
 from ffd.core._handlers.step_context import StepContext
-from ffd.core.model import Cause
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import Attempt, AttemptId, Cause
 from ffd.core.reports import _CommitsLost
 
 BLOCK_COUNT = 1_000  # run numbers and attempt numbers continue after a multiple of this value
@@ -27,16 +28,11 @@ RESTORED = Cause("preempted", "the database was restored from a backup")  # this
 
 
 def commits_lost(work: StepContext, report: _CommitsLost) -> None:
-    """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes.
-
-    An active attempt that the runtime no longer has ends at once. One that has set outputs is stopped. Neither uses up
-    a retry. All other attempts continue.
-    """
+    """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes."""
     state = work.state
     if report.store_id and state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, state.next_workflow))
     active = list(state.active_attempts())
-    known_to_runtime = set(report.held)
     next_workflow = max(state.next_workflow, report.next_workflow)
     run_number = max(report.run_number, state.first_number - 1, *state.numbers.values())
     attempt_number = max(report.attempt_number, state.attempt_floor, *[each.attempt for each, _, _ in active], 0)
@@ -49,6 +45,16 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
             lost=report.description,
         )
     )
+    _rerun_uncertain_attempts(work, active, set(report.held))
+
+
+def _rerun_uncertain_attempts(
+    work: StepContext, active: list[tuple[AttemptId, Attempt, LiveWorkflow]], known_to_runtime: set[AttemptId]
+) -> None:
+    """End each active attempt that the runtime no longer has, and stop each one that has set outputs.
+
+    Neither uses up a retry. Leave an attempt alone if it is already stopping.
+    """
     for attempt, running, live in active:
         if running.stop_cause is not None:
             continue

@@ -35,8 +35,7 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
     `at_ms` is the time of the failure, or 0 if it is unknown.
 
     `cause` is the new failure. If ffd stopped the attempt for a reason of its own, that reason normally stays (see
-    `SYMPTOMS`). If another replica's failure stopped it, compare the two failures by `PRECEDENCE`, then by their
-    messages and logs, then by time, and last by rank.
+    `SYMPTOMS`). If another replica's failure stopped it, the more likely root cause wins.
     """
     known = attempt.stop_cause
     if known is None:
@@ -47,8 +46,16 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
         # The start timeout blamed a service's readiness probe, but a replica never started at all.
         is_unstarted = known.kind == "timeout" and cause.kind == "launch" and not attempt.running_at_ms
         return is_unstarted or (known.kind in SYMPTOMS and cause.kind in INTERRUPTIONS)
-    position = _position(cause)
-    known_position = _position(known)
+    return _outranks(cause, at_ms, known, attempt.failed_at_ms)
+
+
+def _outranks(cause: Cause, at_ms: int, known: Cause, known_at_ms: int) -> bool:
+    """Return whether the failure `cause` is more likely the root cause than the failure `known`, reported earlier.
+
+    Compare them by `PRECEDENCE`, then by their messages and logs, then by time (0 if unknown), and last by rank.
+    """
+    position = _precedence_index(cause)
+    known_position = _precedence_index(known)
     if position != known_position:
         return position < known_position
     if known.message.endswith(NOTHING_SAVED_SUFFIX) != cause.message.endswith(NOTHING_SAVED_SUFFIX):
@@ -60,13 +67,13 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
             return True
         if explains(known.tail, cause.tail):
             return False
-    if at_ms and attempt.failed_at_ms and at_ms != attempt.failed_at_ms:
-        return at_ms < attempt.failed_at_ms
+    if at_ms and known_at_ms and at_ms != known_at_ms:
+        return at_ms < known_at_ms
     # Timestamps can be as coarse as a second, and an exit status that is reported later may result from the stop.
     return PRECEDENCE[position] != "error" and cause.rank < known.rank
 
 
-def _position(cause: Cause) -> int:
+def _precedence_index(cause: Cause) -> int:
     """Return the cause's index in `PRECEDENCE`. A cause with a lower index is more likely the root cause.
 
     An `output` failure counts as an `error`. An error without an exit code or signal means that the program never ran,

@@ -44,7 +44,7 @@ def submit(work: StepContext, command: Submit) -> None:
     if scope in state.keys:
         work.answer(_duplicate_response(state, command, scope))
         return
-    refusal = _refuse(state, command)
+    refusal = _first_refusal(state, command)
     if refusal is not None:
         work.answer(refusal)
         return
@@ -85,7 +85,7 @@ def submit(work: StepContext, command: Submit) -> None:
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, workflow, state.key_slot_for(scope)))
     work.emit(WorkflowStarted(workflow))
-    warnings = (*rule_warnings(tenant, dag, requested_priority), *_warnings(state, dag, command.project))
+    warnings = (*rule_warnings(tenant, dag, requested_priority), *_fit_warnings(state, dag, command.project))
     work.answer(Accepted(workflow, f"{spec.name}.{number}", command.project, warnings=warnings))
 
 
@@ -101,7 +101,7 @@ def check_fit(state: State, command: Submit) -> None:
         raise refusal
 
 
-def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
+def _fit_warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     """Return warnings about tasks that can never run with the current nodes and quotas.
 
     Also warn about a task that needs GPUs whose memory is filled by programs outside ffd.
@@ -156,7 +156,7 @@ def _duplicate_response(state: State, command: Submit, scope: str) -> Accepted |
     return Accepted(workflow, handle, command.project, duplicate=True)
 
 
-def _refuse(state: State, command: Submit) -> Refusal | None:
+def _first_refusal(state: State, command: Submit) -> Refusal | None:
     """Check a submission's priority, the daemon's limits, the tenant and the gang roles. Return the first refusal."""
     if command.priority is not None and not 0 <= command.priority <= 1000:
         return Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority")

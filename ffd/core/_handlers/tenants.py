@@ -26,7 +26,7 @@ from ffd.core.events import (
     TenantRulesChanged,
     UsageNoted,
 )
-from ffd.core.model import Quota
+from ffd.core.model import Quota, TenantRow
 from ffd.errors import Refusal
 
 MODEL_RESOURCE = re.compile(r"gpus/[\w.+-]{1,64}", re.ASCII)
@@ -42,7 +42,7 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
 
     A new `max_priority` or parent can also lower the priority of active workflows.
     """
-    if _answered_before(work, command):
+    if _respond_if_duplicate(work, command):
         return
     refusal = _refuse_tenant(work, command)
     if refusal is not None:
@@ -56,18 +56,23 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
     declared = tenant is not None and tenant.declared  # configured by an operator, not just created by a submission
     if not declared or (weight_millis, enabled) != (row.weight_millis, row.enabled):
         work.emit(TenantChanged(path, weight_millis, enabled, command.by))
-    if command.parent is not None and _parent(work, path) != command.parent:
+    if command.parent is not None and _parent_path(work, path) != command.parent:
         work.emit(TenantMoved(path, command.parent, command.by))
-    rules = {}
-    for name in TENANT_RULES:  # the remaining settings, such as `max_priority`
-        requested = getattr(command, name)
-        rules[name] = getattr(row, name) if requested is None else requested
-    if any(getattr(row, name) != value for name, value in rules.items()):
-        work.emit(TenantRulesChanged(tenant=path, by=command.by, **rules))
+    _update_rules(work, command, row)
     if command.max_priority is not None or command.parent is not None:
         for live in work.state.workflows.values():
             cap_priority(work, live, command.by)
-    _done(work, command)
+    _respond_with_success(work, command)
+
+
+def _update_rules(work: StepContext, command: SetTenant, row: TenantRow) -> None:
+    """Record the command's `TENANT_RULES`, such as `max_priority`, if one differs from the old settings in `row`."""
+    rules = {}
+    for name in TENANT_RULES:
+        requested = getattr(command, name)
+        rules[name] = getattr(row, name) if requested is None else requested
+    if any(getattr(row, name) != value for name, value in rules.items()):
+        work.emit(TenantRulesChanged(tenant=command.tenant, by=command.by, **rules))
 
 
 def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
@@ -101,7 +106,7 @@ def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
     return None
 
 
-def _parent(work: StepContext, path: str) -> str | None:
+def _parent_path(work: StepContext, path: str) -> str | None:
     node = work.state.tenancy.nodes.get(path)
     if node is None or node.parent is None:
         return None
@@ -110,7 +115,7 @@ def _parent(work: StepContext, path: str) -> str | None:
 
 def set_quota(work: StepContext, command: SetQuota) -> None:
     """Change a tenant's quotas, with one event for each resource whose quota is added, changed or removed."""
-    if _answered_before(work, command):
+    if _respond_if_duplicate(work, command):
         return
     state = work.state
     path = command.tenant
@@ -128,7 +133,7 @@ def set_quota(work: StepContext, command: SetQuota) -> None:
     for resource in sorted({**before, **after}):
         if before.get(resource) != after.get(resource):
             work.emit(QuotaChanged(path, resource, after.get(resource), command.by))
-    _done(work, command)
+    _respond_with_success(work, command)
 
 
 def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota]:
@@ -136,19 +141,19 @@ def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota
     after = {} if command.replace else dict(before)
     for resource, fields in command.changes.items():
         if resource not in RESOURCES and not MODEL_RESOURCE.fullmatch(resource):
-            raise _unknown(resource)
+            raise _unknown_resource(resource)
         if fields is None:
             after.pop(resource, None)
         else:
             old = after.get(resource)
             known: dict[str, Any] = {name: getattr(old, name) for name in FIELDS} if old else {}
-            after[resource] = _quota(resource, {**known, **fields})
+            after[resource] = _build_quota(resource, {**known, **fields})
     if len(after) > QUOTAS_COUNT:
         raise Refusal(f"a tenant can have quotas for at most {QUOTAS_COUNT} resources", code="limit", field="quotas")
     return after
 
 
-def _unknown(resource: str) -> Refusal:
+def _unknown_resource(resource: str) -> Refusal:
     return Refusal(
         f"unknown resource {resource[:80]!r}",
         field=f"quotas.{resource[:80]}",
@@ -156,7 +161,7 @@ def _unknown(resource: str) -> Refusal:
     )
 
 
-def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
+def _build_quota(resource: str, fields: dict[str, int | None]) -> Quota:
     """Build the quota for a resource from its `FIELDS`. Raise `Refusal` if they are invalid."""
     for name, value in fields.items():
         if name not in FIELDS:
@@ -180,14 +185,14 @@ def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
 
 def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
     """Remove a tenant and its settings. A later tenant with the same path starts without quotas."""
-    if _answered_before(work, command):
+    if _respond_if_duplicate(work, command):
         return
     refusal = refuse_path(command.tenant) or _refuse_removal(work, command.tenant)
     if refusal is not None:
         work.answer(refusal)
         return
     work.emit(TenantRemoved(command.tenant, command.by))
-    _done(work, command)
+    _respond_with_success(work, command)
 
 
 def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
@@ -239,7 +244,7 @@ def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
     )
 
 
-def _answered_before(work: StepContext, command: AnyTenantCommand) -> bool:
+def _respond_if_duplicate(work: StepContext, command: AnyTenantCommand) -> bool:
     """Return whether the command's idempotency key was used before. If so, also respond to the command."""
     scope = key_scope(command)
     if scope not in work.state.keys:
@@ -248,7 +253,7 @@ def _answered_before(work: StepContext, command: AnyTenantCommand) -> bool:
     return True
 
 
-def _done(work: StepContext, command: AnyTenantCommand) -> None:
+def _respond_with_success(work: StepContext, command: AnyTenantCommand) -> None:
     """Remember the command's idempotency key, if it has one, and respond with success."""
     scope = key_scope(command)
     if scope:

@@ -97,11 +97,14 @@ def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
         return
     live, task, item, attempt = current
     spec = task.vertex_of(report.timer.attempt.item).spec
-    if item.state == "launching" and spec.gang.roles:
-        _time_out(work, report.timer.attempt, live, start_timeout_cause(spec, attempt))
-    elif item.state == "launching":
+    if item.state != "launching":
+        return
+    if spec.gang.roles:
+        cause = start_timeout_cause(spec, attempt)
+    else:
         verb = "were set up" if needs_staging(live, task) else "started"
-        _time_out(work, report.timer.attempt, live, Cause("launch", f"not all replicas {verb} in time"))
+        cause = Cause("launch", f"not all replicas {verb} in time")
+    _time_out(work, report.timer.attempt, live, cause)
 
 
 def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:

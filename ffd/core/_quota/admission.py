@@ -220,13 +220,16 @@ def check_gang(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: in
     A gang is blocked if it exceeds a resource quota, or the quota of every GPU model that it could use.
     """
     block = check_quota(tenant, amounts(ask, replicas))
-    if block is None and type(ask) is RoleRequest and tenant.has_quota:
+    if block is not None:
+        return block
+    if type(ask) is RoleRequest and tenant.has_quota:
         _, block = model_combinations(tenancy, ask, replicas, lambda name, n: _check_resource(tenant, name, n))
         return block
-    if block is None and allowed_models(tenancy, tenant, ask, replicas) == ():
-        blocks = [model_block(tenant, ask, replicas, model) for model in tenancy.models_for(ask)]
-        block = next((candidate for candidate in blocks if candidate is not None), None)
-    return block
+    is_every_model_blocked = allowed_models(tenancy, tenant, ask, replicas) == ()
+    if not is_every_model_blocked:
+        return None
+    blocks = [model_block(tenant, ask, replicas, model) for model in tenancy.models_for(ask)]
+    return next((candidate for candidate in blocks if candidate is not None), None)
 
 
 def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:

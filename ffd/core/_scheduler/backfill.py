@@ -120,20 +120,25 @@ def reserve(
     if result is None:
         return None
     ended, places = result
-    reserved_nodes = {place.node for place in places}  # membership tests only
-    counts_on: list[AttemptId] = []
-    for ended_attempt in ended:
-        freed_places, _ = allocation_of(state, ended_attempt)
-        if any(place.node in reserved_nodes for place in freed_places):
-            counts_on.append(ended_attempt)
     return Reservation(
         entry=entry,
         ask=shape.ask,
         start_at_ms=end_times[ended[-1]],
         places=places,
-        counts_on=tuple(counts_on),
+        counts_on=_attempts_on_nodes(state, ended, places),
         made_at_count=state.ready_queue.admitted_count,
     )
+
+
+def _attempts_on_nodes(state: State, attempts: Sequence[AttemptId], places: tuple[Place, ...]) -> tuple[AttemptId, ...]:
+    """Return the `attempts` that have a replica on one of the nodes of `places`."""
+    reserved_nodes = {place.node for place in places}  # membership tests only
+    found: list[AttemptId] = []
+    for attempt in attempts:
+        freed_places, _ = allocation_of(state, attempt)
+        if any(place.node in reserved_nodes for place in freed_places):
+            found.append(attempt)
+    return tuple(found)
 
 
 def wants_reservation(state: State, shape: Shape) -> bool:
@@ -247,9 +252,6 @@ def conflicts(
 ) -> list[Reservation]:
     """Return the reservations that a new gang at `places` would delay if it ran past their start times.
 
-    Each reservation is checked in a dry run. The dry run ends the attempts that the reservation waits for, allocates
-    the new gang, and checks whether the reserved gang still fits.
-
     Reservations created by preemption are guarantees, so they must also all fit at the same time. Other reservations
     are only forecasts and may overlap each other.
     """
@@ -260,18 +262,30 @@ def conflicts(
             overlapping.append(reservation)
     conflicting: list[Reservation] = []
     for group in _alone_and_together(overlapping):
-        with state.capacity.trial() as trial:
-            for attempt in _awaited_attempts(group):
-                if state.is_live(attempt):
-                    trial.release(*allocation_of(state, attempt))
-            trial.allocate(places, ask)
-            for reservation in group:
-                places_on_shared_nodes, request = on_nodes(reservation.ask, reservation.places, nodes)
-                if not fits_on_same_nodes(state.capacity, places_on_shared_nodes, request):
-                    conflicting.append(reservation)
-                elif reservation is not group[-1]:  # The rest of the group must fit beside this gang.
-                    trial.allocate(places_on_same_nodes(state.capacity, places_on_shared_nodes, request) or (), request)
+        conflicting.extend(_displaced(state, group, places, ask, nodes))
     return conflicting
+
+
+def _displaced(
+    state: State, group: Sequence[Reservation], places: tuple[Place, ...], ask: Resources, nodes: set[str]
+) -> list[Reservation]:
+    """Return the reservations in `group` that no longer fit if a new gang with the request `ask` runs at `places`.
+
+    Simulate the moment when the attempts that the group waits for have ended. `nodes` names the nodes of `places`.
+    """
+    displaced: list[Reservation] = []
+    with state.capacity.trial() as trial:
+        for attempt in _awaited_attempts(group):
+            if state.is_live(attempt):
+                trial.release(*allocation_of(state, attempt))
+        trial.allocate(places, ask)
+        for reservation in group:
+            places_on_shared_nodes, request = on_nodes(reservation.ask, reservation.places, nodes)
+            if not fits_on_same_nodes(state.capacity, places_on_shared_nodes, request):
+                displaced.append(reservation)
+            elif reservation is not group[-1]:  # The rest of the group must fit beside this gang.
+                trial.allocate(places_on_same_nodes(state.capacity, places_on_shared_nodes, request) or (), request)
+    return displaced
 
 
 def _enforced_placements(state: State, reservations: Sequence[Reservation]) -> list[Reservation]:
@@ -338,6 +352,22 @@ def reserved_quota_block(
         if block is not None:
             return block
     return None
+
+
+def fits_beside_preemptions(
+    state: State, reservations: Sequence[Reservation], tenant: Tenant, places: tuple[Place, ...], ask: Resources
+) -> bool:
+    """Return whether a gang of `tenant`, with the request `ask`, may start at `places`.
+
+    It must be within quota, and leave the capacity and quota that the preemptions among `reservations` need.
+    """
+    preemptions = [reservation for reservation in reservations if reservation.victims]
+    if conflicts(state, preemptions, places, ask):
+        return False
+    requested = amounts_on(ask, len(places), state.models_of(places, ask))
+    if check_quota(tenant, requested) is not None:
+        return False
+    return reserved_quota_block(state, preemptions, tenant, requested) is None
 
 
 def reserved_usage(state: State, found: Reservation) -> tuple[Tenant, Amounts]:

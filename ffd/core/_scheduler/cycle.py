@@ -42,8 +42,8 @@ from contextlib import contextmanager, nullcontext
 from typing import Final
 
 from ffd.core._queue.groups import ENTRY_ATTEMPT, ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Kind, Lane, QueueKey, Shape
-from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang, check_quota, other_models
-from ffd.core._resources import MODEL_PREFIX, amounts_on
+from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang, other_models
+from ffd.core._resources import MODEL_PREFIX
 from ffd.core._role_request import RoleRequest
 from ffd.core._scheduler.backfill import (
     Reservation,
@@ -51,10 +51,10 @@ from ffd.core._scheduler.backfill import (
     backfill_deadline_ms,
     conflicts,
     find_unreserved_places,
+    fits_beside_preemptions,
     is_usable_by,
     is_used_up,
     reserved_places,
-    reserved_quota_block,
     wants_reservation,
 )
 from ffd.core._scheduler.end_times import FOREVER_MS
@@ -91,6 +91,8 @@ NODES_PER_UNIT: Final = 256  # A placement search costs one work unit per this m
 ANYWHERE: Final = nullcontext()  # used instead of the expiry filter when no node expires
 _ROLE_UNITS: Final = 32  # work units charged per gang role when a gang with unequal roles is placed
 ALLOCATIONS_PER_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
+_NO_CAPACITY: Final = "no capacity"
+_HELD_BACK: Final = "held back"
 
 
 class BackfillPlacement:
@@ -154,7 +156,7 @@ class Cycle:
         self._recovering = [hold.key for hold in holds if not hold.has_grown]
         self._grown = [hold.key for hold in holds if hold.has_grown]  # gangs that need more replicas than they had
         self._starving = list(state.ready_queue.holds)[::-1]
-        self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
+        self._candidates = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
 
     def _should_visit(self, kind: Kind) -> bool:
         """Return whether this cycle needs to consider a group of similar pending gangs (`kind`).
@@ -166,7 +168,7 @@ class Cycle:
         state = self._state
         shape = kind.shape
         if shape.owner is not None:
-            return False  # `_recover` handles this gang.
+            return False  # `_schedule_recovering` handles this gang.
         if kind.held_at == (state.capacity.version, state.ready_queue.stamp):
             self._has_held_back = True
             return False  # Skipping these items lets a cycle resume after the previous one ran out of budget.
@@ -204,7 +206,7 @@ class Cycle:
         resources set aside. Last, try the recovering gangs that need more replicas than they had, and the gangs that
         may override a hold.
         """
-        proposal = self._admit_preemptor() or self._recover(self._recovering)
+        proposal = self._admit_preemptor() or self._schedule_recovering(self._recovering)
         if proposal is not None:
             return proposal
         if self._work_left <= 0:
@@ -217,24 +219,24 @@ class Cycle:
         self._are_holds_set_aside = False
         self._work_left -= sum(len(hold.by_node) for hold in holds)  # Each held node costs one work unit.
         if proposal is None and self.is_done:
-            return self._recover(self._grown) or self._override_holds()
+            return self._schedule_recovering(self._grown) or self._override_holds()
         return proposal
 
     def _next_in_order(self) -> Proposal | None:
         """Try gangs in queue order until one yields a proposal. Gangs that have preempted or are starving go first.
 
         At the end of the queue, try preemption for gangs that were skipped. If the work budget runs out first, clear
-        `is_done` and return None.
+        `is_done` and return None. Without backfill, stop at the first gang that must wait, so that none overtakes it.
         """
         while self._work_left > 0:
             proposal = self._admit_preemptor() or self._admit_starving()
             if proposal is not None:
                 return proposal
-            candidate = self._heads.next(self._skipped_shapes)
+            candidate = self._candidates.next(self._skipped_shapes)
             if candidate is None:
-                return self._preempt_for_changed_lanes()
-            proposal, should_continue = self._schedule(candidate)
-            if proposal is not None or not should_continue:
+                return self._preempt_for_skipped_gangs()
+            proposal = self._schedule(candidate)
+            if proposal is not None or not self._state.policy.backfill:
                 return proposal
         self.is_done = False
         return None
@@ -261,14 +263,14 @@ class Cycle:
         if followers:
             state.ready_queue.unblock_followers(workflow.row.id, followers)
 
-    def _preempt_for_changed_lanes(self) -> Proposal | None:
+    def _preempt_for_skipped_gangs(self) -> Proposal | None:
         """Try preemption for gangs that cannot start, but may have gained the right to preempt since the last cycle.
 
         The main loop can miss these gangs. It skips a newly queued gang if an identical request is already known to be
         blocked. However, the new gang may have a higher priority or more quota, which entitles it to preempt.
 
         A gang that lacks quota or capacity tries to preempt. Any other gang that is within a nominal quota
-        (`best_claims`) tries to start despite the reservations of gangs that would borrow (`_insist`).
+        (`best_claims`) tries to start despite the reservations of gangs that would borrow (`_claim_nominal_quota`).
         """
         state = self._state
         while self._preemption_checks and self._search_budget.allow_check():
@@ -277,22 +279,22 @@ class Cycle:
                 continue
             lane = candidate.lane
             shape = lane.kind.shape
-            workflow, name = self._task_of(candidate)
+            workflow, _ = self._task_of(candidate)
             with quota_set_aside(state, self._ahead.recovery_holds(lane)):
                 block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
             proposal = None
-            with self._without_expiring_nodes(candidate):
+            with self._usable_nodes_only(candidate):
                 if block is not None or state.capacity.version in (shape.blocked_at, lane.blocked_at):
-                    proposal = self._try_preempt(candidate, workflow, name, block)
+                    proposal = self._try_preempt(candidate, block)
                 elif best_claims(state, shape, workflow.tenant) and is_any_reserved_to_borrow(state):
-                    proposal = self._insist(candidate, workflow, name)
+                    proposal = self._claim_nominal_quota(candidate, workflow)
             if proposal is not None:
                 return proposal
         if any(found.victims and not has_pending_gang(state, found) for found in self._enforced.values()):
             self.needs_rerun = True  # The preempting gang started elsewhere, so its reservation can be released.
         return None
 
-    def _insist(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Proposal | None:
+    def _claim_nominal_quota(self, candidate: Candidate, workflow: LiveWorkflow) -> Proposal | None:
         """Propose a start or a preemption for a gang that is within its nominal quota but is held back.
 
         Return None until the gang has waited for the policy's `patience_ms`. Then try these steps in order:
@@ -312,10 +314,10 @@ class Cycle:
             return None
         proposal: Proposal | None = None
         if self._ahead.holds(lane, workflow):
-            proposal = self._try_preempt(candidate, workflow, name, block=None)
+            proposal = self._try_preempt(candidate, block=None)
         if proposal is None:
             self._ahead.is_insisting = True
-            proposal = self._try_admit(candidate)[0]
+            proposal = self._try_admit(candidate)
             self._ahead.is_insisting = proposal is not None
         if proposal is not None:
             self._preemption_checks.append(lane)  # The next gang in the lane may have waited just as long.
@@ -349,19 +351,16 @@ class Cycle:
                 continue
             tenant = self._task_of(candidate)[0].tenant
             max_replicas = safe_size(self._state, tenant, shape, len(reservation.places))
-            with self._without_expiring_nodes(candidate):
-                proposal = self._try_admit(candidate, max_replicas)[0]
+            with self._usable_nodes_only(candidate):
+                proposal = self._try_admit(candidate, max_replicas)
                 if proposal is None or delays_gang_ahead(self._state, candidate, proposal.places, self._now_ms):
                     proposal = self._admit_on_reserved_nodes(candidate, reservation) or proposal
             if proposal is not None:
                 return proposal
         return None
 
-    def _recover(self, keys: list[QueueKey]) -> Proposal | None:
+    def _schedule_recovering(self, keys: list[QueueKey]) -> Proposal | None:
         """Propose starting the next recovering gang in `keys`, or preempting for it. Remove each key that is tried.
-
-        First try to start the gang without the nodes of the recovery holds that come after its own, then with those
-        nodes, and only then by preemption.
 
         Each key identifies an item that has a recovery hold, and begins with its workflow ID. The last key goes first.
         """
@@ -375,18 +374,29 @@ class Cycle:
                 continue  # It is still in its backoff.
             own_position = len(holds_against(state, candidate.lane))
             later_holds = active_holds(state)[own_position + 1 :]
-            with self._without_expiring_nodes(candidate):
-                with set_aside(state, later_holds):  # Its plan already includes the nodes that it must take from them.
-                    proposal, block, lacks_capacity = self._try_admit(candidate)
-                    if proposal is not None:
-                        proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
-                if proposal is None and later_holds:
-                    proposal, block, lacks_capacity = self._try_admit(candidate)
-                if proposal is None and (block is not None or lacks_capacity):
-                    proposal = self._try_preempt(candidate, *self._task_of(candidate), block)
+            with self._usable_nodes_only(candidate):
+                proposal = self._admit_or_preempt_recovering(candidate, later_holds)
             if proposal is not None:
                 return proposal
         return None
+
+    def _admit_or_preempt_recovering(self, candidate: Candidate, later_holds: list[RecoveryHold]) -> Proposal | None:
+        """Propose a start or a preemption for a recovering gang, or return None if it must wait.
+
+        `later_holds` are the recovery holds that come after its own. First try to start the gang without their nodes,
+        then with those nodes, and only then by preemption.
+        """
+        with set_aside(self._state, later_holds):  # Its plan already includes the nodes that it must take from them.
+            result = self._admit_or_explain(candidate)
+            if isinstance(result, Proposal):
+                return move_retry(self._state, result, self._ahead.reservations(candidate))
+        if later_holds:
+            result = self._admit_or_explain(candidate)
+        if isinstance(result, Proposal):
+            return result
+        if isinstance(result, QuotaBlock):
+            return self._try_preempt(candidate, result)
+        return self._try_preempt(candidate, block=None) if result == _NO_CAPACITY else None
 
     def _override_holds(self) -> Proposal | None:
         """Propose giving the resources of a recovering gang to a gang that could have preempted it while it ran.
@@ -400,8 +410,8 @@ class Cycle:
             if is_postponed or candidate.lane.kind.shape in self._refused_shapes:
                 continue  # A postponed gang may yet find other victims, which would spare the holds.
             self._ahead.overridden = overridden
-            with self._without_expiring_nodes(candidate):
-                proposal = self._try_admit(candidate)[0] or self._preempt_beside_holds(candidate)
+            with self._usable_nodes_only(candidate):
+                proposal = self._try_admit(candidate) or self._preempt_for_hold_override(candidate)
             self._ahead.overridden = []
             if proposal is not None:
                 places = proposal.places if proposal.reservation is None else proposal.reservation.places
@@ -410,7 +420,7 @@ class Cycle:
                 return proposal
         return None
 
-    def _preempt_beside_holds(self, candidate: Candidate) -> Proposal | None:
+    def _preempt_for_hold_override(self, candidate: Candidate) -> Proposal | None:
         """Propose preempting running attempts for a gang that cannot start even on the held resources that it may take.
 
         `_override_holds` calls this after it has chosen the recovery holds that the gang may take resources from. The
@@ -438,8 +448,8 @@ class Cycle:
             if candidate is None or is_outranked(state, lane, self._task_of(candidate)[0].row.priority):
                 release_hold(state, lane)
                 continue
-            with self._without_expiring_nodes(candidate):
-                proposal = self._try_admit(candidate)[0]
+            with self._usable_nodes_only(candidate):
+                proposal = self._try_admit(candidate)
             if proposal is not None:
                 return proposal
         return None
@@ -450,19 +460,13 @@ class Cycle:
         This is the fallback for when the best placement would conflict with another gang's reservation. Only other
         preemptions can prevent the start. If a hold could, the victims would have been stopped for nothing.
         """
-        state = self._state
         lane = candidate.lane
         workflow, name = self._task_of(candidate)
-        places = reserved_places(state, reservation)
+        places = reserved_places(self._state, reservation)
         if places is None or lane.kind.shape.gang.topology_with:  # The task named in `with` may have moved.
             return None
-        ahead = [other for other in self._ahead.reservations(candidate) if other.victims]
-        if conflicts(state, ahead, places, reservation.ask):
-            return None
-        requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
-        if check_quota(workflow.tenant, requested) is not None:
-            return None
-        if reserved_quota_block(state, ahead, workflow.tenant, requested) is not None:
+        ahead = self._ahead.reservations(candidate)
+        if not fits_beside_preemptions(self._state, ahead, workflow.tenant, places, reservation.ask):
             return None
         return Proposal(_next_attempt_id(workflow, name, candidate), places, lane)
 
@@ -474,8 +478,8 @@ class Cycle:
         self._skipped_shapes.add(proposal.lane.kind.shape)
         self._refused_shapes.add(proposal.lane.kind.shape)
 
-    def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
-        """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue.
+    def _schedule(self, candidate: Candidate) -> Proposal | None:
+        """Propose a start or a preemption for the next gang in the queue, or return None if it must wait.
 
         A retry may be moved to other hardware (see `retry_placement`). A gang that cannot start may preempt or reserve
         nodes instead (see `_handle_blocked`).
@@ -483,16 +487,16 @@ class Cycle:
         state = self._state
         is_retry = candidate.entry[ENTRY_ATTEMPT] > 0 or item_of(state, candidate).avoided is not None
         may_exclude_nodes = is_retry or len(state.capacity.expiring) > 0
-        with self._without_expiring_nodes(candidate) if may_exclude_nodes else ANYWHERE:  # `ANYWHERE` does nothing.
-            proposal, block, lacks_capacity = self._try_admit(candidate)
-            if proposal is None:
-                return self._handle_blocked(candidate, block, lacks_capacity)
+        with self._usable_nodes_only(candidate) if may_exclude_nodes else ANYWHERE:  # `ANYWHERE` does nothing.
+            result = self._admit_or_explain(candidate)
+            if not isinstance(result, Proposal):
+                return self._handle_blocked(candidate, result)
             if is_retry:
-                proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
-            return proposal, True
+                return move_retry(state, result, self._ahead.reservations(candidate))
+            return result
 
     @contextmanager
-    def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
+    def _usable_nodes_only(self, candidate: Candidate) -> Iterator[None]:
         """Temporarily exclude the nodes that would expire before this gang finishes, and hardware that a retry avoids.
 
         Also set aside the recovery holds that the gang must respect, unless all of them are set aside already.
@@ -517,14 +521,16 @@ class Cycle:
             yield
         self._has_excluded_nodes = False
 
-    def _try_admit(
-        self, candidate: Candidate, max_replicas: int = 0
-    ) -> tuple[Proposal | None, QuotaBlock | None, bool]:
-        """Try to find resources for a gang, with as many replicas as possible up to `max_replicas` (0 means no limit).
+    def _try_admit(self, candidate: Candidate, max_replicas: int = 0) -> Proposal | None:
+        """Propose starting a gang with up to `max_replicas` (0 means no limit), or return None if it cannot start."""
+        result = self._admit_or_explain(candidate, max_replicas)
+        return result if isinstance(result, Proposal) else None
 
-        Return (proposal, blocking quota, whether capacity is lacking). If there is no proposal, the other two values
-        say why the gang cannot start even at its smallest size. The result (None, None, False) means that the gang fits
-        but would delay another gang's reservation.
+    def _admit_or_explain(self, candidate: Candidate, max_replicas: int = 0) -> Proposal | QuotaBlock | str:
+        """Propose starting a gang with as many replicas as possible, up to `max_replicas` (0 means no limit).
+
+        If no size can start, return what stopped the smallest size, which is tried last: the blocking quota,
+        `_NO_CAPACITY`, or `_HELD_BACK` if the gang fits but would delay another gang's reservation.
 
         If even the smallest size does not fit, mark the shape as blocked until capacity is released. Mark only the lane
         if the search left out GPU models or nodes that other gangs of the shape could use.
@@ -560,8 +566,10 @@ class Cycle:
                 if block is not None and block.resource.startswith(MODEL_PREFIX):
                     places, block = self._try_other_models(candidate, size, models, block)
                 if block is None and places is not None:
-                    return Proposal(_next_attempt_id(workflow, name, candidate), places, lane), None, False
-        return None, block, lacks_capacity
+                    return Proposal(_next_attempt_id(workflow, name, candidate), places, lane)
+        if block is not None:
+            return block
+        return _NO_CAPACITY if lacks_capacity else _HELD_BACK
 
     def _try_other_models(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None, block: QuotaBlock
@@ -647,23 +655,29 @@ class Cycle:
 
     # ---------------------------------------------------------------------------------------------------- Blocked gangs
 
-    def _handle_blocked(
-        self, candidate: Candidate, block: QuotaBlock | None, lacks_capacity: bool
-    ) -> tuple[Proposal | None, bool]:
-        """Record why a gang cannot start, and then try to preempt or reserve nodes for it.
+    def _handle_blocked(self, candidate: Candidate, reason: QuotaBlock | str) -> Proposal | None:
+        """Skip a gang that cannot start, and return a proposal to preempt for it, if there is one.
 
-        `block` is the quota that blocks the gang, if any. If there is none and `lacks_capacity` is False, the gang fits
-        but would delay a reservation.
-
-        Return the preemption proposal, if any, and whether the cycle should continue.
+        `reason` is the blocking quota, `_NO_CAPACITY` or `_HELD_BACK`. A gang that is only held back does not preempt.
+        A gang that lacks capacity and does not preempt may reserve nodes instead.
         """
+        if isinstance(reason, QuotaBlock):
+            if not close(self._state, candidate.lane, reason):  # `close` skips the similar gangs under the same quota.
+                self._candidates.drop()  # All projects share one lane, so the items behind this gang wait too.
+            return self._try_preempt(candidate, reason)
+        self._skip_similar_gangs(candidate)
+        if reason == _HELD_BACK:
+            return None
+        proposal = self._try_preempt(candidate, block=None)
+        if proposal is None and self._state.policy.backfill:
+            self._reserve(candidate)
+        return proposal
+
+    def _skip_similar_gangs(self, candidate: Candidate) -> None:
+        """Make the cycle skip the gangs that, like this one, do not fit or would delay a reservation."""
         state = self._state
         shape = candidate.lane.kind.shape
-        workflow, name = self._task_of(candidate)
-        if block is not None:
-            if not close(state, candidate.lane, block):  # `close` skips the similar gangs under the same quota.
-                self._heads.drop()  # All projects share one lane, so the items behind this gang wait too.
-        elif shape.blocked_at == state.capacity.version:  # No gang with this request fits.
+        if shape.blocked_at == state.capacity.version:  # No gang with this request fits.
             self._skipped_shapes.add(shape)
         elif candidate.lane.blocked_at != state.capacity.version:  # The gang fits, but is held back.
             if self._has_proposed:
@@ -671,16 +685,9 @@ class Cycle:
             else:
                 candidate.lane.kind.held_at = (state.capacity.version, state.ready_queue.stamp)
             self._has_held_back = True
-            self._heads.drop()  # Skip similar gangs for the rest of the cycle.
-        if block is not None or lacks_capacity:
-            proposal = self._try_preempt(candidate, workflow, name, block)
-            if proposal is not None:
-                return proposal, True
-        if block is None and lacks_capacity and state.policy.backfill:
-            self._reserve(candidate, workflow, name)
-        return None, state.policy.backfill  # Without backfill, no gang may overtake this one.
+            self._candidates.drop()  # Skip similar gangs for the rest of the cycle.
 
-    def _reserve(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> None:
+    def _reserve(self, candidate: Candidate) -> None:
         """Find or create the reservation for a gang that does not fit, and enforce it for the rest of the cycle.
 
         The reservation carries over to later cycles while the gang stays near the front of the queue.
@@ -689,7 +696,7 @@ class Cycle:
         shape = candidate.lane.kind.shape
         reservation = state.reservations.get(shape)
         if reservation is None and wants_reservation(state, shape) and self._ensure_reservation_slot(shape):
-            reservation = self._forecast(candidate, workflow, name)
+            reservation = self._forecast(candidate)
             if reservation is not None:
                 state.reservations[shape] = reservation
                 state.ready_queue.stamp += 1
@@ -697,13 +704,14 @@ class Cycle:
             self._enforced[shape] = reservation
             self._placement_cache.clear()
 
-    def _forecast(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Reservation | None:
+    def _forecast(self, candidate: Candidate) -> Reservation | None:
         """Predict where and when the gang can start without preemption. Return None if it can never fit.
 
         If the search fails although it could use every node, mark the shape as infeasible until the nodes change.
         """
         state = self._state
         shape = candidate.lane.kind.shape
+        workflow, name = self._task_of(candidate)
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT  # The search may visit every allocation.
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         models = allowed_models(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
@@ -730,9 +738,7 @@ class Cycle:
             self.needs_rerun = True
         return has_free_slot(state, shape)
 
-    def _try_preempt(
-        self, candidate: Candidate, workflow: LiveWorkflow, name: str, block: QuotaBlock | None
-    ) -> Proposal | None:
+    def _try_preempt(self, candidate: Candidate, block: QuotaBlock | None) -> Proposal | None:
         """Propose a preemption if the gang is entitled to the resources and would otherwise wait too long.
 
         While the victims are stopping, the gang holds a reservation and cannot preempt again (invariant L7).
@@ -746,33 +752,19 @@ class Cycle:
         state = self._state
         lane = candidate.lane
         shape = lane.kind.shape
-        forecast = state.reservations.get(shape)
         preemptor, wait_until_ms = next_preemptor(state, candidate, self._now_ms)
         if preemptor is None:
-            self._search_budget.check_again(lane, workflow, wait_until_ms)
+            self._search_budget.check_again(lane, self._task_of(candidate)[0], wait_until_ms)
             return None
-        is_parallel = preemptor is not candidate
-        candidate = preemptor
-        workflow, name = self._task_of(candidate)
+        workflow, name = self._task_of(preemptor)
         if not self._search_budget.begin(lane, workflow, self._now_ms):
             return None  # The gang may not preempt, a search would be pointless, or the budget is used up.
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
-        deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
-        if deadline_ms > self._now_ms and (block is not None or is_parallel):
-            wait_until_ms = defer_preemption_until_ms(
-                state, shape, workflow.tenant, domains, block, self._now_ms, deadline_ms
-            )
-        elif deadline_ms > self._now_ms:
-            forecast = forecast or self._forecast(candidate, workflow, name)
-            if forecast is None:
-                return None
-            wait_until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
-        if wait_until_ms:
-            self._search_budget.wait(lane, workflow, wait_until_ms)
+        if self._defer_preemption(preemptor, domains, block, is_parallel=preemptor is not candidate):
             return None
         with quota_set_aside(state, self._ahead.recovery_holds(lane)):
-            reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
+            reservation, yields_to = plan_preemption(state, preemptor, domains, block, self._now_ms)
         if reservation is None:
             self._search_budget.record_no_victims(
                 lane,
@@ -789,7 +781,34 @@ class Cycle:
         self._enforced[reservation.key or shape] = reservation
         if lane.count > 1:  # The lane's other gangs may need to preempt too, in a later cycle.
             self._search_budget.check_again(lane, workflow, self._now_ms + 1)
-        return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
+        return Proposal(_next_attempt_id(workflow, name, preemptor), (), lane, reservation)
+
+    def _defer_preemption(
+        self, candidate: Candidate, domains: frozenset[str], block: QuotaBlock | None, *, is_parallel: bool
+    ) -> bool:
+        """Return whether a gang should wait instead of preempting, and record until when it waits.
+
+        Until its `patience_ms` ends, it waits if running attempts should free enough resources in time, or if it could
+        not fit anyway. `domains` are the racks or zones that it must run in, if any. `is_parallel` means that a gang
+        ahead of it in its lane is already preempting.
+        """
+        state = self._state
+        shape = candidate.lane.kind.shape
+        workflow, _ = self._task_of(candidate)
+        now_ms = self._now_ms
+        deadline_ms = patience_deadline_ms(state, candidate.lane, candidate.entry, now_ms)
+        if deadline_ms <= now_ms:
+            return False
+        if block is not None or is_parallel:
+            until_ms = defer_preemption_until_ms(state, shape, workflow.tenant, domains, block, now_ms, deadline_ms)
+        else:
+            forecast = state.reservations.get(shape) or self._forecast(candidate)
+            if forecast is None:
+                return True
+            until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
+        if until_ms:
+            self._search_budget.wait(candidate.lane, workflow, until_ms)
+        return until_ms != 0
 
 
 def _next_attempt_id(workflow: LiveWorkflow, name: str, candidate: Candidate) -> AttemptId:
