@@ -25,7 +25,7 @@ common ancestor. `shape` is a gang's resource request, and a *lane* is one proje
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import takewhile
 
 from ffd.core._queue.groups import (
@@ -40,7 +40,7 @@ from ffd.core._queue.groups import (
     Shape,
 )
 from ffd.core._quota.admission import QuotaBlock, exceeded_limit
-from ffd.core._quota.guarantee import FULL, NONE, claims_of, common_ancestor, guarantee_below
+from ffd.core._quota.guarantee import FULL, NONE, Claims, claims_of, common_ancestor, guarantee_below
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import MODEL_PREFIX, Amounts, amounts, amounts_on
 from ffd.core._role_request import RoleRequest
@@ -93,30 +93,54 @@ def choose_victims(
     shape = candidate.lane.kind.shape
     solutions: list[Solution] = []
     candidates = _release_candidates(state, shape, live.tenant)
-    # Other projects cannot help with the project's own quota, unless the gang can switch to another GPU model.
-    # `is_pool` means that the quota belongs to an ancestor of the project.
-    is_local = block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
+    is_local = _is_blocked_within_project(block)
     staying = stopping_to_recover(state)  # These attempts free nothing, because their retries keep the nodes.
     for models in _model_groups(state, shape, live.tenant, domains):
         with SimulatedEviction(state, shape, live.tenant, domains, models, staying) as simulation:
             if simulation.fits() is not None:
                 return None  # The attempts that are already stopping will free enough resources.
             victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
-            solution = _search_uncovered_first(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])
+            solution = _search_unguaranteed_first(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])
             if solution is not None:
                 solutions.append(solution)
     if not solutions:
         return None
-    chosen, places = min(solutions, key=cost_of)
+    cheapest = min(solutions, key=cost_of)
+    return _reservation_for(state, candidate, cheapest, staying, now_ms, needs_quota=block is not None)
+
+
+def _is_blocked_within_project(block: QuotaBlock | None) -> bool:
+    """Return whether the quota `block` is the project's own, so that preempting other projects cannot help.
+
+    A quota for one GPU model does not count, because the gang could switch to another model.
+    """
+    return block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
+
+
+def _reservation_for(
+    state: State,
+    candidate: Candidate,
+    solution: Solution,
+    staying: Container[AttemptId],
+    now_ms: int,
+    *,
+    needs_quota: bool,
+) -> Reservation:
+    """Build the reservation that keeps a solution's placement for the pending gang while its victims stop.
+
+    The gang waits for its victims and for the attempts that are already stopping on its nodes, or on any node if it
+    `needs_quota`. It does not wait for the attempts in `staying`, whose retries keep their nodes. The planned start is
+    the end of the longest grace period.
+    """
+    chosen, places = solution
     rule_by_victim = {attempt: rule for rule, _, _, _, attempt in chosen}
     victim_ids = tuple(sorted(rule_by_victim))
-    stopping = _stopping_attempts(state, places, is_quota=block is not None)
-    # The gang can start when all of these attempts have ended.
+    stopping = _stopping_attempts(state, places, needs_quota=needs_quota)
     counts_on = (*victim_ids, *(attempt for attempt in stopping if attempt not in staying))
     start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
     return Reservation(
         entry=candidate.entry,
-        ask=shape.ask,
+        ask=candidate.lane.kind.shape.ask,
         start_at_ms=start_at_ms,
         places=places,
         counts_on=counts_on,
@@ -127,27 +151,30 @@ def choose_victims(
     )
 
 
-def _search_uncovered_first(
+def _search_unguaranteed_first(
     simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int
 ) -> Solution | None:
-    """Search for a solution among the borrowers that have no guarantee, and then, if that fails, among all `victims`.
+    """Return a solution among `victims`, preferring one that stops only borrowers without a guarantee, or None.
 
+    If some borrowers have a guarantee, search the other borrowers first. Search all `victims` if that finds nothing.
     The order avoids a second preemption. A victim with a partial guarantee would restart by reclaiming from a gang
     without a guarantee, so two gangs would lose their work.
     """
     borrowers = [victim for victim in victims if victim[0] == LENT]
-    uncovered: list[Victim] = []
-    for victim in borrowers:
-        _, _, _, _, attempt = victim
-        live, _, _, usage = simulation.allocation_of(attempt)
-        ancestor = common_ancestor(simulation.tenant, live.tenant)
-        if guarantee_below(ancestor, live.tenant, usage) == NONE:
-            uncovered.append(victim)
-    if len(uncovered) < len(borrowers):
-        solution = _search(simulation, uncovered, runs_count=runs_count)
+    unguaranteed = [victim for victim in borrowers if _guarantee_of(simulation, victim) == NONE]
+    if len(unguaranteed) < len(borrowers):
+        solution = _search(simulation, unguaranteed, runs_count=runs_count)
         if solution is not None:
             return solution
     return _search(simulation, victims, runs_count=runs_count)
+
+
+def _guarantee_of(simulation: SimulatedEviction, victim: Victim) -> int:
+    """Return a victim's guarantee under the ancestor that it has in common with the preempting gang."""
+    _, _, _, _, attempt = victim
+    live, _, _, usage = simulation.allocation_of(attempt)
+    ancestor = common_ancestor(simulation.tenant, live.tenant)
+    return guarantee_below(ancestor, live.tenant, usage)
 
 
 def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int) -> Solution | None:
@@ -155,6 +182,7 @@ def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count:
 
     Stopping a large victim can leave its tenant so far below its quota that the tenant could reclaim from the
     preempting gang in turn. In that case, search again without that tenant's victims that have as many GPUs or more.
+    Give up after `_MAX_SEARCHES` searches, or if a solution is unacceptable and no victim is to blame.
     """
     for _ in range(_MAX_SEARCHES):
         if not victims or not may_free_enough(simulation, victims):
@@ -165,15 +193,20 @@ def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count:
         culprit = _first_unsafe_victim(simulation, solution)
         if culprit is None:
             return None
-        owner, _, _, usage = simulation.allocation_of(culprit)
-        remaining: list[Victim] = []
-        for victim in victims:
-            _, _, _, _, attempt = victim
-            live, _, _, victim_usage = simulation.allocation_of(attempt)
-            if live.tenant is not owner.tenant or victim_usage.get("gpus", 0) < usage.get("gpus", 0):
-                remaining.append(victim)
-        victims = remaining
+        victims = _without_large_victims(simulation, victims, culprit)
     return None
+
+
+def _without_large_victims(simulation: SimulatedEviction, victims: list[Victim], culprit: AttemptId) -> list[Victim]:
+    """Return `victims` without the attempts that have the same tenant as `culprit` and at least as many GPUs."""
+    culprit_workflow, _, _, culprit_usage = simulation.allocation_of(culprit)
+    remaining: list[Victim] = []
+    for victim in victims:
+        _, _, _, _, attempt = victim
+        workflow, _, _, usage = simulation.allocation_of(attempt)
+        if workflow.tenant is not culprit_workflow.tenant or usage.get("gpus", 0) < culprit_usage.get("gpus", 0):
+            remaining.append(victim)
+    return remaining
 
 
 def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> AttemptId | None:
@@ -206,25 +239,46 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     if not models:
         return [None]
     if type(shape.ask) is RoleRequest:
-        # The gang's roles have different requests, so search each way to give every role one model.
-        scopes = Scopes(state.capacity, shape.ask, shape.gang, domains, None, ANY_MIXING, is_future=True)
-        assignments, may_role_mix_models = scopes.model_limits()
-        combinations: list[Models] = list(assignments[:_MAX_MODEL_COMBINATIONS])
-        if may_role_mix_models:
-            combinations.append(models)
-        return combinations
+        return _model_groups_for_roles(state, shape, domains, models)
+    return _model_groups_for_equal_replicas(state, shape, tenant, domains, models)
+
+
+def _model_groups_for_roles(
+    state: State, shape: Shape, domains: frozenset[str], models: tuple[str, ...]
+) -> list[Models]:
+    """List the GPU models of each victim search, for a gang whose roles have different requests.
+
+    There is one search for each way to give every role one model, up to a limit. If a role may mix models, a last
+    search covers all `models`.
+    """
+    scopes = Scopes(state.capacity, shape.ask, shape.gang, domains, None, ANY_MIXING, is_future=True)
+    assignments, may_role_mix_models = scopes.model_limits()
+    combinations: list[Models] = list(assignments[:_MAX_MODEL_COMBINATIONS])
+    if may_role_mix_models:
+        combinations.append(models)
+    return combinations
+
+
+def _model_groups_for_equal_replicas(
+    state: State, shape: Shape, tenant: Tenant, domains: frozenset[str], models: tuple[str, ...]
+) -> list[Models]:
+    """List the GPU models of each victim search, for a gang whose replicas all have the same request.
+
+    There is one search for each of the `models` that the gang could use, given the nodes and its tenant's limits. If
+    the gang may mix models, a last search covers all `models`.
+    """
     size = shape.sizes()[-1]  # the fewest replicas that the gang accepts
     groups = fit_index_of(state.capacity).groups
     gpus = amounts(shape.ask, size)["gpus"]
-    possible = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
-    if shape.gang.roles and is_placed_by_role(state.capacity, shape.ask, shape.gang, domains, possible):
-        return [*((model,) for model in possible), models]
+    within_limits = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
+    if shape.gang.roles and is_placed_by_role(state.capacity, shape.ask, shape.gang, domains, within_limits):
+        return [*((model,) for model in within_limits), models]
     # Each choice is a set of nodes on which the whole gang could run.
-    choices = model_choices(state.capacity, shape.ask, shape.gang, size, domains, possible)
-    by_choice = [groups.models_in(choice) for choice in choices]
+    choices = model_choices(state.capacity, shape.ask, shape.gang, size, domains, within_limits)
+    models_by_choice = [groups.models_in(choice) for choice in choices]
     # Skip the models that are in no choice, for example because they have too few GPUs.
-    separate: list[Models] = [(model,) for model in models if any(model in each for each in by_choice)]
-    may_mix_models = size > 1 and any(len(each) > 1 for each in by_choice)
+    separate: list[Models] = [(model,) for model in models if any(model in each for each in models_by_choice)]
+    may_mix_models = size > 1 and any(len(each) > 1 for each in models_by_choice)
     if may_mix_models:
         return [*separate, models]
     return separate
@@ -236,8 +290,7 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
     `runs_count` is how often the preempting gang has run before. These rules prevent loops:
 
     * No pending gang may be entitled to reclaim from the gang once it has started.
-    * No victim may be left with a stronger guarantee than the gang. Such a victim could reclaim from the gang, or from
-      a third gang that then preempts it. Preemption by priority or reclaim is exempt if the gang has not run before.
+    * No victim may be able to preempt in return (see `_could_victim_preempt_back`).
     * The gang stops preempting by fair share after `MAX_FAIR_SHARE_RUNS` runs.
     """
     state = simulation.state
@@ -256,31 +309,45 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
         if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
             return False
         usage = amounts_on(ask, len(places), models)
-        # Compare the started gang's guarantees with those that each victim would have when it is queued again.
         preemptor_claims = claims_of(tenant, usage)
-        state.tenancy.charge(tenant, usage)
-        for rule, _, _, _, attempt in victims:
-            could_loop = rule in (FAIR_SHARE, RECOVERY) or runs_count > 0
-            if could_loop:
-                workflow, _, _, released = simulation.allocation_of(attempt)
-                claims = claims_of(workflow.tenant, released)
-                if rule == LENT:
-                    levels = [common_ancestor(tenant, workflow.tenant)]
-                else:
-                    levels = list(claims)
-                if any(claims.get(level, NONE) > preemptor_claims.get(level, NONE) for level in levels):
-                    return False
+        state.tenancy.charge(tenant, usage)  # Simulate the gang's start.
+        for victim in victims:
+            if _could_victim_preempt_back(simulation, victim, preemptor_claims, runs_count=runs_count):
+                return False
         return True
 
 
-def _stopping_attempts(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Iterator[AttemptId]:
+def _could_victim_preempt_back(
+    simulation: SimulatedEviction, victim: Victim, preemptor_claims: Claims, *, runs_count: int
+) -> bool:
+    """Return whether a victim, once queued again, would have a stronger guarantee than the gang that preempted it.
+
+    Such a victim could reclaim from the gang, or from a third gang that then preempts it. This risk is accepted, and
+    the result is False, if a gang that has never run preempts by priority or by reclaim.
+
+    In `simulation`, the victims must have ended and the gang must have started.
+    """
+    rule, _, _, _, attempt = victim
+    could_loop = rule in (FAIR_SHARE, RECOVERY) or runs_count > 0
+    if not could_loop:
+        return False
+    workflow, _, _, usage = simulation.allocation_of(attempt)
+    victim_claims = claims_of(workflow.tenant, usage)
+    if rule == LENT:
+        ancestors = [common_ancestor(simulation.tenant, workflow.tenant)]
+    else:
+        ancestors = list(victim_claims)
+    return any(victim_claims.get(ancestor, NONE) > preemptor_claims.get(ancestor, NONE) for ancestor in ancestors)
+
+
+def _stopping_attempts(state: State, places: tuple[Place, ...], *, needs_quota: bool) -> Iterator[AttemptId]:
     """Yield the attempts that are already stopping and whose resources the pending gang may need.
 
     If the gang is waiting for quota, yield all stopping attempts. Otherwise yield only those on the nodes in `places`.
     """
     nodes = {place.node for place in places}  # membership tests only
     for attempt in state.allocations.stopping:
-        if is_quota or any(place.node in nodes for place in allocation_of(state, attempt)[0]):
+        if needs_quota or any(place.node in nodes for place in allocation_of(state, attempt)[0]):
             yield attempt
 
 
@@ -331,14 +398,22 @@ def may_preempt_other_projects(state: State, shape: Shape, tenant: Tenant) -> bo
 
 def _has_borrower(state: State, parent: Tenant) -> bool:
     """Check cheaply whether work below `parent` may be using a resource for which other tenants have nominal quota."""
-    allocations = state.allocations
-    queue = state.ready_queue
-    if allocations.of(parent.path):
+    if state.allocations.of(parent.path):
         return True  # Work submitted to `parent` itself is outside all of its children's quotas.
     if not parent.lent:
         return False  # No child uses more than its nominal quota.
-    # `queue.borrowers` caches the answers until the allocations or the tenant settings change.
-    versions = allocations.version, state.tenancy.rules_count
+    _clear_outdated_borrower_cache(state)
+    queue = state.ready_queue
+    if parent not in queue.borrowers:
+        has_borrower = _has_borrowing_child(state, parent)
+        queue.borrowers[parent] = has_borrower
+    return queue.borrowers[parent]
+
+
+def _clear_outdated_borrower_cache(state: State) -> None:
+    """Clear the cached results of `_has_borrower` if the allocations or tenant settings changed, or in a dry run."""
+    queue = state.ready_queue
+    versions = state.allocations.version, state.tenancy.rules_count
     is_dry_run = queue.journal.is_open
     if is_dry_run:  # Its results must not be reused.
         queue.borrowers = {}
@@ -346,18 +421,20 @@ def _has_borrower(state: State, parent: Tenant) -> bool:
     elif queue.borrowers_at != versions:
         queue.borrowers = {}
         queue.borrowers_at = versions
-    if parent not in queue.borrowers:
-        # `lent` includes all usage of a child without quotas, even if the quotas of its own children cover it.
-        has_borrower = False
-        for child in parent.children.values():
-            if child.row.quotas:
-                has_borrower = any(child.above_nominal(name) for name in parent.lent)
-            else:
-                has_borrower = _has_borrower(state, child)
-            if has_borrower:
-                break
-        queue.borrowers[parent] = has_borrower
-    return queue.borrowers[parent]
+
+
+def _has_borrowing_child(state: State, parent: Tenant) -> bool:
+    """Return whether a child of `parent` uses more than its nominal quota of a resource that `parent` lends out.
+
+    For a child without quotas, look for a borrower below it, because its own children's quotas may cover its usage.
+    """
+    for child in parent.children.values():
+        if child.row.quotas:
+            if any(child.above_nominal(resource) for resource in parent.lent):
+                return True
+        elif _has_borrower(state, child):
+            return True
+    return False
 
 
 def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
@@ -420,19 +497,26 @@ def defer_preemption_until_ms(
     A nonempty `domains` restricts the gang to those topology domains, such as racks. `block` is not used.
     """
     candidates = _release_candidates(state, shape, tenant)
-    allocations = state.allocations
-    latest_ms = now_ms + state.policy.patience_ms if deadline_ms is None else deadline_ms
-    ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
-    end_times: dict[AttemptId, int] = {}
-    for at_ms, _, attempt in takewhile(lambda end: end[0] <= latest_ms, ends):
-        if attempt in allocations and attempt not in allocations.stopping and candidates.includes(attempt):
-            end_times.setdefault(attempt, at_ms)
+    if deadline_ms is None:
+        deadline_ms = now_ms + state.policy.patience_ms
+    end_times = _expected_ends(state, candidates, now_ms, deadline_ms)
     if not end_times:
         return 0
     with SimulatedEviction(state, shape, tenant, domains) as simulation:
         if simulation.fits_without(end_times) is None:
             return 0
     return min(end_times.values())
+
+
+def _expected_ends(state: State, candidates: ReleaseCandidates, now_ms: int, deadline_ms: int) -> dict[AttemptId, int]:
+    """Return the expected end time of each of the `candidates` that should end by the deadline and is not stopping."""
+    allocations = state.allocations
+    ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
+    end_times: dict[AttemptId, int] = {}
+    for at_ms, _, attempt in takewhile(lambda end: end[0] <= deadline_ms, ends):
+        if attempt in allocations and attempt not in allocations.stopping and candidates.includes(attempt):
+            end_times.setdefault(attempt, at_ms)
+    return end_times
 
 
 # ---------------------------------------------------------------------------------------------------- Stopping a victim
@@ -451,6 +535,8 @@ def grace_ms(state: State, attempt: AttemptId) -> int:
 
 def record_preemption(state: State, preemptor: AttemptId, victim: AttemptId, rule: int) -> Cause:
     """Remember for `ffd why` which gang a victim is stopped for, and return the cause to store with the victim.
+
+    `rule` is what allows the preemption: `LENT`, `RECOVERY` or `FAIR_SHARE`. Any other value means priority.
 
     Everyone who may read the victim's project sees the cause, so it names no other project (invariant S23).
     """
@@ -495,20 +581,28 @@ def is_safe_from_reclaim(
     if not state.tenancy.has_quotas:
         return True
     claims = claims_of(tenant, amounts_on(ask, replicas, models))
-    # Under each ancestor, the rivals are the children with pending gangs, except the child that contains `tenant`.
     own_side = tenant
     for ancestor in tenant.chain():
         guarantee = claims.get(ancestor, NONE)
-        if guarantee < FULL:
-            for branch in state.ready_queue.branches.get(ancestor.path, {}).values():
-                request = branch.kind.shape.ask
-                if request.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, request):
-                    continue  # Stopping a gang without GPUs would not help these gangs.
-                for rival in branch.children.values():
-                    if rival.tenant is not own_side and _has_stronger_claim(state, rival, ancestor, guarantee):
-                        return False
+        if guarantee < FULL and _has_stronger_rival(state, ancestor, own_side, ask, guarantee):
+            return False
         own_side = ancestor
     return True
+
+
+def _has_stronger_rival(state: State, ancestor: Tenant, own_side: Tenant, ask: Resources, guarantee: int) -> bool:
+    """Return whether a pending gang under another child of `ancestor` could reclaim from a gang under `own_side`.
+
+    `own_side` is the child to leave out. Its gang has the resource request `ask`, and `guarantee` under `ancestor`.
+    """
+    for branch in state.ready_queue.branches.get(ancestor.path, {}).values():
+        request = branch.kind.shape.ask
+        if request.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, request):
+            continue  # Stopping a gang without GPUs would not help these gangs.
+        for rival in branch.children.values():
+            if rival.tenant is not own_side and _has_stronger_claim(state, rival, ancestor, guarantee):
+                return True
+    return False
 
 
 def _has_stronger_claim(state: State, branch: Branch, ancestor: Tenant, guarantee: int) -> bool:

@@ -15,7 +15,7 @@ which take turns. Neither can use up the other's searches, so every postponed la
 A lane is *postponed* if it needed a search when none was left. A *check* examines a lane after the cycle has gone
 through the queue, and may lead to a search. `lane` and `live` are the queue and the workflow of the pending gang.
 
-`shape` is the gang's resource request. A dry run (`_uses_cache` is False) ignores the cache and the rate limits.
+`shape` is the gang's resource request. A dry run ignores the cache and the rate limits.
 """
 
 from __future__ import annotations
@@ -48,8 +48,7 @@ class VictimSearchBudget:
         self.left_count = MAX_SEARCHES_PER_CYCLE if state.policy.preempt != "off" else 0
         self.failed = FailedVictimSearches(state)
         self._state = state
-        is_dry_run = state.ready_queue.journal.is_open
-        self._uses_cache = not is_dry_run
+        self._is_dry_run = state.ready_queue.journal.is_open
         self._rate = state.ready_queue.front_search_rate
         self._was_rate_limited = False
         self._checks_count = 0
@@ -59,44 +58,50 @@ class VictimSearchBudget:
     def begin(self, lane: Lane, live: LiveWorkflow, now_ms: int) -> bool:
         """Return whether to search for preemption victims now, for a gang of the workflow `live` in the queue `lane`.
 
-        If so, deduct one search from the budget.
-
-        Return False if a similar search has failed, has run in this cycle or is deferred, or if the gang may not
-        preempt. If only the budget is lacking, also record the lane as postponed. This call starts the lane's
-        `patience_ms` period when its gang may preempt, and resets it otherwise, unless a later check is scheduled.
+        If so, deduct one search from the budget. Return False if preemption is off, the search would be redundant, the
+        gang may not preempt, or no search is left. In the last case, record the lane as postponed.
         """
-        state = self._state
+        if self._state.policy.preempt == "off":
+            return False
         shape = lane.kind.shape
-        search_key = (live.tenant, shape, live.row.priority)
-        cache_key = (live.tenant.path, live.row.priority)
-        versions = self._versions()
-        if state.policy.preempt == "off":
-            return False
         self._postponed.pop(lane, None)
-        if self._uses_cache and self._has_failed(lane, live):
-            self.failed.add(*search_key)
+        if not self._is_dry_run and self._is_known_to_fail(lane, live):
+            self.failed.add(live.tenant, shape, live.row.priority)
             return False
-        if search_key in self._searched:
+        if self._is_searched_or_deferred(shape, live, now_ms):
             return False
-        if self._uses_cache and shape.is_search_deferred(cache_key, versions, now_ms):
-            return False
-        if not may_preempt(state, shape, live):
-            if self._uses_cache and not state.ready_queue.preemption_deferred.get(lane):
-                lane.entitled_at_ms = NEVER
-            self._cache_failure(shape, live, is_without_room=False)
+        if not may_preempt(self._state, shape, live):
+            self._record_not_entitled(lane, live)
             return False
         self.note_entitled(lane, now_ms)
         if not self._has_search_left():
             self._postponed[lane] = None
             return False
-        self._searched[search_key] = None
-        self.left_count -= 1
-        if self._uses_cache:
-            self._rate.charge(now_ms)
-            lane.has_preempted = False
+        self._deduct_search(lane, live, now_ms)
         return True
 
-    def _has_failed(self, lane: Lane, live: LiveWorkflow) -> bool:
+    def _is_searched_or_deferred(self, shape: Shape, live: LiveWorkflow, now_ms: int) -> bool:
+        """Return whether the search for this tenant, request and priority has run in this cycle or is not due yet."""
+        priority = live.row.priority
+        if (live.tenant, shape, priority) in self._searched:
+            return True
+        return not self._is_dry_run and shape.is_search_deferred((live.tenant.path, priority), self._versions(), now_ms)
+
+    def _record_not_entitled(self, lane: Lane, live: LiveWorkflow) -> None:
+        """Record that a gang may not preempt. Reset its `patience_ms` period, unless a later check is scheduled."""
+        if not self._is_dry_run and not self._state.ready_queue.preemption_deferred.get(lane):
+            lane.entitled_at_ms = NEVER
+        self._remember_no_victims(lane.kind.shape, live, has_searched=False)
+
+    def _deduct_search(self, lane: Lane, live: LiveWorkflow, now_ms: int) -> None:
+        """Count a search against the budget and the rate limit. It counts as unsuccessful until `record_success`."""
+        self._searched[live.tenant, lane.kind.shape, live.row.priority] = None
+        self.left_count -= 1
+        if not self._is_dry_run:
+            self._rate.charge(now_ms)
+            lane.has_preempted = False
+
+    def _is_known_to_fail(self, lane: Lane, live: LiveWorkflow) -> bool:
         """Return whether a search is known to fail, either for all similar gangs of the tenant or for this lane."""
         shape = lane.kind.shape
         versions = self._versions()
@@ -107,7 +112,7 @@ class VictimSearchBudget:
 
     def record_success(self, lane: Lane) -> None:
         """Record that the last search led to a preemption, so that it does not count against the rate limit."""
-        if self._uses_cache:
+        if not self._is_dry_run:
             self._rate.refund()
             lane.has_preempted = True
 
@@ -122,7 +127,7 @@ class VictimSearchBudget:
     def _has_search_left(self) -> bool:
         """Return whether the budget and the rate limit allow a search. Remember if only the rate limit forbids it."""
         is_allowed = self._rate.allows(self._state.now_ms, has_backlog=self._state.ready_queue.has_input_backlog)
-        if self.left_count and self._uses_cache and not is_allowed:
+        if self.left_count and not self._is_dry_run and not is_allowed:
             self._was_rate_limited = True
             return False
         return bool(self.left_count)
@@ -136,7 +141,7 @@ class VictimSearchBudget:
 
     def note_entitled(self, lane: Lane, now_ms: int) -> None:
         """Record when a lane's gangs first had the right to preempt, which starts their `patience_ms` period."""
-        if self._uses_cache and lane.entitled_at_ms == NEVER:
+        if not self._is_dry_run and lane.entitled_at_ms == NEVER:
             lane.entitled_at_ms = now_ms
 
     def allow_check(self) -> bool:
@@ -148,7 +153,8 @@ class VictimSearchBudget:
         Each call counts as one check, and makes the cycle's remaining searches use the rate limit for checks.
         """
         self._rate = self._state.ready_queue.check_search_rate
-        if not self._checks_count and self._state.policy.preempt != "off":
+        is_first_check = self._checks_count == 0
+        if is_first_check and self._state.policy.preempt != "off":
             self.left_count = max(self.left_count, 1)
         self._checks_count += 1
         if self._checks_count > MAX_CHECKS_PER_CYCLE:
@@ -157,13 +163,13 @@ class VictimSearchBudget:
 
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
         """Defer the gang's next victim search until `until_ms`, because it should start soon without preemption."""
-        if self._uses_cache:
+        if not self._is_dry_run:
             self._state.ready_queue.preemption_deferred[lane] = until_ms
             lane.kind.shape.defer_search((live.tenant.path, live.row.priority), until_ms, self._versions())
 
     def check_again(self, lane: Lane, live: LiveWorkflow, at_ms: int) -> None:
         """Request a preemption check for a lane at `at_ms` if its gangs may be entitled to preempt. 0 means never."""
-        if at_ms and self._uses_cache and may_preempt(self._state, lane.kind.shape, live):
+        if at_ms and not self._is_dry_run and may_preempt(self._state, lane.kind.shape, live):
             self._state.ready_queue.preemption_deferred[lane] = at_ms
 
     def record_no_victims(
@@ -178,8 +184,12 @@ class VictimSearchBudget:
     ) -> None:
         """Record that a search found no victims, and decide when to search again.
 
-        `has_yielded` means that only a reservation was in the way. `has_excluded_nodes` means that the search left out
-        nodes that a similar gang might use. In both cases, and while a hold exists, only this lane counts as failed.
+        The failure normally counts for all of the tenant's gangs with this request and priority. It counts for this
+        lane alone in these cases:
+
+        * `has_yielded`: the gang could have preempted, but would have delayed a reservation.
+        * `has_excluded_nodes`: the search left out nodes that a similar gang might use.
+        * Nodes are on hold for a starving gang.
 
         If `min_runtime_ms` still protects an attempt from preemption, search again when that protection ends. `block`
         is the quota that blocks the gang, or None if it lacks capacity.
@@ -187,7 +197,8 @@ class VictimSearchBudget:
         if has_yielded:
             self.record_yield(lane)
         unprotected_ms = next_unprotected_ms(self._state, now_ms)
-        if has_yielded or has_excluded_nodes or self._state.ready_queue.holds:
+        concerns_only_lane = has_yielded or has_excluded_nodes or bool(self._state.ready_queue.holds)
+        if concerns_only_lane:
             self.record_lane_failure(lane, live)
             self.check_again(lane, live, unprotected_ms)
         elif unprotected_ms:
@@ -197,8 +208,8 @@ class VictimSearchBudget:
 
     def record_failure(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
         """Record a failed victim search. `block` is the quota that blocks the gang, or None if it lacks capacity."""
-        self._cache_failure(lane.kind.shape, live, is_without_room=True)
-        if block is not None and self._uses_cache:
+        self._remember_no_victims(lane.kind.shape, live, has_searched=True)
+        if block is not None and not self._is_dry_run:
             self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
 
     def record_lane_failure(self, lane: Lane, live: LiveWorkflow) -> None:
@@ -207,12 +218,12 @@ class VictimSearchBudget:
         priority = live.row.priority
         self.failed.add(live.tenant, shape, priority)
         self._searched.pop((live.tenant, shape, priority), None)  # Other lanes may still search in this cycle.
-        if self._uses_cache:
+        if not self._is_dry_run:
             shape.record_failed_search((lane, priority), self._versions(), self._state.allocations.version)
 
     def record_yield(self, lane: Lane) -> None:
         """Record that only a reservation keeps a gang from preempting, so that it tries again if the queue changes."""
-        if self._uses_cache:
+        if not self._is_dry_run:
             self._state.ready_queue.preemption_yielded[lane] = self._state.ready_queue.stamp
 
     def postponed_lanes(self, news: Iterable[Lane]) -> dict[Lane, None]:
@@ -235,17 +246,17 @@ class VictimSearchBudget:
         state = self._state
         return state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
 
-    def _cache_failure(self, shape: Shape, live: LiveWorkflow, *, is_without_room: bool) -> None:
+    def _remember_no_victims(self, shape: Shape, live: LiveWorkflow, *, has_searched: bool) -> None:
         """Record that a gang has no preemption victims. For a GPU gang, cache this result for later cycles too.
 
-        `is_without_room` is True if a search ran and failed, and False if the gang was not entitled to preempt at all.
+        `has_searched` is True if a search ran and failed, and False if the gang was not entitled to preempt at all.
         """
         state = self._state
         self.failed.add(live.tenant, shape, live.row.priority)
-        if shape.ask.has_gpus and self._uses_cache:
-            depends_on_any = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=is_without_room)
+        if shape.ask.has_gpus and not self._is_dry_run:
+            cpu_tasks_matter = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=has_searched)
             # With `ANY_STAMP`, the cached failure stays valid when tasks without GPUs start or end.
-            stamp = state.allocations.version if depends_on_any else ANY_STAMP
+            stamp = state.allocations.version if cpu_tasks_matter else ANY_STAMP
             shape.record_failed_search((live.tenant.path, live.row.priority), self._versions(), stamp)
 
 
@@ -259,8 +270,8 @@ class FailedVictimSearches:
     def __init__(self, state: State) -> None:
         self._state = state
         self._preempts_by_priority = state.policy.preempt == "all"
-        self._priorities: dict[Tenant, int] = {}  # highest priority among each tenant's failed searches
-        self._claims: Claims = {}  # the strongest guarantees among the failed searches
+        self._highest_priorities: dict[Tenant, int] = {}  # among each tenant's failed searches
+        self._strongest_claims: Claims = {}  # the quota guarantees of the failed searches
         self._has_recovering = False  # whether one of the gangs may preempt to replace a failed node
 
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
@@ -268,11 +279,11 @@ class FailedVictimSearches:
         is_recovering = shape.owner is not None
         if is_recovering and self._state.policy.recovery_preemption != "off":
             self._has_recovering = True
-        self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
+        self._highest_priorities[tenant] = max(priority, self._highest_priorities.get(tenant, priority))
         if not tenant.has_quota:
             return
         for level, strength in best_claims(self._state, shape, tenant).items():
-            self._claims[level] = max(strength, self._claims.get(level, NONE))
+            self._strongest_claims[level] = max(strength, self._strongest_claims.get(level, NONE))
 
     def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
         """Return whether a new gang of the workflow `live` could be preempted by a gang that found no victims earlier.
@@ -283,15 +294,23 @@ class FailedVictimSearches:
         """
         priority = live.row.priority
         state = self._state
-        if self._preempts_by_priority and priority < self._priorities.get(live.tenant, priority):
+        if self._preempts_by_priority and priority < self._highest_priorities.get(live.tenant, priority):
             return True
-        if self._has_recovering or (state.policy.fair_share_preemption and self._priorities):
+        if self._has_recovering or (state.policy.fair_share_preemption and self._highest_priorities):
             return True
-        if not self._claims:
+        if not self._strongest_claims:
             return False
-        for usage in possible_usages(state.tenancy, ask, replicas, state.tenancy.models_for(ask)):
-            new_claims = claims_of(live.tenant, usage)
-            if any(new_claims.get(level, NONE) < self._claims.get(level, NONE) for level in live.tenant.chain()):
+        return self._may_reclaim_from(live.tenant, ask, replicas)
+
+    def _may_reclaim_from(self, tenant: Tenant, ask: Resources, replicas: int) -> bool:
+        """Return whether a gang that found no victims could have a stronger quota guarantee than a new gang.
+
+        The new gang belongs to `tenant` and has the resource request `ask`. Consider every GPU model that it could get.
+        """
+        tenancy = self._state.tenancy
+        for usage in possible_usages(tenancy, ask, replicas, tenancy.models_for(ask)):
+            new_claims = claims_of(tenant, usage)
+            if any(new_claims.get(level, NONE) < self._strongest_claims.get(level, NONE) for level in tenant.chain()):
                 return True
         return False
 

@@ -47,19 +47,21 @@ def plan_preemption(
 ) -> PreemptionPlan:
     """Choose victims for a gang so that it delays no hold, and no reservation of a gang ahead of it.
 
-    If the first choice would delay a reservation, search again without the reserved nodes.
+    If the first choice would delay a reservation, search again without the reserved nodes. If that fails, the plan has
+    no victims, and names the reservation to which the gang yields.
 
-    `domains` holds the topology domains from `affinity_domains`. `block` is the quota that blocks the gang, if any.
+    A nonempty `domains` restricts the gang to those topology domains, such as racks. `block` is the quota that blocks
+    the gang, or None if it lacks capacity.
     """
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
     found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
     # Quota reclaim (`LENT`) may delay reservations.
     if found is None or LENT in found.rules:
-        return PreemptionPlan(found, None)
+        return PreemptionPlan(found, yields_to=None)
     ahead = _reservations_ahead(state, candidate, found)
-    delayed = _delayed(state, ahead, candidate.lane, found.places, found.counts_on, found.start_at_ms)
+    delayed = _delayed_reservations(state, ahead, candidate.lane, found.places, found.counts_on, found.start_at_ms)
     if not delayed:
-        return PreemptionPlan(found, None)
+        return PreemptionPlan(found, yields_to=None)
     with state.capacity.trial() as trial:
         reserved_nodes = dict.fromkeys(place.node for reservation in ahead for place in reservation.places)
         for node in reserved_nodes:
@@ -67,31 +69,34 @@ def plan_preemption(
                 trial.close(node, "reserved")
         found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
     if found is None:
-        return PreemptionPlan(None, yields_to=delayed[0])
-    return PreemptionPlan(found, None)
+        return PreemptionPlan(found=None, yields_to=delayed[0])
+    return PreemptionPlan(found, yields_to=None)
 
 
 def delays_gang_ahead(state: State, candidate: Candidate, places: tuple[Place, ...], now_ms: int) -> bool:
     """Return whether starting a gang now on the free resources `places` would delay a gang ahead of it."""
     ahead = _reservations_ahead(state, candidate)
-    return bool(_delayed(state, ahead, candidate.lane, places, ended=(), start_at_ms=now_ms))
+    return bool(_delayed_reservations(state, ahead, candidate.lane, places, ended=(), start_at_ms=now_ms))
 
 
 def _reservations_ahead(state: State, candidate: Candidate, preemption: Reservation | None = None) -> list[Reservation]:
     """List the placements that are reserved, with a start time, for gangs ahead of `candidate` in the queue.
 
-    Leave out the gangs for which the candidate's `preemption` makes room too.
+    Leave out the reservations of gangs that are themselves preempting. If `candidate` plans a `preemption`, also leave
+    out the gangs for which that makes room. The list is empty if `candidate` has a hold or is recovering from a
+    failure, because it then yields to no reservation.
     """
-    # A gang with a hold or a recovery hold yields to no reservation.
-    if candidate.lane in state.ready_queue.holds or candidate.lane.kind.shape.owner is not None:
+    is_recovering = candidate.lane.kind.shape.owner is not None
+    if candidate.lane in state.ready_queue.holds or is_recovering:
         return []
-    own_urgency = _urgency(state, candidate)
+    own_position = _queue_position(state, candidate)
     ahead: list[Reservation] = []
     for shape, reservation in state.reservations.items():
         if reservation.victims or reservation.start_at_ms >= FOREVER_MS:
             continue
-        heads = _heads(state, shape, reservation, candidate.lane)
-        if not any(_urgency(state, head) < own_urgency for head in heads):
+        waiting = _gangs_first_in_line(state, shape, reservation, excluded=candidate.lane)
+        is_ahead = any(_queue_position(state, gang) < own_position for gang in waiting)
+        if not is_ahead:
             continue
         if preemption is None or not _makes_room_for(state, preemption, reservation):
             ahead.extend(reservation.alternatives)
@@ -117,10 +122,11 @@ def _makes_room_for(state: State, preemption: Reservation, reservation: Reservat
     return False
 
 
-def _heads(state: State, shape: Shape, reservation: Reservation, excluded: Lane) -> list[Candidate]:
+def _gangs_first_in_line(state: State, shape: Shape, reservation: Reservation, excluded: Lane) -> list[Candidate]:
     """List the gangs that are first in line for a reservation, in the project for which it was made.
 
     Each of the project's lanes with the resource request `shape` supplies its first gang, except the lane `excluded`.
+    The list is empty if the reservation's workflow is no longer active.
     """
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
@@ -132,13 +138,16 @@ def _heads(state: State, shape: Shape, reservation: Reservation, excluded: Lane)
     return [head for head in heads if head is not None]
 
 
-def _urgency(state: State, candidate: Candidate) -> Urgency:
-    """Return a gang's full sort key in the queue. Unlike `candidate.urgency`, it always includes the tenant order."""
+def _queue_position(state: State, candidate: Candidate) -> Urgency:
+    """Return a gang's sort key in the whole queue. The gang with the smaller key goes first.
+
+    Unlike `candidate.urgency`, the key always includes the order of the tenants.
+    """
     _, rank, entry, _ = candidate.urgency
     return path_of(state, candidate.lane.branch), rank, entry
 
 
-def _delayed(
+def _delayed_reservations(
     state: State,
     ahead: list[Reservation],
     lane: Lane,
@@ -151,10 +160,10 @@ def _delayed(
     The gang would start at `start_at_ms`, after the attempts in `ended` have released their resources.
     """
     ends_at_ms = start_at_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
-    # Treat `ended` as gone when each reservation starts. `ahead` already lists the `also_kept` placements separately.
-    overlapping_in_time = [
-        reservation._replace(counts_on=(*reservation.counts_on, *ended), also_kept=())
-        for reservation in ahead
-        if ends_at_ms > reservation.start_at_ms or forbids_backfill(state, reservation)
-    ]
-    return conflicts(state, overlapping_in_time, places, lane.kind.shape.ask)
+    at_risk: list[Reservation] = []
+    for reservation in ahead:
+        if ends_at_ms > reservation.start_at_ms or forbids_backfill(state, reservation):
+            ended_before_start = (*reservation.counts_on, *ended)
+            # `ahead` already lists the `also_kept` placements separately.
+            at_risk.append(reservation._replace(counts_on=ended_before_start, also_kept=()))
+    return conflicts(state, at_risk, places, lane.kind.shape.ask)

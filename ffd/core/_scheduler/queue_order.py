@@ -73,8 +73,8 @@ def peek(state: State, kind: Kind, order: int) -> Candidate | None:
     longer valid are removed along the way.
     """
     if _is_single_project(state):
-        for lane in kind.lanes.values():
-            head = _head(state, lane)
+        for lane in kind.lanes.values():  # There is at most one.
+            head = _first_in_lane(state, lane)
             if head is None:
                 return None
             rank, entry = head
@@ -87,7 +87,7 @@ def head_of(state: State, lane: Lane) -> Candidate | None:
 
     Unlike `peek`, this does not compare tenants, and it returns the gang even if it is known not to fit.
     """
-    head = _head(state, lane, include_blocked=True)
+    head = _first_in_lane(state, lane, include_blocked=True)
     if head is None:
         return None
     rank, entry = head
@@ -104,27 +104,30 @@ def _is_single_project(state: State) -> bool:
 def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Candidate | None:
     """Return the next gang to schedule from the tenant of `branch` or its descendants, or None.
 
-    `path` holds the fair-share sort key of each tenant from the root down to `branch`. See `peek` for `order`.
+    `path` holds the fair-share sort key of each tenant from the root down to `branch`. `order` is the index of
+    the branch's kind. Both become part of the result's sort key.
 
-    The search also removes outdated entries, and children without a schedulable gang, from the heaps that it visits.
+    Try the children in fair-share order until it is the turn of the tenant's own lane. On the way, remove outdated
+    entries, and children without a schedulable gang, from the heap of children.
     """
     if branch.is_closed:
         return None
     if branch.fresh:
-        _update_heap(state, branch)
+        _update_child_heap(state, branch)
     tenant = branch.tenant
     lane = branch.lane
-    head: tuple[int, Entry] | None = None
+    own_gang: tuple[int, Entry] | None = None
     if lane is not None and not branch.is_own_closed:
-        head = _head(state, lane)
+        own_gang = _first_in_lane(state, lane)
     # A tenant's own lane competes with its children. The root is exempt, because its lane is the single queue for all
     # projects.
-    competes_with_children = head is not None and tenant.children and tenant.parent is not None
+    competes_with_children = own_gang is not None and tenant.children and tenant.parent is not None
     own_key = own_key_of(state, tenant) if competes_with_children else None
     heap = branch.heap
     while heap:
         key, child = heap[0]
-        if key != child.key or not child.is_queued:
+        is_outdated = key != child.key or not child.is_queued
+        if is_outdated:
             heappop(heap)
             continue
         if own_key is not None and own_key < key:
@@ -139,15 +142,15 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
         child.is_queued = False  # Skip the child until its subtree changes.
         # Make `refresh` invalidate this result when the child's tenant changes.
         child.is_known = True
-    if head is None or lane is None:
+    if own_gang is None or lane is None:
         return None
     if own_key is not None:
         path = (*path, own_key)
-    rank, entry = head
+    rank, entry = own_gang
     return Candidate(path, rank, entry, order, lane)
 
 
-def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
+def _first_in_lane(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
     """Return the rank and entry of a lane's first gang, or None if the lane is empty or blocked.
 
     A lane is blocked if its gangs did not fit and the free capacity has not changed since. `include_blocked` returns
@@ -172,14 +175,14 @@ def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     return state.ready_queue.bonus(lane, policy.aging_admissions_count, policy.aging_points_count)
 
 
-def _update_heap(state: State, branch: Branch) -> None:
+def _update_child_heap(state: State, branch: Branch) -> None:
     """Update the heap that orders a tenant's child tenants, by pushing a sort key for each new or changed child.
 
     `branch.fresh` lists these children. A child that `is_stale` is already in the heap, and needs a new entry only if
     its key has changed. Old entries stay in the heap, so it is rebuilt when it is over twice as large as necessary.
     """
     for child in branch.fresh:
-        key = _key(child, _cached_share(state, child.tenant))
+        key = _sort_key(child, _cached_share(state, child.tenant))
         is_unchanged = child.is_stale and key == child.key
         child.is_stale = False
         child.is_known = True
@@ -204,10 +207,10 @@ def _cached_share(state: State, tenant: Tenant) -> int:
 
 def key_of(state: State, branch: Branch) -> Key:
     """Compute the key that sorts the tenant of `branch` among its sibling tenants in fair-share order."""
-    return _key(branch, share_billionths(state.tenancy, branch.tenant))
+    return _sort_key(branch, share_billionths(state.tenancy, branch.tenant))
 
 
-def _key(branch: Branch, share: int) -> Key:
+def _sort_key(branch: Branch, share: int) -> Key:
     """Build a tenant's sort key: (whether it borrows, its share, when it was last served, its path)."""
     tenant = branch.tenant
     return borrows(tenant, branch.kind.shape.resources), share, tenant.served_at_count, tenant.path
@@ -281,19 +284,36 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
         branch.is_closed = True
     elif subtree is None:  # The lane belongs to the quota's own tenant.
         branch.is_own_closed = True
-    elif subtree.tenant.reserve.get(block.resource):  # The subtree has idle quota that it does not lend.
-        lane.branch.is_own_closed = True  # Other tenants in the subtree may still use that quota.
-        branch.refused.append(lane.branch)  # `refused` branches reopen when the quota's tenant changes.
     else:
-        subtree.is_closed = True
-        subtree.is_known = True
-        branch.refused.append(subtree)
-        if subtree.key and subtree.key[KEY_BORROWS]:
-            # Later siblings borrow too. A sibling with no nominal quota for this resource must borrow that resource.
-            borrowers = (child for child in branch.children.values() if child.key and child.key[KEY_BORROWS])
-            if not any(child.tenant.has_unused_quota(block.resource) for child in borrowers):
-                branch.closed_pool = block.resource  # Skip all children that borrow.
+        _close_below(branch, subtree, lane, block.resource)
     return True
+
+
+def _close_below(parent: Branch, child: Branch, lane: Lane, resource: str) -> None:
+    """Skip the gangs under `child`, because the quota of `parent` has refused `resource` to a gang there, in `lane`.
+
+    If `child` has idle quota that it does not lend, skip only `lane`, because other projects under `child` may still
+    use that quota. What is skipped goes into `parent.refused`, and reopens when the parent's tenant changes.
+    """
+    if child.tenant.reserve.get(resource):
+        lane.branch.is_own_closed = True
+        parent.refused.append(lane.branch)
+        return
+    child.is_closed = True
+    child.is_known = True
+    parent.refused.append(child)
+    if child.key and child.key[KEY_BORROWS]:
+        _close_borrowers(parent, resource)
+
+
+def _close_borrowers(parent: Branch, resource: str) -> None:
+    """Skip all borrowing children of `parent`, which has too little of `resource` left to lend.
+
+    Do nothing if one of them still has its own quota for `resource`, and so borrows only other resources.
+    """
+    borrowers = (child for child in parent.children.values() if child.key and child.key[KEY_BORROWS])
+    if not any(child.tenant.has_unused_quota(resource) for child in borrowers):
+        parent.closed_pool = resource
 
 
 def in_order(state: State) -> Iterator[list[Lane]]:
@@ -320,11 +340,11 @@ def in_order(state: State) -> Iterator[list[Lane]]:
             if tenant.children:
                 own_path = (*path, own_key_of(state, tenant))
             heappush(heap, (own_path, True, with_lanes))
-        for key, children in _children(state, branches).items():
+        for key, children in _children_by_sort_key(state, branches).items():
             heappush(heap, ((*path, key), False, children))
 
 
-def _children(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
+def _children_by_sort_key(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
     """Return the child branches of one tenant, grouped by fair-share sort key.
 
     `branches` holds the tenant's parts of the ready queue, one for each group of similar gangs.
@@ -337,7 +357,7 @@ def _children(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
     for children in by_tenant.values():
         share = share_billionths(state.tenancy, children[0].tenant)
         for child in children:
-            by_key.setdefault(_key(child, share), []).append(child)
+            by_key.setdefault(_sort_key(child, share), []).append(child)
     return by_key
 
 
@@ -389,7 +409,8 @@ class Heads:
             urgency = current.urgency
             if urgency != old_urgency:
                 heapreplace(heap, (urgency, current))
-            if heap[0][0] == urgency:
+            is_still_first = heap[0][0] == urgency
+            if is_still_first:
                 return current
         return None
 

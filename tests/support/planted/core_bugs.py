@@ -454,7 +454,7 @@ BUGS = [
         "a gang that lacks quota and capacity is not rechecked when capacity is freed",
         "test_victim_search_is_retried_when_unrelated_tenant_frees_capacity",
         "core/_scheduler/preemption_budget.py",
-        "        if block is not None and self._uses_cache:\n",
+        "        if block is not None and not self._is_dry_run:\n",
         "        if False:\n",
         core("preemption_planning", "test_victim_search_is_retried_when_unrelated_tenant_frees_capacity"),
     ),
