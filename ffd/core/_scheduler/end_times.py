@@ -22,6 +22,7 @@ MIN_OVERDUE_MS = 60_000
 MIN_STOPPING_MS = 1_000
 SPARE_COUNT = 64  # A list is rebuilt when it has this many entries more than twice the number of allocations.
 _ENTRIES_PER_INSERTION = 8  # Inserting one entry costs about as much as sorting this many.
+_MAX_SEQUENCE = 1 << 62  # above every admission sequence number
 
 
 def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
@@ -43,21 +44,29 @@ def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]
     if len(ends.entries) > 2 * running_count + SPARE_COUNT:  # Most entries are outdated, so rebuild the list.
         ends.invalidate_all()
     added = allocations.take_outdated(ends)
-    entries = ends.entries
+    _insert_sorted(state, ends.entries, added, now_ms)
+    _reestimate_overdue(state, ends.entries, now_ms)
+    return ends.entries
+
+
+def _insert_sorted(state: State, entries: list[End], added: list[tuple[int, AttemptId]], now_ms: int) -> None:
+    """Add an entry to the sorted list `entries` for each (admission sequence number, attempt) in `added`."""
     if len(added) * _ENTRIES_PER_INSERTION > len(entries):  # One sort is faster than this many insertions.
         entries += (_end(state, *allocation, now_ms) for allocation in added)
         entries.sort()
     else:
         for sequence, attempt in added:
             insort(entries, _end(state, sequence, attempt, now_ms))
-    # Attempts that should have ended by now get a new estimate. `1 << 62` is above every sequence number.
-    overdue_count = bisect_right(entries, (now_ms, 1 << 62))
+
+
+def _reestimate_overdue(state: State, entries: list[End], now_ms: int) -> None:
+    """Remove the entries whose end time has passed, and reinsert the attempts that still run with a new estimate."""
+    overdue_count = bisect_right(entries, (now_ms, _MAX_SEQUENCE))
     overdue = entries[:overdue_count]
     del entries[:overdue_count]
     for _, sequence, attempt in overdue:
-        if attempt in allocations:
+        if attempt in state.allocations:
             insort(entries, _end(state, sequence, attempt, now_ms))
-    return entries
 
 
 def _end(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:

@@ -38,44 +38,55 @@ MAX_KEPT_PLACEMENTS = 16
 
 
 def expire_reservations(state: State, now_ms: int) -> dict[Shape, Reservation]:
-    """Remove or postpone outdated reservations.
+    """Remove or postpone outdated reservations, and return the reservations of the preemptions that have completed.
 
-    Any reservation is outdated if no gang needs it anymore. One that was not created by preemption is also outdated
-    in these cases, and the cycle replaces it if necessary:
+    A preemption has completed if the attempts that it waited for have ended and a gang still needs the capacity. Its
+    reservation is removed and returned, so that the cycle can start that gang first.
+    """
+    completed: dict[Shape, Reservation] = {}
+    for shape, reservation in list(state.reservations.items()):
+        if not reservation.victims:
+            _update_ordinary_reservation(state, shape, reservation, now_ms)
+        elif not has_pending_gang(state, reservation):
+            _remove_reservation(state, shape)
+        elif not any(map(state.is_live, reservation.counts_on)):
+            completed[shape] = reservation
+            _remove_reservation(state, shape)
+    return completed
 
-    * One of its nodes is unavailable.
-    * Its start time has passed.
-    * It has no start time, but one can now be estimated.
 
-    A reservation created by preemption is removed once its victims have ended. Return these reservations if their
-    gangs are still pending, so that the cycle can start those gangs first.
+def _update_ordinary_reservation(state: State, shape: Shape, reservation: Reservation, now_ms: int) -> None:
+    """Keep, postpone or remove a reservation that was not created by preemption.
+
+    Remove it if no pending gang has the request `shape`, or if a reserved node is unavailable. Postpone it if its start
+    time has passed, or was unknown and can now be estimated. If postponing fails, remove it.
     """
     capacity = state.capacity
-    completed = {}
-    for shape, reservation in list(state.reservations.items()):
-        has_lost_node = any(
-            place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
-        )
-        is_expired = has_lost_node or reservation.start_at_ms <= now_ms or can_estimate_start(state, reservation)
-        is_wanted = bool(shape.kinds_count)  # whether the queue still has gangs with this request
-        if reservation.victims:
-            is_expired = not any(map(state.is_live, reservation.counts_on))
-            is_wanted = has_pending_gang(state, reservation)
-            if is_expired and is_wanted:
-                completed[shape] = reservation
-        postponed = None
-        if is_expired and is_wanted and not has_lost_node and not reservation.victims:
-            postponed = postpone(state, shape, reservation, now_ms)
-        if postponed is not None:
-            state.reservations[shape] = postponed
-            state.ready_queue.stamp += 1  # Makes the scheduler reconsider the gangs that were held back.
-        elif is_expired or not is_wanted:
-            if reservation.victims:
-                state.tenancy.touch(reservation.lane.project)  # Other tenants can now use the reserved quota.
-                state.allocations.gpu_version += 1  # Failed victim searches may succeed with the freed capacity.
-            del state.reservations[shape]
-            state.ready_queue.stamp += 1  # Makes the scheduler reconsider the gangs that were held back.
-    return completed
+    is_wanted = bool(shape.kinds_count)
+    has_lost_node = any(
+        place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
+    )
+    if not is_wanted or has_lost_node:
+        _remove_reservation(state, shape)
+        return
+    if now_ms < reservation.start_at_ms and not can_estimate_start(state, reservation):
+        return
+    postponed = postpone(state, shape, reservation, now_ms)
+    if postponed is None:
+        _remove_reservation(state, shape)
+        return
+    state.reservations[shape] = postponed
+    state.ready_queue.stamp += 1  # Makes the scheduler reconsider the gangs that were held back.
+
+
+def _remove_reservation(state: State, shape: Shape) -> None:
+    """Remove the reservation for the request `shape`, and make the scheduler reconsider the gangs that it held back."""
+    reservation = state.reservations[shape]
+    if reservation.victims:
+        state.tenancy.touch(reservation.lane.project)  # Other tenants can now use the reserved quota.
+        state.allocations.gpu_version += 1  # Failed victim searches may succeed with the freed capacity.
+    del state.reservations[shape]
+    state.ready_queue.stamp += 1
 
 
 def has_pending_gang(state: State, reservation: Reservation) -> bool:
@@ -88,33 +99,30 @@ def has_pending_gang(state: State, reservation: Reservation) -> bool:
 
 
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:
-    """Postpone a reservation whose start time has passed, and return the updated reservation.
+    """Return the overdue reservation `found` with a new start time, or None if it should be dropped.
 
-    If possible, additional nodes are reserved, so that the gang can start on whichever nodes become free first.
+    `shape` is the gang's request. The result depends on the reserved nodes:
 
-    Return None if the reservation should be dropped, because the gang fits now or an earlier gang took its capacity.
-
-    `found` is the overdue reservation, and `shape` is its gang's request. The result keeps `made_at_count`, so the
-    gangs that have already overtaken the reservation still count toward `overtakes_count`.
+    * If they are free, drop the reservation, because the gang can start.
+    * If tasks are running late there, keep the nodes, and reserve spare nodes too if possible.
+    * If they are busy for another reason, search for nodes again. But if all attempts that the gang waited for have
+      ended, another gang has taken the nodes, so drop the reservation.
     """
     nodes = by_node(found.ask, found.places)
     busy_nodes = [node for node, (places, ask) in nodes.items() if not fits_on_same_nodes(state.capacity, places, ask)]
     if not busy_nodes:
         return None
     delayed = _delay_on_same_nodes(state, found, nodes, now_ms)
-    if delayed is None and not any(map(state.is_live, found.counts_on)):
-        return None  # The attempts that it waited for have ended, so another gang has taken the nodes.
-    also_kept = found.also_kept  # earlier placements that stay reserved, each with the attempts that it waits for
-    late_nodes = found.late_nodes
-    if delayed is not None:
-        also_kept = ((found.places, found.counts_on), *also_kept)
-        late_nodes = tuple(dict.fromkeys((*late_nodes, *busy_nodes)))
-    if len(also_kept) <= MAX_KEPT_PLACEMENTS:
-        alternative = _reserve_elsewhere(state, shape, found, late_nodes, now_ms)
-        if alternative is not None:
-            return alternative._replace(made_at_count=found.made_at_count, late_nodes=late_nodes, also_kept=also_kept)
     if delayed is None:
-        return None
+        if not any(map(state.is_live, found.counts_on)):
+            return None
+        return _reserve_elsewhere(state, shape, found, now_ms)
+    late_nodes = tuple(dict.fromkeys((*found.late_nodes, *busy_nodes)))
+    kept_placements = ((found.places, found.counts_on), *found.also_kept)
+    with_nodes_kept = found._replace(late_nodes=late_nodes, also_kept=kept_placements)
+    with_spare_nodes = _reserve_elsewhere(state, shape, with_nodes_kept, now_ms)
+    if with_spare_nodes is not None:
+        return with_spare_nodes
     return delayed._replace(late_nodes=late_nodes)
 
 
@@ -123,11 +131,10 @@ def _delay_on_same_nodes(
 ) -> Reservation | None:
     """Return the reservation with a later start time on the same nodes, because a task there is running late.
 
-    `nodes` holds the reserved nodes. Return None if none of the tasks that must end first is overdue, or if the gang
-    would not fit even after they have ended.
+    Simulate the end of the attempts on the reserved `nodes`, earliest first, until the gang fits. Return None if it
+    never fits, or if none of the attempts that it must wait for is overdue.
     """
     candidates = ReleaseCandidates(state, reservation.ask)
-    is_late = False
     ended: dict[AttemptId, None] = {}
     with state.capacity.trial() as trial:
         for at_ms, _, attempt in sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only):
@@ -136,20 +143,23 @@ def _delay_on_same_nodes(
             places, request = allocation_of(state, attempt)
             if not any(place.node in nodes for place in places):
                 continue
-            is_late = is_late or _is_overdue(state, attempt, now_ms)
             ended[attempt] = None
             trial.release(places, request)
             if fits_on_same_nodes(state.capacity, reservation.places, reservation.ask):
-                if not is_late:
+                if not any(_is_overdue(state, awaited, now_ms) for awaited in ended):
                     return None
                 return reservation._replace(start_at_ms=at_ms, counts_on=tuple(ended))
     return None
 
 
-def _reserve_elsewhere(
-    state: State, shape: Shape, reservation: Reservation, late_nodes: tuple[str, ...], now_ms: int
-) -> Reservation | None:
-    """Compute the gang's earliest reservation that avoids the nodes where tasks ran late, or return None."""
+def _reserve_elsewhere(state: State, shape: Shape, reservation: Reservation, now_ms: int) -> Reservation | None:
+    """Return the earliest replacement for `reservation` that avoids its `late_nodes`, where tasks ran late.
+
+    The replacement inherits the earlier placements that stay reserved (`also_kept`). Return None if there are too many
+    of them, if the workflow no longer exists, or if no nodes can be reserved for the gang's request `shape`.
+    """
+    if len(reservation.also_kept) > MAX_KEPT_PLACEMENTS:
+        return None
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return None
@@ -157,10 +167,17 @@ def _reserve_elsewhere(
     domains = affinity_domains(state, live, live.dag.tasks[name])
     models = allowed_models(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
     with state.capacity.trial() as trial:
-        for node in late_nodes:
+        for node in reservation.late_nodes:
             if node in state.capacity.nodes:
                 trial.close(node, "late")
-        return reserve(state, reservation.entry, shape, domains, models, now_ms)
+        replacement = reserve(state, reservation.entry, shape, domains, models, now_ms)
+    if replacement is None:
+        return None
+    return replacement._replace(
+        made_at_count=reservation.made_at_count,  # Gangs that have already overtaken the reservation still count.
+        late_nodes=reservation.late_nodes,
+        also_kept=reservation.also_kept,
+    )
 
 
 def _is_overdue(state: State, attempt: AttemptId, now_ms: int) -> bool:

@@ -146,11 +146,7 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
         elif needs.fit is not None and _has_wrong_model(node, live, task, needs.fit):
             reasons[node.name] = "does not have the task's usual GPU model"
         elif ends_at_ms <= now_ms + needs.left_ms:
-            ending = "expires" if ends_at_ms == node.ends_at_ms else "is drained"
-            reasons[node.name] = f"{ending} {time_until_text(ends_at_ms, now_ms)}"
-            if needs.left_ms:
-                verb = "needs" if capacity.batch_pools else "takes"
-                reasons[node.name] += f", but the task {verb} {duration_text(needs.left_ms)}"
+            reasons[node.name] = _early_end_reason(state, node, needs.left_ms, now_ms)
     if not reasons:
         yield False
         return
@@ -160,13 +156,26 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
         yield True
 
 
+def _early_end_reason(state: State, node: Node, duration_ms: int, now_ms: int) -> str:
+    """Explain to the user that a node expires or is drained too early for a task. `duration_ms` is 0 if unknown."""
+    ends_at_ms = state.capacity.ends_at_ms(node)
+    ending = "expires" if ends_at_ms == node.ends_at_ms else "is drained"
+    reason = f"{ending} {time_until_text(ends_at_ms, now_ms)}"
+    if not duration_ms:
+        return reason
+    verb = "needs" if state.capacity.batch_pools else "takes"
+    return f"{reason}, but the task {verb} {duration_text(duration_ms)}"
+
+
 def reserve_before_expiry(
     state: State, entry: Entry, shape: Shape, domains: frozenset[str], models: tuple[str, ...] | None, now_ms: int
 ) -> Reservation | None:
     """Compute the earliest reservation on nodes that will not expire before the gang finishes, or return None.
 
     `entry` is the gang's queue entry and `shape` its resource request. `domains` and `models` can restrict it to
-    certain topology domains, such as racks, and GPU models. Each further search omits the nodes that expired too early.
+    certain topology domains, such as racks, and GPU models.
+
+    If a chosen node expires too early, search again without it. Give up after `MAX_SEARCHES` searches.
     """
     if not state.capacity.expiring:
         return reserve(state, entry, shape, domains, models, now_ms)
@@ -178,15 +187,20 @@ def reserve_before_expiry(
             reservation = reserve(state, entry, shape, domains, models, now_ms)
             if reservation is None:
                 return None
-            nodes = {place.node for place in reservation.places}  # membership tests only
-            expiring = [node_capacity for node_capacity in state.capacity.expiring if node_capacity.node.name in nodes]
-            too_early = [
-                node_capacity
-                for node_capacity in expiring
-                if state.capacity.ends_at_ms(node_capacity.node) <= reservation.start_at_ms + duration_ms
-            ]
+            too_early = _nodes_expiring_by(state, reservation, reservation.start_at_ms + duration_ms)
             if not too_early:
                 return reservation
-            for node_capacity in too_early:
-                trial.close(node_capacity.node.name, "ends too early")
+            for node_name in too_early:
+                trial.close(node_name, "ends too early")
     return None
+
+
+def _nodes_expiring_by(state: State, reservation: Reservation, at_ms: int) -> list[str]:
+    """Return the names of the reserved nodes that expire at or before `at_ms`."""
+    reserved = {place.node for place in reservation.places}  # membership tests only
+    names: list[str] = []
+    for node_capacity in state.capacity.expiring:
+        node = node_capacity.node
+        if node.name in reserved and state.capacity.ends_at_ms(node) <= at_ms:
+            names.append(node.name)
+    return names

@@ -14,7 +14,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from ffd.core._queue.groups import Shape, item_key
+from ffd.core._queue.groups import Lane, Shape, item_key
 from ffd.core._scheduler.backfill import Reservation
 from ffd.core._scheduler.queue_order import Candidate, head_of
 from ffd.core._state.apply import State
@@ -36,7 +36,8 @@ def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidat
     Each preemption in progress for the lane already makes room for one gang. With two in progress, for example, the
     third gang is next.
 
-    Return (gang, 0) if a gang may preempt now, (None, time) to ask again at that time, and otherwise (None, 0).
+    Return (gang, retry time). The gang is None if no gang may preempt now. The retry time says when to ask again if
+    earlier victims have been stopping for less than `SLOW_STOP_MS`, and is otherwise 0.
     """
     lane = head.lane
     preemptions: list[Reservation] = [found for found in state.reservations.values() if found.victims]
@@ -49,26 +50,38 @@ def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidat
         return None, 0
     if lane.count <= len(lane_preemptions):
         return None, 0  # Every gang in the lane already has a preemption.
-    # Victims that stop quickly are worth waiting for, so find out how long those for this request have been stopping.
+    retry_at_ms = _stopping_since_ms(state, preemptions, lane.kind.shape) + SLOW_STOP_MS
+    if now_ms < retry_at_ms:
+        return None, retry_at_ms
+    return _pending_gang_at(state, lane, len(lane_preemptions)), 0
+
+
+def _stopping_since_ms(state: State, preemptions: list[Reservation], shape: Shape) -> int:
+    """Return the earliest time at which a victim began to stop for a gang with the resource request of `shape`.
+
+    Only the first victim of each preemption counts, and only until it has ended. Return 0 if there is no such victim.
+    """
     stop_times_ms: list[int] = []
     for preemption in preemptions:
-        if preemption.ask == lane.kind.shape.ask:
+        if preemption.ask == shape.ask:
             current = state.current(preemption.victims[0])
             if current is not None:
                 _, _, victim, _ = current
                 stop_times_ms.append(victim.since_at_ms)
-    due_ms = min(stop_times_ms, default=0) + SLOW_STOP_MS
-    if now_ms < due_ms:
-        return None, due_ms
+    return min(stop_times_ms, default=0)
+
+
+def _pending_gang_at(state: State, lane: Lane, position: int) -> Candidate | None:
+    """Return the gang at roughly `position` in a lane, counting from 0, or None if too few eligible gangs are found."""
     # The front of a heap holds its smallest entries only roughly, but any of the lane's gangs will do.
     front = (entry for heap in lane.levels.values() for entry in islice(heap, _MAX_SCANNED_ENTRIES))
     by_item = {item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}
     pending = sorted(by_item.values())
-    if len(pending) <= len(lane_preemptions):
-        return None, 0
-    chosen = pending[len(lane_preemptions)]
+    if len(pending) <= position:
+        return None
+    chosen = pending[position]
     # `path` and `order` only rank gangs of different lanes, so they are left empty.
-    return Candidate(path=(), rank=chosen[0], entry=chosen, order=0, lane=lane), 0
+    return Candidate(path=(), rank=chosen[0], entry=chosen, order=0, lane=lane)
 
 
 def with_storage_key(state: State, found: Reservation, shape: Shape) -> Reservation:

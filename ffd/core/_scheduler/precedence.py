@@ -10,6 +10,9 @@ was not created by preemption. `lane` and `live` are the queue and the workflow 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from ffd.core._queue.groups import ENTRY_WORKFLOW, Lane, Shape
 from ffd.core._quota.admission import QuotaBlock
 from ffd.core._quota.guarantee import FULL, NONE, claims_of, common_ancestor
@@ -101,7 +104,7 @@ class Obligations:
 
 def overrides_reservation(state: State, lane: Lane, live: LiveWorkflow, reservation: Reservation) -> bool:
     """Return whether a gang of the workflow `live` could reclaim from the reserved gang once that had started."""
-    owner = _owner_of(state, reservation)
+    owner = _tenant_and_usage(state, reservation)
     return owner is not None and _could_reclaim(state, lane, live, *owner)
 
 
@@ -115,21 +118,20 @@ def is_any_reserved_to_borrow(state: State) -> bool:
 
     This is a quick check that can give a false positive. For example, a gang whose tenant has children always counts.
     """
-    owners = [_owner_of(state, reservation) for reservation in state.reservations.values()]
+    owners = [_tenant_and_usage(state, reservation) for reservation in state.reservations.values()]
     owners += [(hold.tenant, hold.usage) for hold in state.ready_queue.holds.values()]
-    for owner in owners:
-        if owner is None:
-            continue
-        tenant, usage = owner
-        # A gang has a separate guarantee, from `NONE` to `FULL`, under each ancestor of its tenant.
-        guarantees = claims_of(tenant, usage)
-        would_borrow = any(guarantees.get(ancestor, NONE) < FULL for ancestor in tenant.chain()[1:])
-        if would_borrow or tenant.children:
-            return True
-    return False
+    return any(owner is not None and _might_borrow(*owner) for owner in owners)
 
 
-def _owner_of(state: State, reservation: Reservation) -> tuple[Tenant, Amounts] | None:
+def _might_borrow(tenant: Tenant, usage: Amounts) -> bool:
+    """Return whether a tenant's gang that uses `usage` might borrow quota. Assume so if the tenant has children."""
+    # A gang has a separate guarantee, from `NONE` to `FULL`, under each ancestor of its tenant.
+    guarantees = claims_of(tenant, usage)
+    would_borrow = any(guarantees.get(ancestor, NONE) < FULL for ancestor in tenant.chain()[1:])
+    return would_borrow or bool(tenant.children)
+
+
+def _tenant_and_usage(state: State, reservation: Reservation) -> tuple[Tenant, Amounts] | None:
     """Return the tenant and the future usage of the gang that has an ordinary reservation, or None.
 
     The result is None for a preemption's reservation, and if the workflow or a reserved node no longer exists.
@@ -159,27 +161,33 @@ def choose_victims_around_holds(
     block: QuotaBlock | None,
     now_ms: int,
 ) -> Reservation | None:
-    """Choose victims as `choose_victims` does, but leave the starving gangs their nodes and quota.
+    """Choose the attempts that the gang `candidate` should preempt, and return a reservation that lists them.
 
-    If there are no victims elsewhere, the gang may use the nodes of the holds that it overrides. Return None if
-    there are still no victims, or if the gang would take quota from a hold that it must respect.
+    First search outside the nodes that are held for starving gangs. If that fails, also search the nodes of the holds
+    that the gang overrides. Return None if both fail, or if the gang would take quota from a hold that it must respect.
 
     A nonempty `domains` restricts the gang to those topology domains. `block` is the quota that blocks it, if any.
     """
     holds = binding_holds(state, candidate.lane, live.row.priority)
     firm_holds = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
-    holds_to_avoid = [holds]
-    if len(firm_holds) < len(holds):
-        holds_to_avoid.append(firm_holds)
-    for avoided in holds_to_avoid:
-        held_nodes = dict.fromkeys(place.node for hold in avoided for place in hold.reservation.places)
-        with state.capacity.trial() as trial:
-            for node in held_nodes:
-                trial.close(node, "held")
+    with _exclude_held_nodes(state, holds):
+        found = choose_victims(state, candidate, live, domains, block, now_ms)
+    if found is None and len(firm_holds) < len(holds):
+        with _exclude_held_nodes(state, firm_holds):
             found = choose_victims(state, candidate, live, domains, block, now_ms)
-        if found is not None:
-            requested = amounts_on(found.ask, len(found.places), state.models_of(found.places, found.ask))
-            if held_quota_block(state, firm_holds, live.tenant, requested, FOREVER_MS) is not None:
-                return None
-            return found
-    return None
+    if found is None:
+        return None
+    requested = amounts_on(found.ask, len(found.places), state.models_of(found.places, found.ask))
+    if held_quota_block(state, firm_holds, live.tenant, requested, FOREVER_MS) is not None:
+        return None
+    return found
+
+
+@contextmanager
+def _exclude_held_nodes(state: State, holds: list[Hold]) -> Iterator[None]:
+    """Keep placement searches in the `with` block off the nodes of `holds`."""
+    held_nodes = dict.fromkeys(place.node for hold in holds for place in hold.reservation.places)
+    with state.capacity.trial() as trial:
+        for node in held_nodes:
+            trial.close(node, "held")
+        yield

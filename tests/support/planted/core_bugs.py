@@ -438,8 +438,8 @@ BUGS = [
         "dropping a preemption reservation does not wake blocked tenants",
         "test_reservation_is_released_when_no_pending_gang_needs_it",
         "core/_scheduler/late_reservations.py",
-        "                state.tenancy.touch(reservation.lane.project)",
-        "                pass",
+        "        state.tenancy.touch(reservation.lane.project)",
+        "        pass",
         core("preemption_planning", "test_reservation_is_released_when_no_pending_gang_needs_it"),
     ),
     Bug(
@@ -481,8 +481,8 @@ BUGS = [
         "an overdue reservation moves to other nodes",
         "test_a_gang_keeps_its_nodes_when_running_tasks_exceed_their_estimates",
         "core/_scheduler/late_reservations.py",
-        "            postponed = postpone(state, shape, reservation, now_ms)\n",
-        "            postponed = None\n",
+        "    postponed = postpone(state, shape, reservation, now_ms)\n",
+        "    postponed = None\n",
         core("backfill", "test_a_gang_keeps_its_nodes_when_running_tasks_exceed_their_estimates"),
     ),
     Bug(

@@ -31,6 +31,7 @@ from ffd.core._cluster.gpu_assignment import assign
 from ffd.core._cluster.topology import SAME_NODE
 from ffd.core._role_request import RoleRequest
 from ffd.core._scheduler.fit.fit_index import FitVectors, Models, fit_index_of
+from ffd.core._scheduler.fit.node_groups import Choice
 from ffd.core._scheduler.fit.packing import (
     ANY,
     COMPACT,
@@ -77,13 +78,35 @@ def find_places(
             continue
         if replicas == 1 or fit_index.groups.is_uniform or _is_uniform(space, ask, places):
             return places
-        # This placement mixes GPU models or networks. Keep it only if no better choice of models fits.
-        for choice in model_choices(space, ask, gang, replicas, domains, models):
-            if choice == accepted_models:
-                return places
-            better_places = _place(fit_index.vectors(ask, choice), gang, replicas, domains)
-            if better_places is not None:
-                return better_places
+        places = _improve_mixed_placement(space, ask, gang, replicas, domains, models, places, accepted_models)
+        if places is not None:
+            return places
+    return None
+
+
+def _improve_mixed_placement(
+    space: ClusterCapacity,
+    ask: Resources,
+    gang: Gang,
+    replicas: int,
+    domains: frozenset[str],
+    models: Models,
+    mixed_places: tuple[Place, ...],
+    mixed_choice: Choice,
+) -> tuple[Place, ...] | None:
+    """Place a gang again on more uniform nodes, because `mixed_places` mixes GPU models or RDMA networks.
+
+    Try the sets of nodes that the gang may use, best first, and return the first placement that fits, or None.
+    `mixed_choice` is the set in which `mixed_places` was found, so that set needs no second search.
+    `ask` is each replica's request. `domains` and `models` can restrict the topology domains and GPU models.
+    """
+    fit_index = fit_index_of(space)
+    for choice in model_choices(space, ask, gang, replicas, domains, models):
+        if choice == mixed_choice:
+            return mixed_places
+        places = _place(fit_index.vectors(ask, choice), gang, replicas, domains)
+        if places is not None:
+            return places
     return None
 
 
