@@ -62,7 +62,7 @@ def duration_ms(value: object) -> int:
 
 
 def ttl_ms(value: object) -> int:
-    """Parse a workflow's `ttl`, which is a duration or `never`, into milliseconds."""
+    """Parse a workflow's `ttl`, which is a duration or `never`, into milliseconds. `never` gives `NEVER_MS`."""
     if value == "never":
         return NEVER_MS
     try:

@@ -67,7 +67,7 @@ def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[
 
 
 def read_only_inputs(raw: RawTask) -> tuple[str, ...]:
-    """Return the paths of the inputs with `read_only`, as `read_inputs` names them."""
+    """Return the destination paths of the task's inputs that set `read_only`."""
     if raw.inputs is UNSET:
         return ()
     paths: list[str] = []

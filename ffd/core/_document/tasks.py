@@ -137,7 +137,7 @@ class TaskReader:
         task = Task(
             name,
             kind,
-            self._edges(name, raw.needs, path, first_site),
+            self._dependencies(name, raw.needs, path, first_site),
             when,
             script,
             bindings,
@@ -208,13 +208,22 @@ class TaskReader:
             resources = replace(resources, gpu_count=0, is_cpu_only=True)
         if "gpu_type" in fields:
             resources = replace(resources, gpu_types=())
-        if resources.is_cpu_only and raw.env is not UNSET and "CUDA_VISIBLE_DEVICES" in raw.env:
-            # The variable overrides `gpus: 0`, unless it is inherited from `defaults` or from a gang role's task.
-            # A value from the role's task has a shorter path in the file than the role's own `gpus`.
-            written_at = self.faults.origin((*path, "env", "CUDA_VISIBLE_DEVICES"))
-            if written_at[0] != "defaults" and len(written_at) >= len(self.faults.origin((*path, "resources", "gpus"))):
-                resources = replace(resources, is_cpu_only=False)
+        if resources.is_cpu_only and self._selects_own_gpus(raw, path):
+            resources = replace(resources, is_cpu_only=False)
         return resources, gang, fields or _EMPTY
+
+    def _selects_own_gpus(self, raw: RawTask, path: Path) -> bool:
+        """Return whether the task sets CUDA_VISIBLE_DEVICES in a place where it overrides `gpus: 0`.
+
+        A value from `defaults` does not. Nor does a value that a gang role with its own `gpus` inherits from its task.
+        """
+        if raw.env is UNSET or "CUDA_VISIBLE_DEVICES" not in raw.env:
+            return False
+        variable_path = self.faults.origin((*path, "env", "CUDA_VISIBLE_DEVICES"))
+        if variable_path[0] == "defaults":
+            return False
+        gpus_path = self.faults.origin((*path, "resources", "gpus"))
+        return len(variable_path) >= len(gpus_path)  # A role's fields are nested deeper than its task's.
 
     # --------------------------------------------------------------------------------------- run, command, call and use
 
@@ -291,6 +300,7 @@ class TaskReader:
         return self._literal_list(value, path)
 
     def _literal_list(self, values: list[Any], path: Path) -> tuple[Any, ...]:
+        """Return the values of a `foreach` or `matrix` list, and report any that is an expression or invalid JSON."""
         self.faults.warn_of_numbers(values, path)
         for index, value in enumerate(values):
             try:
@@ -415,10 +425,10 @@ class TaskReader:
     def _retry(self, name: str, value: int | RawRetry, checkpoint: Checkpoint | None, path: Path) -> Retry:
         retry = self._resources.retry(value, path)
         if retry.window_ms and checkpoint is None:
-            self._refuse_window(name, (*path, "window"))
+            self._report_window_without_checkpoint(name, (*path, "window"))
         return retry
 
-    def _refuse_window(self, name: str, path: Path) -> None:
+    def _report_window_without_checkpoint(self, name: str, path: Path) -> None:
         message = f"`retry.window` limits the time without a new checkpoint, but task `{name}` has no `checkpoint`"
         self.faults.add(path, message, hint="add `checkpoint`, or use `retry.max` instead")
 
@@ -473,7 +483,7 @@ class TaskReader:
 
     # ----------------------------------------------------------------------------------------------------- dependencies
 
-    def _edges(
+    def _dependencies(
         self, name: str, raw: list[str] | dict[str, NeedOutcome] | UnsetType, path: Path, first_site: int
     ) -> tuple[Need, ...]:
         """Return the task's declared dependencies, followed by those inferred from expressions, without duplicates.
@@ -490,7 +500,7 @@ class TaskReader:
                 and raw[0] != name
             ):
                 self.edges_count += 1
-                return (self._need(raw[0], "success"),)
+                return (self._shared_need(raw[0], "success"),)
         outcomes: dict[str, NeedOutcome] = {}
         if isinstance(raw, dict):
             outcomes.update(raw)
@@ -505,7 +515,9 @@ class TaskReader:
                     self._infer_dependency(name, rest.partition(".")[0], site, outcomes)
         self.edges_count += len(outcomes)
         outcomes.pop(name, None)  # A dependency on the task itself has already been reported.
-        return tuple([self._need(parent, outcome) for parent, outcome in outcomes.items() if parent in self.known])
+        return tuple(
+            [self._shared_need(parent, outcome) for parent, outcome in outcomes.items() if parent in self.known]
+        )
 
     def _written_needs(self, raw: RawTask, first_site: int) -> tuple[str, ...]:
         """Return the dependencies that the author listed in `needs`, whose files can become part of a cache key.
@@ -518,7 +530,7 @@ class TaskReader:
             return ()
         return tuple(raw.needs)
 
-    def _need(self, task: str, outcome: NeedOutcome) -> Need:
+    def _shared_need(self, task: str, outcome: NeedOutcome) -> Need:
         need = self._needs.get((task, outcome))
         if need is None:
             need = self._needs[(task, outcome)] = Need(task, outcome)

@@ -20,13 +20,13 @@ from ffd.core.model import _RESTARTED, REQUEUED_CAUSES, TERMINAL, AttemptId, Cau
 PAUSED_BY = "metrics.pause_on_nan"
 
 
-def _begin(work: StepContext, attempt: AttemptId, item: Item, attention: _Attention) -> None:
+def _add_warning(work: StepContext, attempt: AttemptId, item: Item, attention: _Attention) -> None:
     """Flag an item as needing attention, unless it already has a warning of this kind."""
     if item._attention_of(attention.kind) is None:
         work.emit(ev.AttentionNeeded(attempt, attention))
 
 
-def _end(work: StepContext, attempt: AttemptId, item: Item, kind: str) -> None:
+def _clear_warning(work: StepContext, attempt: AttemptId, item: Item, kind: str) -> None:
     """Clear the item's warning of this kind, if it has one."""
     if item._attention_of(kind) is not None:
         work.emit(ev.AttentionCleared(attempt, kind))
@@ -41,11 +41,11 @@ def attention_checked(work: StepContext, report: reports._AttentionChecked) -> N
     if item.number != report.attempt.attempt or item.state in TERMINAL:
         return
     if report.attention is None:
-        _end(work, report.attempt, item, report.kind)
+        _clear_warning(work, report.attempt, item, report.kind)
     elif report.kind == "nan" and pauses_on_nan(live, report.attempt.task, item):
         _pause(work, live, report.attempt, report.attention)
     else:
-        _begin(work, report.attempt, item, report.attention)
+        _add_warning(work, report.attempt, item, report.attention)
 
 
 def pauses_on_nan(live: LiveWorkflow, name: str, item: Item) -> bool:
@@ -70,11 +70,7 @@ def _pause(work: StepContext, live: LiveWorkflow, attempt: AttemptId, attention:
 
 
 def step_seen(work: StepContext, report: reports._StepSeen) -> None:
-    """Record an attempt's first training step, and warn if it repeats steps that the previous attempt saved.
-
-    For example, attempt 1 starts at step 100 and saves a checkpoint. If attempt 2 also starts at step 100, it has not
-    resumed from that checkpoint. If it starts at another step, the warning is cleared.
-    """
+    """Record an attempt's first training step, clear its `no_step` warning, and check for repeated steps."""
     current = work.state.current(report.attempt)
     if current is None:
         return
@@ -88,17 +84,26 @@ def step_seen(work: StepContext, report: reports._StepSeen) -> None:
     else:
         after_ms = max(0, work.now_ms - (attempt.running_at_ms or work.now_ms))
         first = _FirstStep(number, report.step, after_ms)
-        if recorded is not None:
+        if recorded is not None:  # Remember only the latest of the earlier attempts.
             first = replace(first, previous=replace(recorded, previous=None))
     work.emit(ev.FirstStepSeen(report.attempt, first))
-    _end(work, report.attempt, item, "no_step")
+    _clear_warning(work, report.attempt, item, "no_step")
+    _check_repeated_steps(work, report.attempt, item, first)
+
+
+def _check_repeated_steps(work: StepContext, attempt: AttemptId, item: Item, first: _FirstStep) -> None:
+    """Warn if the attempt's first step shows that it repeats steps that the previous attempt saved.
+
+    For example, attempt 1 starts at step 100 and saves a checkpoint. If attempt 2 also starts at step 100, it has not
+    resumed from that checkpoint. If it starts at another step, the warning is cleared.
+    """
     previous = first.previous
     if first.step == STEP_UNKNOWN:
         return
     if previous is None or previous.step != first.step:
-        _end(work, report.attempt, item, "repeated_steps")
+        _clear_warning(work, attempt, item, "repeated_steps")
     elif previous.is_saved and first.step > 0:
-        _begin(work, report.attempt, item, repeat_warning(first.step, previous.attempt, number))
+        _add_warning(work, attempt, item, repeat_warning(first.step, previous.attempt, attempt.attempt))
 
 
 def is_new_first_step(item: Item, step: int) -> bool:
@@ -129,7 +134,7 @@ def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms:
         allowed_ms += recorded.after_ms
     # The timer runs on the monotonic clock, so by the wall clock it can fire a moment early.
     if recorded is None or work.now_ms - item.since_at_ms >= allowed_ms:
-        _begin(work, attempt, item, no_step_warning(step_ms))
+        _add_warning(work, attempt, item, no_step_warning(step_ms))
 
 
 def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
@@ -143,11 +148,11 @@ def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptI
     if cause.kind not in REQUEUED_CAUSES:
         warning = failure_warning(live.row, item, work.now_ms)
         if warning is not None:
-            _begin(work, attempt, item, warning)
+            _add_warning(work, attempt, item, warning)
     elif cause.message.endswith(NOTHING_SAVED_SUFFIX) and item.checkpoint is None:
-        _begin(work, attempt, item, NOTHING_SAVED)
+        _add_warning(work, attempt, item, NOTHING_SAVED)
     elif NOTHING_SAVED in item.attention:
-        _end(work, attempt, item, "no_progress")
+        _clear_warning(work, attempt, item, "no_progress")
 
 
 def progress_seen(work: StepContext, event: ev.ProgressSeen) -> None:
@@ -155,4 +160,4 @@ def progress_seen(work: StepContext, event: ev.ProgressSeen) -> None:
     found = work.state.find(event.attempt)
     assert found is not None
     _, _, item = found
-    _end(work, event.attempt, item, "no_progress")
+    _clear_warning(work, event.attempt, item, "no_progress")

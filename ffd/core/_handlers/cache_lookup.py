@@ -26,7 +26,7 @@ from ffd.core._workflow.input_artifacts import file_artifacts
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.same_work import EDITED_FILES_WARNING
 from ffd.core.effects import CheckArtifacts
-from ffd.core.model import AttemptId, Origin, Result
+from ffd.core.model import AttemptId, Item, Origin, Result
 from ffd.core.reports import ArtifactsChecked
 from ffd.core.spec import SCHEME, STORE, STORED_SCHEME, Task
 
@@ -45,7 +45,7 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     """Look up the next batch of ready task instances in the result cache.
 
     The batch comes from `left`, the workflow's postponed work. On a cache hit, the instance succeeds without running.
-    On a miss, it is queued for scheduling.
+    On a miss, it is queued for scheduling. A hit with artifacts first waits for the daemon to verify them.
     """
     name, numbers = left.cache_lookups.popleft()
     task = live.tasks[name]
@@ -105,12 +105,7 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
     results = work.state.result_cache
     if not len(results) or spec.cache is None:
         return None
-    fingerprint = task_fingerprint(live, task)
-    entry = _find(work, live, fingerprint, spec.name, number)
-    if entry is None and fingerprint.legacy is not None:  # Try the key that an older release would have used.
-        entry = _find(work, live, fingerprint.legacy, spec.name, number)
-        if entry is not None and fingerprint.identity != "expressions" and entry[0].origin.item != number:
-            return None  # several items shared this key, and another one stored the result
+    entry = _find_current_or_legacy(work, live, task, number)
     if entry is None:
         return None
     result, size_bytes = entry
@@ -120,6 +115,25 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
         return None
     work.budget -= size_bytes // BYTES_PER_WORK_UNIT
     return result
+
+
+def _find_current_or_legacy(
+    work: StepContext, live: LiveWorkflow, task: LiveTask, number: int
+) -> tuple[Result, int] | None:
+    """Return an item's cached result and its size in bytes, or None. Fall back to the key of an older release."""
+    name = task.vertex.spec.name
+    fingerprint = task_fingerprint(live, task)
+    entry = _find(work, live, fingerprint, name, number)
+    if entry is not None or fingerprint.legacy is None:
+        return entry
+    legacy_entry = _find(work, live, fingerprint.legacy, name, number)
+    if legacy_entry is None:
+        return None
+    result, _ = legacy_entry
+    may_share_key = fingerprint.identity != "expressions"  # The older release could give several items one key.
+    if may_share_key and result.origin.item != number:
+        return None
+    return legacy_entry
 
 
 def _find(
@@ -170,21 +184,15 @@ def _fits_locations(spec: Task, result: Result, project: str) -> bool:
 
 
 def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
-    """Cache the result of a task instance that ran successfully.
+    """Cache the result of a task instance that ran successfully, and evict older results to make room.
 
-    A result that lacks a declared output is not cached, because another run might produce the output. Neither is
-    a result that its key does not describe, because `cache.files` were edited, the item resumed from a checkpoint of
-    other work, or an older code snapshot contributed to it. See `is_reusable` for the artifacts that prevent it.
+    Do nothing if the result is not cacheable, has no key, or is larger than the whole cache.
     """
     spec = task.vertex.spec
     item = task.items[attempt.item]
     limits = work.state.limits
     outputs = item.outputs or {}
-    if any(name not in outputs for name in spec.outputs):
-        return
-    if not is_reusable(outputs, item.warnings, [name for name in spec.outputs if spec.is_artifact(name)]):
-        return
-    if EDITED_FILES_WARNING in (item.warnings or ()) or task.row.has_outdated_checkpoints or task.row.has_older_code:
+    if not _is_cacheable(task, item):
         return
     fingerprint = task_fingerprint(live, task)
     shared_files = work.contents.setdefault((live.row.id, spec.name), {})
@@ -202,3 +210,21 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     if key and size_bytes <= limits.results_bytes:
         evicted = work.state.result_cache.keys_to_evict(size_bytes, limits, team)
         work.emit(ev.ResultKept(attempt, key, evicted, team, project, expires_at_ms))
+
+
+def _is_cacheable(task: LiveTask, item: Item) -> bool:
+    """Return whether a successful item's result may be cached. It may not in these cases:
+
+    * It lacks a declared output, which another run might produce.
+    * Its artifacts cannot be reused (see `is_reusable`).
+    * Its key does not describe it: `cache.files` were edited, or an outdated checkpoint or older code contributed.
+    """
+    spec = task.vertex.spec
+    outputs = item.outputs or {}
+    if any(name not in outputs for name in spec.outputs):
+        return False
+    if not is_reusable(outputs, item.warnings, [name for name in spec.outputs if spec.is_artifact(name)]):
+        return False
+    if EDITED_FILES_WARNING in (item.warnings or ()):
+        return False
+    return not task.row.has_outdated_checkpoints and not task.row.has_older_code

@@ -24,7 +24,7 @@ def cancel_item(work: StepContext, command: CancelItem) -> None:
     live = target_workflow(work, command, command.workflow)
     if live is None:
         return
-    refusal = _refuse(live, command)
+    refusal = _cancel_error(live, command)
     if refusal is not None:
         work.answer(refusal)
         return
@@ -39,12 +39,12 @@ def cancel_item(work: StepContext, command: CancelItem) -> None:
         stop_cause = item.live.stop_cause
         if stop_cause is None:
             work.emit(AttemptStopping(attempt, cause, work.stop_grace_ms(task.vertex.spec)))
-        elif stop_cause.kind not in FINAL_CAUSES:
+        elif stop_cause.kind not in FINAL_CAUSES:  # Replace the cause, so that the item is not retried.
             work.emit(AttemptStopping(attempt, cause, item.live.stop_grace_ms))
     respond_done(work, command, live)
 
 
-def _refuse(live: LiveWorkflow, command: CancelItem) -> Refusal | None:
+def _cancel_error(live: LiveWorkflow, command: CancelItem) -> Refusal | None:
     """Return an error if the command does not name exactly one item that can be cancelled, or else None."""
     if command.task not in live.tasks:
         return no_task(live.handle, command.task, live.dag.names)

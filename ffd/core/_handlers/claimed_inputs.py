@@ -34,17 +34,7 @@ def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ..
 
     It is set to the path that the producer claimed, if that path contains a variable such as `$HOME`.
     """
-    paths = {artifact.path for artifact in reader.inputs}
-    claimed: dict[str, str] = {}
-    for name in dict.fromkeys(artifact.task for artifact in reader.inputs):
-        producer = live.tasks.get(name)
-        if producer is None or not _uses_runtime_variable(producer.vertex.spec):
-            continue
-        for number, item in enumerate(producer.items):
-            for artifact in file_artifacts(producer.vertex.spec, item.outputs or {}):
-                with suppress(ExprError):
-                    if artifact.path in paths:
-                        claimed[artifact.path] = artifact_path(_writer(live, producer, number, reader), artifact.name)
+    claimed = _claimed_by_registered_path(live, reader)
     inputs = []
     for artifact in reader.inputs:
         claimed_as = claimed.get(artifact.path, "")
@@ -53,6 +43,27 @@ def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ..
         else:
             inputs.append(artifact)
     return tuple(inputs)
+
+
+def _claimed_by_registered_path(live: LiveWorkflow, reader: Launch) -> dict[str, str]:
+    """Map the registered path of each input artifact of `reader` to the path that its producer claimed.
+
+    Omit an artifact if its producer uses no variable such as `$HOME`, or if its path cannot be evaluated.
+    """
+    paths = {artifact.path for artifact in reader.inputs}
+    claimed: dict[str, str] = {}
+    for name in dict.fromkeys(artifact.task for artifact in reader.inputs):
+        producer = live.tasks.get(name)
+        if producer is None or not _uses_runtime_variable(producer.vertex.spec):
+            continue
+        for number, item in enumerate(producer.items):
+            for artifact in file_artifacts(producer.vertex.spec, item.outputs or {}):
+                if artifact.path not in paths:
+                    continue
+                with suppress(ExprError):
+                    request = _producer_request(live, producer, number, reader)
+                    claimed[artifact.path] = artifact_path(request, artifact.name)
+    return claimed
 
 
 def _uses_runtime_variable(task: Task) -> bool:
@@ -68,7 +79,7 @@ def _uses_runtime_variable(task: Task) -> bool:
     return any(_RUNTIME_VARIABLE.search(literal) for literal in literals)
 
 
-def _writer(live: LiveWorkflow, producer: LiveTask, number: int, reader: Launch) -> Launch:
+def _producer_request(live: LiveWorkflow, producer: LiveTask, number: int, reader: Launch) -> Launch:
     """Rebuild enough of the launch request of the producer's item `number` to compute its artifact paths.
 
     All other fields are copied from `reader`, so the result must not be launched.

@@ -25,6 +25,7 @@ from ffd.core._handlers.item_requests import prepare_items
 from ffd.core._handlers.progress import assess_attempt
 from ffd.core._handlers.recovery import has_failed_on_other_model, is_free_retry, start_recovery
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
 from ffd.core._workflow.approval_gates import skipped_rejection
 from ffd.core._workflow.dag import is_met
@@ -101,28 +102,31 @@ def resume_deferred_work(work: StepContext) -> None:
     for workflow in tuple(state.deferred_work):
         if work.budget <= 0:
             break
-        live = state.workflows[workflow]
-        deferred = state.deferred_work[workflow]
-        work.meter = Meter()  # Each workflow gets its own cost limit for expressions.
-        while deferred.retries and work.budget > 0:
-            _make_ready(work, live, *deferred.retries.popleft())
-        if deferred.finalize_from is not None:  # An abort stopped partway, at this (task, item) position.
-            position = deferred.finalize_from
-            deferred.finalize_from = None
-            _abort_remaining(work, live, *position)
-        while deferred.evaluations and work.budget > 0:
-            name = deferred.evaluations.popleft()
-            _evaluate_task(work, live, name, live.dag.tasks[name].needs)
-        if deferred.lists and work.budget > 0:  # Sub-workflows whose `foreach` lists are now known.
-            add_copies(work, live, deferred)
-        while deferred.cache_lookups and work.budget > 0:
-            prepare_items(work, live, deferred)
-        while deferred.queue and work.budget > 0:
-            work.budget -= 1 + state.queue_more(live) // ITEMS_PER_WORK_UNIT
+        _resume_workflow_work(work, state.workflows[workflow], state.deferred_work[workflow])
         state.end_turn(workflow)
 
 
-def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) -> None:
+def _resume_workflow_work(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) -> None:
+    """Continue each kind of work that one workflow has postponed, until the step's budget is used up."""
+    work.meter = Meter()  # Each workflow gets its own cost limit for expressions.
+    while deferred.retries and work.budget > 0:
+        _requeue_for_retry(work, live, *deferred.retries.popleft())
+    if deferred.finalize_from is not None:  # An abort stopped partway, at this (task, item) position.
+        position = deferred.finalize_from
+        deferred.finalize_from = None
+        _abort_remaining(work, live, *position)
+    while deferred.evaluations and work.budget > 0:
+        name = deferred.evaluations.popleft()
+        _evaluate_task(work, live, name, live.dag.tasks[name].needs)
+    if deferred.lists and work.budget > 0:  # Sub-workflows whose `foreach` lists are now known.
+        add_copies(work, live, deferred)
+    while deferred.cache_lookups and work.budget > 0:
+        prepare_items(work, live, deferred)
+    while deferred.queue and work.budget > 0:
+        work.budget -= 1 + work.state.queue_more(live) // ITEMS_PER_WORK_UNIT
+
+
+def _requeue_for_retry(work: StepContext, live: LiveWorkflow, name: str, first: int) -> None:
     """Requeue a task's failed and cancelled instances for a manual retry, starting at the index `first`."""
     task = live.tasks[name]
     for number in range(first, len(task.items)):
@@ -138,9 +142,13 @@ def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) ->
 def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     """Create the instances (items) of a task whose dependencies are met, so that they can be scheduled.
 
-    The task's `when` condition and fan-out are evaluated here. The results are recorded in events, so replaying the
-    event log does not evaluate them again. If the task requires approval, approval is requested first, unless the
-    fan-out is empty.
+    No items are created in these cases:
+
+    * The task is skipped if `when` is false, or if it is a `finally` task of a sub-workflow that never started.
+    * It fails if `when` or its fan-out cannot be evaluated, and succeeds at once if the fan-out is empty.
+    * It waits if it still needs approval, or if it is a sub-workflow whose copies `add_copies` must create first.
+
+    The results of the expressions are recorded in events, so replaying the event log does not evaluate them again.
     """
     workflow = live.row.id
     spec = live.dag.tasks[name]
@@ -202,17 +210,13 @@ def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
 
 
 def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
-    """Decide whether a task instance is finished or must be retried, after its current attempt has ended.
-
-    Some failures do not count against the retry limits: a preemption, a failure on a GPU model that ffd substituted for
-    the usual one, and a failure on a node that was already suspected (see `recovery`).
-    """
+    """Decide whether a task instance is finished or must be retried, after its current attempt has ended."""
     attempt = event.attempt
     cause = event.cause
     located = work.state.find(attempt)
     assert located is not None
     live, task, item = located
-    if task.vertex.producer:
+    if task.vertex.producer:  # The item reads a checkpoint, which may have been skipped in the meantime.
         reason = checkpoint_of(live, task, attempt.item).skip_reason
         if reason:
             work.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
@@ -220,10 +224,19 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
         return
-    spec = live.dag.tasks[attempt.task]
     if live.is_aborted(attempt.task):
         work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
         return
+    _retry_or_fail(work, live, attempt, item, cause)
+
+
+def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
+    """Retry an item whose attempt failed with `cause`, or fail the item if its retry limits do not allow that.
+
+    Some failures do not count against the retry limits: a preemption, a failure on a GPU model that ffd substituted for
+    the usual one, and a failure on a node that was already suspected (see `recovery`).
+    """
+    spec = live.dag.tasks[attempt.task]
     state = work.state
     ended = state.failed_attempts[attempt]
     has_progressed = has_made_progress(item, ended, work.now_ms)
@@ -306,7 +319,11 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
 
 
 def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
-    """End an open task if all its items have ended and no further checkpoint can add items to it."""
+    """End an open task if all its items have ended and no further checkpoint can add items to it.
+
+    The items decide the outcome, with two exceptions. A task that reads checkpoints is cancelled if their producer
+    did not succeed. An otherwise successful task fails if `duplicate_path_error` finds a clash of artifact paths.
+    """
     if task.left or task.row.state != "open" or awaits_checkpoints(live, task):
         return
     outcome, cause = _task_result(task)
@@ -440,12 +457,16 @@ def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
     live = work.state.workflows[event.workflow]
     _abort_remaining(work, live, 0, 0)
     if event.workflow in work.state.deferred_work:  # The first batch may not have reached all running attempts.
-        cause = _abort_cause(event.cause)
-        active = [attempt for _, attempt, holder in work.state.allocations.of(live.tenant.path) if holder is live]
-        for attempt in active[: work.state.limits.portion_count]:  # the deferred pass reaches the others soon
-            if live.is_aborted(attempt.task):
-                _stop_item(work, attempt, live.tasks[attempt.task].items[attempt.item], cause)
+        _stop_active_attempts(work, live, _abort_cause(event.cause))
     _end_if_complete(work, live)
+
+
+def _stop_active_attempts(work: StepContext, live: LiveWorkflow, cause: Cause) -> None:
+    """Stop one batch of an aborted workflow's attempts that hold resources, regardless of the step's budget."""
+    active = [attempt for _, attempt, holder in work.state.allocations.of(live.tenant.path) if holder is live]
+    for attempt in active[: work.state.limits.portion_count]:  # the deferred pass reaches the others soon
+        if live.is_aborted(attempt.task):
+            _stop_item(work, attempt, live.tasks[attempt.task].items[attempt.item], cause)
 
 
 def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_item: int) -> None:
@@ -466,22 +487,33 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
         task = live.tasks[name]
         if task.row.state in TERMINAL or not live.is_aborted(name):
             continue
-        number = 0
         start = first_item if order == first else 0
-        for number in range(start, len(task.items)):
-            item = task.items[number]
-            if item.state in ABORTABLE_STATES:
-                if work.budget <= 0:
-                    break
-                work.budget -= 1
-                _stop_item(work, AttemptId(row.id, name, number, item.number), item, cause)
+        last_examined = _stop_items(work, live, name, start, cause)
         if work.budget <= 0:
-            work.state.deferred_work_for(live).finalize_from = (order, number)  # The next batch starts here.
+            work.state.deferred_work_for(live).finalize_from = (order, last_examined)  # The next batch starts here.
             return
         if task.row.state in ("waiting", "unapproved"):
             work.budget -= 1
             # `False` means that the task was not skipped because of an upstream failure.
             work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, False, failing_inner_task(live, name)))
+
+
+def _stop_items(work: StepContext, live: LiveWorkflow, name: str, start: int, cause: Cause) -> int:
+    """Cancel or stop a task's unfinished items from the index `start` on, until the step's budget is used up.
+
+    Return the index of the last item that was examined, or 0 if there was none.
+    """
+    task = live.tasks[name]
+    number = 0
+    for number in range(start, len(task.items)):
+        item = task.items[number]
+        if item.state not in ABORTABLE_STATES:
+            continue
+        if work.budget <= 0:
+            break
+        work.budget -= 1
+        _stop_item(work, AttemptId(live.row.id, name, number, item.number), item, cause)
+    return number
 
 
 def _abort_cause(cause: Cause) -> Cause:
@@ -508,7 +540,7 @@ def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
     row = live.row
     if live.main_left or row.state in TERMINAL:
         return
-    state, cause = _result(live)
+    state, cause = _workflow_result(live)
     if live.dag.finally_names and not row.finalizing:  # The `finally` tasks have not been started yet.
         work.emit(ev.WorkflowFinalizing(row.id, state, cause))
     elif live.finally_left == 0:
@@ -531,7 +563,7 @@ def finalize(work: StepContext, event: ev.WorkflowFinalizing) -> None:
     _end_if_complete(work, live)
 
 
-def _result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
+def _workflow_result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
     """Return the final state of a workflow and the cause of any failure or cancellation.
 
     An aborted workflow ends as failed or cancelled, depending on why it was aborted. Any other workflow succeeds unless

@@ -82,6 +82,7 @@ def suspend(work: StepContext, command: Suspend) -> None:
 
 
 def resume(work: StepContext, command: Resume) -> None:
+    """Let a suspended workflow continue. Resuming a workflow that is not suspended has no effect."""
     live = target_workflow(work, command, command.workflow, command.if_round)
     if live is None:
         return
@@ -132,17 +133,23 @@ def approve(work: StepContext, command: Approve) -> None:
 
 
 def retry(work: StepContext, command: Retry) -> None:
-    """Retry a finished workflow by running its unsuccessful tasks and their downstream tasks as new attempts.
+    """Handle `ffd retry`.
 
-    `core._workflow.retry_review` selects the tasks. A running workflow only requeues its failed items.
+    A running workflow requeues its failed items. A finished workflow reruns its unsuccessful tasks and their
+    downstream tasks, which `core._workflow.retry_review` selects.
     """
     state = work.state
     if answered_before(work, command, command.workflow):
         return
     if command.workflow in state.workflows:
-        _requeue(work, state.workflows[command.workflow], command)
+        _retry_running(work, state.workflows[command.workflow], command)
         return
-    # A finished workflow is not in memory, so the command carries its stored rows.
+    _retry_finished(work, command)
+
+
+def _retry_finished(work: StepContext, command: Retry) -> None:
+    """Load a finished workflow from the rows in the command and start its next round, or respond with an error."""
+    state = work.state
     loaded = loaded_state(command.rows, state)
     if loaded is None:
         work.answer(
@@ -164,25 +171,30 @@ def retry(work: StepContext, command: Retry) -> None:
     live = state.take_over(row.id, loaded)
     try:
         review = review_retry(live, command)
-        plan = review.plan
-        if command.mended is not None:
-            check_retry_fits(state, review.diff.dag.spec, plan.names())
-        check_weakened_gates(live, review.weakened_gates, command)
-        # `may_lose` is the user's consent to discard results, or to keep results that older code produced.
-        if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
-            raise discarded_results_error(row, plan.lost, plan.lost_checkpoints, review.resumable)
-        if review.older_code and command.mended is not None and not command.may_lose:
-            raise older_code_error(row, review.older_code)
+        _check_retry_allowed(state, live, command, review)
     except Refusal as refusal:
         state.unload_workflow(row.id)
         work.answer(refusal)
         return
-    work.emit(_reopening(live, command, review, state.limits.portion_count))
+    work.emit(_reopened_event(live, command, review, state.limits.portion_count))
     cap_priority(work, live)
     respond_done(work, command, live)
 
 
-def _requeue(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
+def _check_retry_allowed(state: State, live: LiveWorkflow, command: Retry, review: RetryReview) -> None:
+    """Raise `Refusal` if the retry planned in `review` cannot fit, bypasses an approver or lacks the user's consent."""
+    plan = review.plan
+    if command.mended is not None:
+        check_retry_fits(state, review.diff.dag.spec, plan.names())
+    check_weakened_gates(live, review.weakened_gates, command)
+    # `may_lose` is the user's consent to discard results, or to keep results that older code produced.
+    if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
+        raise discarded_results_error(live.row, plan.lost, plan.lost_checkpoints, review.resumable)
+    if review.older_code and command.mended is not None and not command.may_lose:
+        raise older_code_error(live.row, review.older_code)
+
+
+def _retry_running(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
     """Retry the failed items of a running workflow, which `core._workflow.requeue_plan` selects."""
     row = live.row
     error = refuse_other_round(row, command.if_round) or refuse_by_tenant(work.state, row.project, is_counted=True)
@@ -213,7 +225,7 @@ def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None
         raise refusal
 
 
-def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
+def _reopened_event(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
     """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself.
 
     The tasks in `plan.waiting` are reset completely. Those in `plan.partly` rerun only some items. `WorkflowReopened`
@@ -227,7 +239,7 @@ def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: 
     tasks = diff.dag.tasks
     need_approval = tuple(name for name, _ in plan.partly if tasks[name].approve)
     partly = [entry for entry in plan.partly if entry[0] not in need_approval]
-    items, later = _first_items(live, partly, diff.continued, budget)
+    items, later = _items_to_requeue_now(live, partly, diff.continued, budget)
     event = WorkflowReopened(
         row.id,
         row.round + 1,
@@ -271,7 +283,7 @@ def loaded_state(rows: Any, state: State) -> State | None:
     return rows and load_ended(replace(rows, items=dict(rows.items)), state.limits)
 
 
-def _first_items(
+def _items_to_requeue_now(
     live: LiveWorkflow, partly: Sequence[tuple[str, int]], continued: Container[str], budget: int
 ) -> tuple[tuple[tuple[str, int], ...], tuple[str, ...]]:
     """Choose which unsuccessful task instances (items) a manual retry requeues immediately.

@@ -37,7 +37,8 @@ def drain_now(work: StepContext, names: tuple[str, ...], command: Drain | Planne
     """Cordon the nodes, and preempt the attempts that run on them."""
     for name in names:
         health = work.state.health.mark(name)
-        if not health.draining or health.planned_drain or (health.by, health.why) != (command.by, command.why):
+        has_new_user_or_reason = (health.by, health.why) != (command.by, command.why)
+        if not health.draining or health.planned_drain or has_new_user_or_reason:
             work.emit(ev.NodeCordoned(name, command.by, command.why, draining=True))
     by = f" by {command.by}" if command.by else ""
     why = f": {command.why}" if command.why else ""

@@ -39,15 +39,15 @@ def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[
     of the lists are skipped.
     """
     shorter = min(len(before), len(now))
-    first = 0  # the length of the common prefix
-    while first < shorter and before[first] is now[first]:
-        first += 1
-    last = 0  # the length of the common suffix
-    while last < shorter - first and before[-1 - last] is now[-1 - last]:
-        last += 1
-    unmatched = {node.name: node for node in before[first : len(before) - last]}
+    prefix_count = 0
+    while prefix_count < shorter and before[prefix_count] is now[prefix_count]:
+        prefix_count += 1
+    suffix_count = 0
+    while suffix_count < shorter - prefix_count and before[-1 - suffix_count] is now[-1 - suffix_count]:
+        suffix_count += 1
+    unmatched = {node.name: node for node in before[prefix_count : len(before) - suffix_count]}
     changed = []
-    for node in now[first : len(now) - last]:
+    for node in now[prefix_count : len(now) - suffix_count]:
         old = unmatched.pop(node.name, None)
         if old is not node and old != node:
             changed.append(node)

@@ -26,7 +26,7 @@ from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._workflow.expr_context import ExprContext, foreach_values
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import AttemptId, Cause
-from ffd.core.spec import Request, Template
+from ffd.core.spec import Request, Task, Template
 
 MAX_REQUESTS: Final = 64  # distinct requests per task; the cost of scheduling grows with their number
 ITEMS_PER_WORK_UNIT: Final = 8  # for items that reuse an evaluation; an evaluation costs a whole unit
@@ -60,21 +60,13 @@ def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> 
 def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> int:
     """Compute the resource requests of these items until the step's budget ends. Return the number of items handled.
 
-    Items share one evaluation if they agree in every variable that the request's expressions use.
+    Items share one evaluation if they agree in every variable that the request's expressions use. An item with an
+    invalid request fails. Afterwards, recheck which of the task's requests can ever be scheduled.
     """
     task = live.tasks[name]
     spec = live.dag.tasks[name]
-    names: set[str] = set()  # the variables that the expressions use
-    for text in spec.request_fields.values():
-        if isinstance(text, Template):
-            for source in text.expressions:
-                names.update(references(source))
-    stride = 1
-    used_axes = []  # (stride, length) of each matrix key that is used; the last key varies fastest
-    for axis in reversed(spec.matrix):
-        if f"matrix.{axis}" in names:
-            used_axes.append((stride, len(spec.matrix[axis])))
-        stride *= len(spec.matrix[axis])
+    names = _request_variables(spec)
+    used_axes, matrix_size = _matrix_axes(spec, names)
     foreach = foreach_values(live, spec) if "item" in names else None
 
     requests = list(task.row.requests)
@@ -93,7 +85,7 @@ def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers:
         for axis_stride, length in used_axes:
             position += number // axis_stride % length * axis_stride
         # As JSON, 1 and true differ, although Python considers them equal.
-        element = msgspec.json.encode(foreach[number // stride]) if foreach else b""
+        element = msgspec.json.encode(foreach[number // matrix_size]) if foreach else b""
         key = (item.oom_count, position, element)
         result = known.get(key)
         if result is None:
@@ -106,13 +98,47 @@ def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers:
         elif result != task.request_number(number):
             changed[number] = result
     if changed:
-        first = min(changed)
-        added = tuple(requests[len(task.row.requests) :])
-        # One byte per item, starting at the item `first`. 0 means that the item's request is unchanged.
-        chosen = bytes([changed.get(number, 0) for number in range(first, max(changed) + 1)])
-        work.emit(ev.RequestsComputed(live.row.id, name, added, first, chosen))
+        _record_requests(work, live, name, tuple(requests[len(task.row.requests) :]), changed)
     update_feasibility(work, live, name)
     return count
+
+
+def _request_variables(spec: Task) -> set[str]:
+    """Return the variables, such as `item` or `matrix.size`, that the task's per-item resource expressions use."""
+    names: set[str] = set()
+    for text in spec.request_fields.values():
+        if isinstance(text, Template):
+            for source in text.expressions:
+                names.update(references(source))
+    return names
+
+
+def _matrix_axes(spec: Task, names: set[str]) -> tuple[list[tuple[int, int]], int]:
+    """Return (stride, length) for each matrix key among the variables `names`, and the number of combinations.
+
+    A key's stride is the number of consecutive items that share one of its values. For example, with
+    `matrix: {a: [1, 2], b: [1, 2, 3]}` and only `matrix.a` in `names`, the result is `([(3, 2)], 6)`.
+    """
+    stride = 1
+    used_axes: list[tuple[int, int]] = []
+    for axis in reversed(spec.matrix):
+        if f"matrix.{axis}" in names:
+            used_axes.append((stride, len(spec.matrix[axis])))
+        stride *= len(spec.matrix[axis])
+    return used_axes, stride
+
+
+def _record_requests(
+    work: StepContext, live: LiveWorkflow, name: str, added: tuple[Request, ...], changed: dict[int, int]
+) -> None:
+    """Emit the event that stores a task's new distinct requests (`added`) and assigns requests to its items.
+
+    `changed` maps an item's index to the position of its request among the task's requests, counting from 1.
+    """
+    first = min(changed)
+    # One byte per item, starting at the item `first`. 0 means that the item's request is unchanged.
+    chosen = bytes([changed.get(number, 0) for number in range(first, max(changed) + 1)])
+    work.emit(ev.RequestsComputed(live.row.id, name, added, first, chosen))
 
 
 def item_request(live: LiveWorkflow, name: str, number: int) -> Request:

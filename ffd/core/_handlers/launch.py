@@ -96,7 +96,7 @@ def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
     if current is not None:
         _, task, _, running = current
         if task.vertex.is_timed or running.max_run_ms:
-            _run_timers(work, event.attempt, task.vertex.spec, running)
+            _set_run_timers(work, event.attempt, task.vertex.spec, running)
 
 
 def _timed_task(work: StepContext, attempt: AttemptId) -> Task | None:
@@ -127,12 +127,9 @@ def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
     Also release its paths, launch the attempts that waited for them, and record the artifact changes that it reported.
     """
     task = _timed_task(work, event.attempt)
-    has_timers = False
-    if work.state.tenancy.rules_count > 0:  # Some tenant is configured, so a maximum run time may apply.
-        has_timers = max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
-    if not has_timers and task is not None:
-        has_timers = bool(task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)
-    if has_timers:
+    has_tenant_rules = work.state.tenancy.rules_count > 0
+    has_project_timeout = has_tenant_rules and max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
+    if has_project_timeout or (task and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)):
         work.effect(effects.ClearTimers(event.attempt))
     work.state.path_claims.release(event.attempt)
     work.effect(effects.Settled(event.attempt))
@@ -147,18 +144,19 @@ def wait_backoff(work: StepContext, event: ev.ItemBackedOff) -> None:
 
 
 def watch_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
-    _workflow_timer(work, work.state.workflows[event.workflow])
+    _set_workflow_timer(work, work.state.workflows[event.workflow])
 
 
 def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
     """Restart the timeouts after a manual retry: the workflow's own, and those that limit its tasks' queue waits."""
     live = work.state.workflows[event.workflow]
-    _workflow_timer(work, live)
+    _set_workflow_timer(work, live)
     check_workflow_feasibility(work, live)
     watch_all(work, live)
 
 
 def forget(work: StepContext, event: ev.WorkflowForgotten) -> None:
+    """Tell the daemon that a finished workflow has been removed from memory."""
     work.effect(effects.Forget(event.workflow))
 
 
@@ -227,10 +225,7 @@ def _request_for(
         is_sbatch=task.kind == "sbatch",
     )
     if files and task.volumes:
-        templates = zip(files, task.files.values(), strict=True)
-        # Keep only the literal text. A template's parts alternate between literal text and expressions.
-        pieces = {path: text.parts[::2] for path, text in templates if not isinstance(text, str)}
-        request = replace(request, file_pieces=pieces)
+        request = _with_file_pieces(task, request)
     if live.dag.spec.subworkflows:
         request = replace(request, upstream_run_dirs=upstream_run_dirs(live.dag, request))
     if needs_staging(live, live_task):
@@ -244,6 +239,14 @@ def _request_for(
     if request.inputs or request.upstream_artifacts:
         return _with_changed_inputs(live, live_task, request)
     return request
+
+
+def _with_file_pieces(task: Task, request: effects.Launch) -> effects.Launch:
+    """Set the request's `file_pieces`: for each inline file with expressions, the literal text around them."""
+    templates = zip(request.files, task.files.values(), strict=True)
+    # A template's parts alternate between literal text and expressions.
+    pieces = {path: text.parts[::2] for path, text in templates if not isinstance(text, str)}
+    return replace(request, file_pieces=pieces)
 
 
 def _with_kept_checkpoints(
@@ -325,44 +328,71 @@ def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
 def recovered(work: StepContext, report: Recovered) -> None:
     """Re-send all outstanding launch requests, stop requests and timers after a restart or failover.
 
-    These effects are idempotent, so repeating them is safe. If the runtime found a replica that belongs to no active
-    attempt, that replica is stopped (invariant S4). Data in an older storage format is also migrated here (see
-    `core._storage_format`).
+    These effects are idempotent, so repeating them is safe. Also bring the store up to date: migrate the nodes of an
+    older storage format, record the store's ID if it has none, and skip the numbers that lost commits may have used.
     """
     if not work.state.has_node_rows:
         work.emit(ev.NodesChanged(work.state.nodes))
+    _recover_attempts(work)
+    recheck_feasibility(work, report)
+    for live in work.state.workflows.values():
+        _set_workflow_timer(work, live)
+        _wait_backoffs(work, live)
+        watch_all(work, live)
+    _restore_node_timers(work)
+    _stop_orphaned_replicas(work, report)
+    if report.store_id and work.state.store_identity is None:
+        work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
+    if report.is_after_loss:  # The store has lost commits.
+        _skip_lost_numbers(work)
+
+
+def _recover_attempts(work: StepContext) -> None:
+    """Restore the path claims, requests and timers of all active attempts after a daemon restart."""
     # The attempts that may be waiting for a path come last, so that they find the claims of the others.
     active = list(work.state.active_attempts())
     for attempt, running, live in sorted(active, key=lambda each: _may_be_waiting(each[2], each[0])):
         item = live.tasks[attempt.task].items[attempt.item]
-        vertex = live.tasks[attempt.task].vertex
-        spec = vertex.spec
-        if vertex.has_expressions or spec.env or spec.files or spec.needs or spec.role_programs:
-            with contextlib.suppress(ExprError):
-                request = build_launch_request(work, attempt)
-                # `claim_paths` returns an error on a conflict. The attempt may have started, so claim them anyway.
-                if not _may_be_waiting(live, attempt) or claim_paths(work, request):
-                    work.state.path_claims.hold(attempt, claims_of(request))
+        _restore_path_claims(work, live, attempt)
         _resend_effects(work, attempt, item, running, live)
-    recheck_feasibility(work, report)
-    for live in work.state.workflows.values():
-        _workflow_timer(work, live)
-        _wait_backoffs(work, live)
-        watch_all(work, live)
+
+
+def _restore_path_claims(work: StepContext, live: LiveWorkflow, attempt: AttemptId) -> None:
+    """Claim an active attempt's shared paths again after a daemon restart, or let it go on waiting for them.
+
+    Claim nothing if the attempt's expressions can no longer be evaluated.
+    """
+    vertex = live.tasks[attempt.task].vertex
+    spec = vertex.spec
+    may_use_paths = bool(vertex.has_expressions or spec.env or spec.files or spec.needs or spec.role_programs)
+    if not may_use_paths:
+        return
+    with contextlib.suppress(ExprError):
+        request = build_launch_request(work, attempt)
+        if _may_be_waiting(live, attempt):
+            conflict = claim_paths(work, request)
+            if not conflict:
+                return
+        # The program may already be running, so it gets its paths even if there is a conflict.
+        work.state.path_claims.hold(attempt, claims_of(request))
+
+
+def _restore_node_timers(work: StepContext) -> None:
+    """Set the timers for the nodes' quarantines and scheduled drains again after a daemon restart."""
     for node in work.state.health.quarantined():
         until_at_ms = work.state.health.mark(node).until_at_ms
         latest_at_ms = work.now_ms + longest_ms(work.state.policy)
         work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))
     for node in {**work.state.health.marks, **work.state.failures.nodes}:
         set_node_timer(work, node)
+
+
+def _stop_orphaned_replicas(work: StepContext, report: Recovered) -> None:
+    """Stop the replicas that the runtime found running but that belong to no active attempt (invariant S4)."""
     for attempt, rank in report.living:
         if not work.state.is_live(attempt):
             # The gang's size is no longer known, so stop all ranks up to this one.
             work.effect(effects.Stop(attempt, ranks=rank + 1, grace_ms=0, reason="cancelled"))
-    if report.store_id and work.state.store_identity is None:
-        work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
-    if report.is_after_loss:  # The store has lost commits.
-        _skip_lost_numbers(work)
 
 
 def _skip_lost_numbers(work: StepContext) -> None:
@@ -403,7 +433,7 @@ def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: 
         return
     work.effect(_status_request(work, attempt))
     if item.state == "running":
-        _run_timers(work, attempt, task, running, is_recovered=True)
+        _set_run_timers(work, attempt, task, running, is_recovered=True)
     elif running.stop_cause is not None:
         cause = running.stop_cause.kind
         project = live.row.project
@@ -427,19 +457,20 @@ def _launch_again(work: StepContext, attempt: AttemptId, item: Item, running: At
         _set_timer(work, Timer("start", attempt), item.since_at_ms, timeout_ms)
 
 
-def _workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
+def _set_workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
     """Set the timer for the workflow's own timeout, if it has one."""
     if live.dag.spec.timeout_ms:
         timer = Timer("workflow", AttemptId(live.row.id, "", -1, 0))
         _set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
 
 
-def _run_timers(
+def _set_run_timers(
     work: StepContext, attempt: AttemptId, task: Task, running: Attempt, *, is_recovered: bool = False
 ) -> None:
     """Set an attempt's run, idle and step timers.
 
-    A new leader knows nothing of earlier heartbeats and progress reports, so the idle and step periods start again.
+    `is_recovered` means that the daemon has restarted. It then knows nothing of earlier heartbeats and progress
+    reports, so the idle and step periods start again.
     """
     since_at_ms = running.running_at_ms
     run_ms = run_timeout_ms(task, running)

@@ -35,11 +35,18 @@ def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, o
         nan = item._attention_of("nan")
         if nan is not None:
             kept[f"{NEEDS_ATTENTION}: nan"] = nan.text  # This copy follows the result into the cache.
-    lost: str | None = None
-    if outcome not in ("succeeded", "cancelled") and item.checkpoint is None and attempt.warnings:
-        lost = attempt.warnings.get(LOST_PROGRESS)
-    if not lost and item.warnings:  # An earlier attempt may have lost progress.
-        lost = item.warnings.get(LOST_PROGRESS)
+    lost = _lost_progress_warning(item, attempt, outcome)
     if lost:
         kept[LOST_PROGRESS] = lost
     return kept or None
+
+
+def _lost_progress_warning(item: Item, attempt: Attempt, outcome: str) -> str | None:
+    """Return the ended attempt's lost-progress warning if it applies, or else that of an earlier attempt, or None."""
+    if outcome not in ("succeeded", "cancelled") and item.checkpoint is None and attempt.warnings:
+        warning = attempt.warnings.get(LOST_PROGRESS)
+        if warning:
+            return warning
+    if item.warnings:
+        return item.warnings.get(LOST_PROGRESS)
+    return None

@@ -32,7 +32,7 @@ def cordon(work: StepContext, command: Cordon) -> None:
         health = work.state.health.mark(name)
         if not health.cordoned or (health.by, health.why) != (command.by, command.why):
             work.emit(ev.NodeCordoned(name, command.by, command.why, draining=False))
-    _done(work, command, names)
+    _respond_done(work, command, names)
 
 
 def uncordon(work: StepContext, command: Uncordon) -> None:
@@ -41,13 +41,14 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
     for name in names:
         if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes:
             work.emit(ev.NodeUncordoned(name, command.by))
-    _done(work, command, names)
+    _respond_done(work, command, names)
 
 
 def drain(work: StepContext, command: Drain) -> None:
     """Drain the selected nodes now, or schedule the drain if `command.at_ms` is in the future."""
     names = _target_nodes(work, command, command.why)
-    if names and command.at_ms and not -CLOCK_SKEW_MS <= command.at_ms - work.now_ms <= MAX_NOTICE_MS:
+    is_time_in_range = -CLOCK_SKEW_MS <= command.at_ms - work.now_ms <= MAX_NOTICE_MS
+    if names and command.at_ms and not is_time_in_range:
         problem = "is in the past" if command.at_ms < work.now_ms else "is more than 10 years away"
         work.answer(Refusal(f"the time of the drain {problem}", field="at_ms", hint="omit the time to drain now"))
         return
@@ -59,7 +60,7 @@ def drain(work: StepContext, command: Drain) -> None:
                 set_node_timer(work, name)
     else:
         drain_now(work, names, command)
-    _done(work, command, names)
+    _respond_done(work, command, names)
 
 
 def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tuple[str, ...] | Refusal:
@@ -98,7 +99,7 @@ def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[s
     names = select(work.state, command.nodes, command.labels)
     scope = key_scope(command)
     if scope in work.state.keys:
-        duplicate = names if isinstance(names, Refusal) else _response(work, command, names, is_again=True)
+        duplicate = names if isinstance(names, Refusal) else _response(work, command, names, is_duplicate=True)
         work.answer(refuse_reuse(work.state, command, scope) or duplicate)
         return ()
     if isinstance(names, Refusal):
@@ -107,7 +108,7 @@ def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[s
     return names
 
 
-def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
+def _respond_done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
     """Record the idempotency key and respond. If `names` is empty, `_target_nodes` has already responded."""
     if not names:
         return
@@ -119,8 +120,8 @@ def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
     work.answer(_response(work, command, names))
 
 
-def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
-    """Build the response to a node command. `is_again` means that the command is a duplicate.
+def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_duplicate: bool = False) -> NodesMarked:
+    """Build the response to a node command.
 
     The response counts the attempts that are stopping on the nodes. After an uncordon, it also says which of the nodes
     are still unhealthy.
@@ -135,7 +136,7 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_ag
         for node_capacity in work.state.capacity.unhealthy
         if node_capacity.node.name in nodes
     }
-    return NodesMarked(names, stopping, is_again, unhealthy if isinstance(command, Uncordon) else {})
+    return NodesMarked(names, stopping, is_duplicate, unhealthy if isinstance(command, Uncordon) else {})
 
 
 # -------------------------------------------------------------------------------------------------------- quarantine
@@ -154,4 +155,5 @@ def watch_quarantine(work: StepContext, event: ev.NodeQuarantined) -> None:
 
 
 def forget_quarantine(work: StepContext, event: ev.NodeUncordoned) -> None:
+    """Cancel the timer that would have ended an uncordoned node's quarantine."""
     work.effect(effects.ClearTimers(quarantine_timer(event.node).attempt))

@@ -37,8 +37,9 @@ def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
     now_ms = work.state.now_ms
     assert current is not None
     _, task, _, attempt = current
-    is_new = event.value != attempt.restored or 0 < attempt.running_at_ms <= now_ms - PROGRESS_MS
-    if task.vertex.spec.checkpoint is not None and is_new:
+    has_run_long_enough = 0 < attempt.running_at_ms <= now_ms - PROGRESS_MS
+    is_progress = event.value != attempt.restored or has_run_long_enough
+    if task.vertex.spec.checkpoint is not None and is_progress:
         _record_save(work, event.attempt, attempt, now_ms)
 
 

@@ -49,7 +49,10 @@ def review_hardware(
 
 
 def review_node(work: StepContext, node: str) -> None:
-    """Quarantine the node, or some of its GPUs, if enough failures count against them."""
+    """Quarantine the node, or some of its GPUs, if enough failures count against them.
+
+    Do nothing if the hardware is working again, or if too much of the cluster would then be in quarantine.
+    """
     state = work.state
     policy = state.policy
     mark = state.health.mark(node)
@@ -82,10 +85,10 @@ def _find_culprit(state: State, node: str, now_ms: int) -> Culprit | None:
     failures = [
         failure for failure in state.failures.evidence(node, policy, now_ms) if quarantined.isdisjoint(failure.gpus)
     ]
-    if mark.quarantine != "probation":
-        on_probation_gpus = [failure for failure in failures if any(gpu in mark.gpus for gpu in failure.gpus)]
-        return culprit(on_probation_gpus, 1) or culprit(failures, policy.quarantine_failures_count)
-    return culprit(failures, 1)  # The whole node is on probation.
+    if mark.quarantine == "probation":  # The whole node is on probation.
+        return culprit(failures, 1)
+    on_probation_gpus = [failure for failure in failures if any(gpu in mark.gpus for gpu in failure.gpus)]
+    return culprit(on_probation_gpus, 1) or culprit(failures, policy.quarantine_failures_count)
 
 
 def _is_working_again(state: State, node: str, found: Culprit) -> bool:

@@ -26,6 +26,7 @@ from ffd.core.spec import Task
 
 
 def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
+    """Set the queue timers of the items of a task that has just become ready to run."""
     live = work.state.workflows[event.workflow]
     task = live.tasks[event.task]
     if task.vertex.is_timed and not task.row.again_round:  # retried items get their timers in `watch_ready`
@@ -38,6 +39,7 @@ def watch_ready(work: StepContext, event: ev.ItemReady | ev.ItemQueued) -> None:
 
 
 def watch_requeued(work: StepContext, event: ev.ItemsRequeued) -> None:
+    """Set the queue timers of manually retried items, after rechecking whether they can ever be scheduled."""
     live = work.state.workflows[event.workflow]
     for name, numbers in event.items.items():
         update_feasibility(work, live, name)
@@ -148,6 +150,7 @@ def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
 
 
 def check_task_feasibility(work: StepContext, event: ev.TaskOpened) -> None:
+    """Record whether a newly ready task can ever be scheduled, if its workflow uses `max_parallel`."""
     live = work.state.workflows[event.workflow]
     if live.dag.has_bounds:
         update_feasibility(work, live, event.task)
@@ -189,6 +192,7 @@ def batch_pools_reported(work: StepContext, report: _BatchPoolsReported) -> None
 
 
 def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
+    """Record which of the workflow's tasks can ever be scheduled, if it uses `max_parallel`."""
     if not live.dag.has_bounds:
         return
     for name in live.dag.names:
@@ -207,11 +211,18 @@ def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None
     if not live.dag.has_bound(name):  # No `max_parallel` applies.
         return
     if vertex.spec.request_fields:
-        specs = enumerate((vertex.variant(request).spec for request in task.row.requests), 1)
-        numbers = frozenset(number for number, spec in specs if unschedulable_reason(work.state, live.tenant, spec))
-        if numbers != live.infeasible_requests.get(name, frozenset()):
-            work.state.set_infeasible_requests(live, name, numbers)
+        _update_request_feasibility(work, live, name)
         return
     is_infeasible = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
     if is_infeasible != (vertex.order in live.infeasible):
         work.state.set_infeasible(live, name, is_infeasible=is_infeasible)
+
+
+def _update_request_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
+    """Record which of a task's distinct per-item resource requests, numbered from 1, can never be scheduled."""
+    task = live.tasks[name]
+    vertex = live.dag.vertices[name]
+    specs = enumerate((vertex.variant(request).spec for request in task.row.requests), 1)
+    numbers = frozenset(number for number, spec in specs if unschedulable_reason(work.state, live.tenant, spec))
+    if numbers != live.infeasible_requests.get(name, frozenset()):
+        work.state.set_infeasible_requests(live, name, numbers)
