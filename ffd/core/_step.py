@@ -48,7 +48,7 @@ from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.submit import submit
 from ffd.core._handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
 from ffd.core._queue.groups import NEVER
-from ffd.core._scheduler.backfill import fulfil, register_preemption
+from ffd.core._scheduler.backfill import Reservation, fulfil, register_preemption
 from ffd.core._scheduler.cycle import Cycle
 from ffd.core._scheduler.preemption import grace_ms, record_preemption
 from ffd.core._scheduler.proposal import Proposal, verify
@@ -190,12 +190,8 @@ def step(
         _dispatch_events(work)
     work.input_index = -1  # What follows belongs to no input.
 
-    # Continue the work that large workflows have postponed. `work.budget` limits the tasks and items per step.
-    while state.deferred_work or state.deferred_frees:
-        completion.resume_deferred_work(work)
-        _dispatch_events(work)
-        if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
-            break  # the loop repeats only when cache hits lead to further cache lookups
+    if state.deferred_work or state.deferred_frees:
+        _continue_deferred_work(work)
 
     # Schedule the pending tasks.
     if _on_scheduling is not None:
@@ -220,6 +216,16 @@ def step(
     note_usage(work)
     rows, listings = state.take_rows() if keeps_rows else state.drop_rows()
     return Decision(work.events, work.effects, work.answers, rows, listings)
+
+
+def _continue_deferred_work(work: StepContext) -> None:
+    """Continue the work that large workflows have postponed. `work.budget` limits the tasks and items per step."""
+    state = work.state
+    while state.deferred_work or state.deferred_frees:
+        completion.resume_deferred_work(work)
+        _dispatch_events(work)
+        if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
+            break  # the loop repeats only when cache hits lead to further cache lookups
 
 
 def _dispatch_events(work: StepContext) -> None:
@@ -306,19 +312,25 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     """
     state = work.state
     if proposal.reservation is not None:
-        register_preemption(state, proposal.reservation)
-        for victim, rule in zip(proposal.victims, proposal.reservation.rules, strict=True):
-            cause = record_preemption(state, proposal.attempt, victim, rule)
-            work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))
-    else:
-        fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
-        attempt = proposal.attempt
-        places = proposal.places
-        is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
-        # Both are the time spent pending: for the record of the longest wait, and for `timeout.queue`, respectively.
-        waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
-        queued_ms = queue_timeouts.queued_ms(work, attempt)
-        # After a restore from a backup, skip the numbers that lost attempts may have used.
-        if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
-            attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
-        work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms))
+        _preempt_victims(work, proposal, proposal.reservation)
+        return
+    fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
+    attempt = proposal.attempt
+    places = proposal.places
+    is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
+    # Both are the time spent pending: for the record of the longest wait, and for `timeout.queue`, respectively.
+    waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
+    queued_ms = queue_timeouts.queued_ms(work, attempt)
+    # After a restore from a backup, skip the numbers that lost attempts may have used.
+    if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
+        attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
+    work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms))
+
+
+def _preempt_victims(work: StepContext, proposal: Proposal, reservation: Reservation) -> None:
+    """Stop a proposal's victims, and register the `reservation` that keeps their resources for its attempt."""
+    state = work.state
+    register_preemption(state, reservation)
+    for victim, rule in zip(proposal.victims, reservation.rules, strict=True):
+        cause = record_preemption(state, proposal.attempt, victim, rule)
+        work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))

@@ -69,23 +69,16 @@ class Entitlement:
         # The GPU model is not chosen yet, so use the weakest guarantee among the possible models.
         self._claims = {level: min(claims.get(level, NONE) for claims in by_model) for level in by_model[0]}
         self._ancestors: dict[Tenant, Tenant] = {}  # project -> common ancestor with the pending gang's project
-        # Decide whether the RECOVERY rule applies (`_may_replace`). Only a gang with a recovery hold is a shape's
-        # `owner`.
-        mode = "off"
-        if shape.owner is not None:
-            hold = state.ready_queue.recovery_holds.get(shape.owner)
-            # The rule is only for GPU gangs that need no more replicas than they had before.
-            if hold is not None and not hold.has_grown and "gpus" in shape.asked:
-                mode = state.policy.recovery_preemption
+        mode = _recovery_mode(state, shape)
         self._needs_full_guarantee = mode == "quota"
-        self._may_replace = mode == "all" or (mode == "quota" and FULL in self._claims.values())
+        self._may_use_recovery_rule = mode == "all" or (mode == "quota" and FULL in self._claims.values())
 
     def rule_against(self, project: Tenant, usage: Amounts) -> int | None:
         """Return the rule under which a running gang of `project` may be preempted, or None. Priority is ignored.
 
         `usage` holds the resources that the running gang uses.
         """
-        ancestor = self._ancestor_of(project)
+        ancestor = self._common_ancestor(project)
         guarantee = guarantee_below(ancestor, project, usage)
         if guarantee < self._claims.get(ancestor, NONE):
             return LENT
@@ -93,14 +86,15 @@ class Entitlement:
             return FAIR_SHARE
         # A recovering gang may replace a much smaller one. With `recovery_preemption = "quota"`, it needs a full
         # guarantee to do so outside its own project.
-        if self._may_replace and usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]:
+        if self._may_use_recovery_rule and usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]:
             claim = self._claims.get(ancestor, NONE)
             is_entitled = claim == FULL or ancestor is self._tenant or not self._needs_full_guarantee
             if is_entitled and guarantee <= claim:
                 return RECOVERY
         return None
 
-    def _ancestor_of(self, project: Tenant) -> Tenant:
+    def _common_ancestor(self, project: Tenant) -> Tenant:
+        """Return the lowest tenant that contains both `project` and the pending gang. The result is cached."""
         ancestor = self._ancestors.get(project)
         if ancestor is None:
             ancestor = common_ancestor(self._tenant, project)
@@ -135,39 +129,53 @@ class Entitlement:
         state = self._state
         victims: list[Victim] = []
         if state.policy.preempt == "all":
-            rescued = state.ready_queue.rescued
-            lower: list[tuple[int, AllocationEntry]] = []
-            for allocation in candidates.for_tenant(self._tenant.path):
-                _, attempt, live = allocation
-                victim_priority = live.row.priority
-                if attempt in rescued:  # It was starving before it started.
-                    victim_priority += state.policy.aging_points_count
-                if victim_priority < priority:
-                    lower.append((LOWER_PRIORITY, allocation))
-            victims += _with_costs(state, lower, now_ms)
-        if self._may_replace:  # Under the RECOVERY rule, attempts with the same priority can be victims too.
-            chosen = {victim_id for _, _, _, _, victim_id in victims}  # membership tests only
-            peers: list[AllocationEntry] = []
-            for allocation in candidates.for_tenant(self._tenant.path):
-                _, attempt, live = allocation
-                if live.row.priority <= priority and attempt not in chosen:
-                    peers.append(allocation)
-            victims += _with_costs(state, self._with_rules(self._tenant, peers), now_ms)
+            victims += self._lower_priority_victims(priority, candidates, now_ms)
+        if self._may_use_recovery_rule:
+            victims += self._recovery_victims(priority, candidates, victims, now_ms)
         if is_local:
             return victims
         for path in state.allocations.tenants():
             project = state.tenancy.tenant(path)
             if project is not self._tenant and self._may_have_victims(project, candidates):
-                victims += _with_costs(state, self._with_rules(project, candidates.for_tenant(path)), now_ms)
+                victims += _unprotected_victims(state, self._with_rules(project, candidates.for_tenant(path)), now_ms)
         return victims
+
+    def _lower_priority_victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int) -> list[Victim]:
+        """List the victims in the gang's own project whose priority is below `priority`.
+
+        An attempt that was starving before it started (`rescued`) keeps the priority that it gained by waiting.
+        """
+        state = self._state
+        rescued = state.ready_queue.rescued
+        lower: list[tuple[int, AllocationEntry]] = []
+        for allocation in candidates.for_tenant(self._tenant.path):
+            _, attempt, live = allocation
+            victim_priority = live.row.priority
+            if attempt in rescued:
+                victim_priority += state.policy.aging_points_count
+            if victim_priority < priority:
+                lower.append((LOWER_PRIORITY, allocation))
+        return _unprotected_victims(state, lower, now_ms)
+
+    def _recovery_victims(
+        self, priority: int, candidates: ReleaseCandidates, known: list[Victim], now_ms: int
+    ) -> list[Victim]:
+        """List a recovering gang's victims in its own project that have at most `priority` and are not in `known`."""
+        known_ids = {victim_id for _, _, _, _, victim_id in known}  # membership tests only
+        peers: list[AllocationEntry] = []
+        for allocation in candidates.for_tenant(self._tenant.path):
+            _, attempt, live = allocation
+            if live.row.priority <= priority and attempt not in known_ids:
+                peers.append(allocation)
+        return _unprotected_victims(self._state, self._with_rules(self._tenant, peers), now_ms)
 
     def _may_have_victims(self, project: Tenant, candidates: ReleaseCandidates) -> bool:
         """Check cheaply whether it is worth examining the attempts of another project one by one.
 
         False means that no rule can apply to them. `candidates` supplies the running attempts.
         """
-        ancestor = self._ancestor_of(project)
-        if self._may_replace:  # The RECOVERY rule may apply.
+        ancestor = self._common_ancestor(project)
+        if self._may_use_recovery_rule:
             return True
         if not self._claims.get(ancestor) and not self._state.policy.fair_share_preemption:
             return False  # Neither LENT nor FAIR_SHARE can apply.
@@ -183,16 +191,31 @@ class Entitlement:
         for allocation in allocations:
             _, attempt, live = allocation
             running = live.tasks[attempt.task].items[attempt.item].live
-            if running is not None:
-                request = live.tasks[attempt.task].vertex_of(attempt.item).ask
-                size = request, len(running.places), running.models
-                if size not in rules:
-                    rules[size] = self.rule_against(project, amounts_on(*size))
-                rule = rules[size]
-                # RECOVERY spares the attempts that were starving before they started (`rescued`).
-                if rule is not None and not (rule == RECOVERY and attempt in self._state.ready_queue.rescued):
-                    found.append((rule, allocation))
+            if running is None:
+                continue
+            request = live.tasks[attempt.task].vertex_of(attempt.item).ask
+            size = request, len(running.places), running.models
+            if size not in rules:
+                rules[size] = self.rule_against(project, amounts_on(*size))
+            rule = rules[size]
+            if rule == RECOVERY and attempt in self._state.ready_queue.rescued:
+                continue  # This rule spares an attempt that was starving before it started.
+            if rule is not None:
+                found.append((rule, allocation))
         return found
+
+
+def _recovery_mode(state: State, shape: Shape) -> str:
+    """Return the `recovery_preemption` setting that applies to a pending gang: "off", "quota" or "all".
+
+    It is "off" unless the gang has a recovery hold, requests GPUs, and needs no more replicas than it had before.
+    """
+    if shape.owner is None:  # Only a gang with a recovery hold owns its shape.
+        return "off"
+    hold = state.ready_queue.recovery_holds.get(shape.owner)
+    if hold is None or hold.has_grown or "gpus" not in shape.asked:
+        return "off"
+    return state.policy.recovery_preemption
 
 
 def _child_of(ancestor: Tenant, project: Tenant) -> Tenant:
@@ -200,13 +223,11 @@ def _child_of(ancestor: Tenant, project: Tenant) -> Tenant:
     return next(level for level in project.chain() if level.parent is ancestor)
 
 
-def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], now_ms: int) -> list[Victim]:
+def _unprotected_victims(state: State, allocations: list[tuple[int, AllocationEntry]], now_ms: int) -> list[Victim]:
     """Turn one project's (rule, allocation) pairs into victims, leaving out the attempts that are protected.
 
-    The cost is the work that the attempt would lose, plus the wait that a multi-node gang would have to repeat. It is
-    raised where necessary, so that an attempt is never cheaper than one with a lower priority. Otherwise a
-    high-priority attempt could be preempted first. It would then preempt a low-priority attempt in order to restart,
-    and both would lose their work.
+    The cost is the work that the attempt would lose, plus the wait that a multi-node gang would have to repeat.
+    `_raise_costs_by_priority` then adjusts it.
 
     Slurm job scripts are protected, as are the attempts that `preemptible: false` or `min_runtime_ms` covers.
     """
@@ -231,14 +252,23 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
             if item.longest_wait_ms:  # Otherwise a large gang that has just started would be the cheapest victim.
                 cost += item.longest_wait_ms * _size_of(live, attempt, running)
             victims.append((rule, cost, live.row.priority, sequence, attempt))
-    # Raise each cost to at least the highest cost among the victims with a lower priority.
-    if len({priority for _, _, priority, _, _ in victims}) > 1:
-        max_lost = 0
-        by_priority_and_cost = sorted(victims, key=itemgetter(2, 1))
-        for k, (rule, lost, priority, sequence, attempt) in enumerate(by_priority_and_cost):
-            max_lost = max(max_lost, lost)
-            victims[k] = (rule, max_lost, priority, sequence, attempt)
+    _raise_costs_by_priority(victims)
     return victims
+
+
+def _raise_costs_by_priority(victims: list[Victim]) -> None:
+    """Raise the costs in `victims` so that none is cheaper than a victim with a lower priority. This may reorder them.
+
+    Otherwise a high-priority attempt could be preempted first. It would then preempt a low-priority attempt in order to
+    restart, and both would lose their work.
+    """
+    if len({priority for _, _, priority, _, _ in victims}) <= 1:
+        return
+    max_cost = 0
+    by_priority_and_cost = sorted(victims, key=itemgetter(2, 1))
+    for index, (rule, cost, priority, sequence, attempt) in enumerate(by_priority_and_cost):
+        max_cost = max(max_cost, cost)
+        victims[index] = (rule, max_cost, priority, sequence, attempt)
 
 
 def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:

@@ -378,7 +378,10 @@ class State(TenantState):
                 break
 
     def _attempt_ended(self, e: ev.AttemptEnded, at_ms: TimestampMs) -> None:
-        """Account for an attempt's time, release its resources, and copy its result to its item."""
+        """Account for an attempt's time, release its resources, and copy its result to its item.
+
+        The outcome also updates the task's duration estimate and the failure history of the nodes.
+        """
         attempt_id = e.attempt
         found = self.find(attempt_id)
         # Read when the item entered its current state, before the transition overwrites that time.

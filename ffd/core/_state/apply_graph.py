@@ -32,8 +32,8 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
     Tasks that exist in both graphs keep their state. The highest attempt number of each removed task is saved.
     If the task is added again later, its attempt numbers continue from there, so attempt IDs stay unique.
 
-    `since_round` is the number of a manual retry. A task that is added again ignores stored items from before that
-    retry.
+    `since_round` is the workflow's current round, which starts at 1 and rises with each manual retry. A task that is
+    added again ignores its stored items from earlier rounds. With 0, no item is ignored because of its round.
     """
     row = live.row
     old_tasks = live.tasks
@@ -52,10 +52,7 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
         attempts = removed.pop(name, None)
         task_row = WAITING
         if attempts is not None:
-            # The task existed before. `forgotten_count` keeps it from using the checkpoints of those attempts.
-            task_row = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
-            if row.id < state.restored_below:  # it is no longer known which of the earlier attempts were lost
-                task_row.skips = (_Skip(floor=attempts, last=0, exceptions={}, survivors=()),)
+            task_row = _row_of_returning_task(state, row.id, attempts, since_round)
             state._dirty_tasks[(row.id, name)] = task_row
         tasks[name] = LiveTask(task_row, vertex, len(vertex.spec.needs))
         item_count_change += 1
@@ -66,3 +63,14 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
     live.tasks = tasks
     live.critical_paths = []
     state._clear_lookup_cache()
+
+
+def _row_of_returning_task(state: PersistentState, workflow: int, attempts: int, since_round: int) -> Task:
+    """Build the row of a task that was removed after `attempts` attempts, and is added again in round `since_round`.
+
+    The task continues its attempt numbers, but does not use the checkpoints of the earlier attempts.
+    """
+    row = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
+    if workflow < state.restored_below:  # It is no longer known which attempts the restore from a backup lost.
+        row.skips = (_Skip(floor=attempts, last=0, exceptions={}, survivors=()),)
+    return row

@@ -53,21 +53,29 @@ def leave_lost_checkpoints(state: PersistentState, workflow: int, task: LiveTask
 def attempts_skipped(state: PersistentState, attempt: AttemptId, task: LiveTask, item: Item) -> None:
     """Record the gap in attempt numbers when an item starts its first attempt after a restore.
 
-    Up to storage format 7, a restore gave each item a new checkpoint directory, unless it listed the item as a
-    survivor. An item that lost its directory in this way also loses its saved checkpoint value here.
+    If the restore gave the item a new checkpoint directory, also discard its checkpoint value, which describes the
+    files in the old directory.
     """
     task.row.skips = skips_of(state, attempt.workflow, task)
     state._dirty_tasks[attempt.workflow, attempt.task] = task.row
+    if _has_lost_checkpoint_directory(task, item, attempt.item):
+        item.checkpoint = None
+
+
+def _has_lost_checkpoint_directory(task: LiveTask, item: Item, index: int) -> bool:
+    """Return whether a restore has given `item`, which has `index` in its task, a new checkpoint directory.
+
+    Only restores up to storage format 7 did that. They spared the items that they listed as `survivors`, and the tasks
+    whose checkpoint path is absolute or a URI.
+    """
     checkpoint = task.vertex.spec.checkpoint
-    survivor_lists = [
-        skip.survivors for skip in task.row.skips if skip.survivors is not None and skip.floor >= item.number
-    ]
-    if checkpoint is None or not survivor_lists or attempt.item in survivor_lists[-1]:
-        return
+    skips_since_last_attempt = [skip for skip in task.row.skips if skip.floor >= item.number]
+    survivor_lists = [skip.survivors for skip in skips_since_last_attempt if skip.survivors is not None]
+    if checkpoint is None or not survivor_lists or index in survivor_lists[-1]:
+        return False
     path = checkpoint.path
     is_absolute = isinstance(path, str) and (path.startswith("/") or "://" in path)
-    if not is_absolute:
-        item.checkpoint = None  # it describes files in the directory that a restore in format 7 has left
+    return not is_absolute
 
 
 def run_numbers_found(state: PersistentState, e: ev.RunNumbersFound, at_ms: int) -> None:

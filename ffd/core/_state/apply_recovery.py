@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core._cluster.failure_history import item_key
 from ffd.core._state.persistence import PersistentState
-from ffd.core.model import AttemptId, Item, Recovery, _Saves
+from ffd.core.model import Attempt, AttemptId, Item, Recovery, _Saves
 
 NO_SAVES: Final = _Saves()
 KEPT_ATTEMPTS_COUNT: Final = 3  # per artifact, so that a retry that fails at once does not displace a trained model
@@ -54,9 +54,10 @@ def progress_made(state: PersistentState, e: ev.ProgressMade, at_ms: int) -> Non
 
 
 def progress_seen(state: PersistentState, e: ev.ProgressSeen, at_ms: int) -> None:
-    """Update an attempt's checkpoint times: the first, the last, and the longest interval between two.
+    """Record that an active attempt has saved a checkpoint, and whether it did so after its first training step.
 
-    Also record whether the checkpoint was saved after the attempt's first training step.
+    The checkpoint shows that the program works on these nodes. With `e.confirms_failures`, the item's earlier failures
+    on other nodes therefore begin to count toward the quarantine of those nodes.
     """
     item = _changed_item(state, e.attempt)
     running = item.live
@@ -64,16 +65,20 @@ def progress_seen(state: PersistentState, e: ev.ProgressSeen, at_ms: int) -> Non
     assert running is not None
     if first is not None and first.attempt == item.number and item.state == "running":
         item.first_step = replace(first, is_saved=e.saved_at_ms > running.running_at_ms + first.after_ms)
-    old = running.saves or NO_SAVES
-    interval_ms = e.saved_at_ms - (old.last_at_ms or running.running_at_ms or running.admitted_at_ms)
-    running.saves = _Saves(
-        first_at_ms=old.first_at_ms or e.saved_at_ms,
-        last_at_ms=e.saved_at_ms,
-        interval_ms=max(1, old.interval_ms, interval_ms),
-    )
-    # The program works here, so the item's earlier failures on other nodes now count toward their quarantine.
+    _record_save_time(running, e.saved_at_ms)
     if e.confirms_failures:
         state._dirty_meta.update(state.failures.confirm(item_key(e.attempt), running.places, at_ms, renews=False))
+
+
+def _record_save_time(running: Attempt, saved_at_ms: int) -> None:
+    """Update an attempt's checkpoint times: the first, the last, and the longest interval without a checkpoint."""
+    old = running.saves or NO_SAVES
+    interval_ms = saved_at_ms - (old.last_at_ms or running.running_at_ms or running.admitted_at_ms)
+    running.saves = _Saves(
+        first_at_ms=old.first_at_ms or saved_at_ms,
+        last_at_ms=saved_at_ms,
+        interval_ms=max(1, old.interval_ms, interval_ms),
+    )
 
 
 def attempt_hung(state: PersistentState, e: ev.AttemptHung, at_ms: int) -> None:

@@ -30,17 +30,22 @@ def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> N
         live.tasks[name].row.opened_at_ms = 0
         live.tasks[name].row.foreach = None
     for name, numbers in e.items.items():
-        task = live.tasks[name]
-        if task.row.state in TERMINAL:
-            _undo_end(state, live, name, "ItemsRequeued.open")
-        for number in numbers:
-            state._count_ended_item(task, task.items[number].state, -1)
-            # The ID only names the item, so its attempt number is a placeholder.
-            reopen_item(state, live, task, AttemptId(e.workflow, name, number, 0), at_ms, "ItemsRequeued")
-        task.row.cause = first_failure(task)
-        state._dirty_tasks[(e.workflow, name)] = task.row
-        # An item whose cached result is still being checked continues when that check ends.
-        state._queue(live, name, [number for number in numbers if (name, number) not in live.artifact_checks])
+        _requeue_items(state, live, name, numbers, at_ms)
+
+
+def _requeue_items(state: PersistentState, live: LiveWorkflow, name: str, numbers: Sequence[int], at_ms: int) -> None:
+    """Queue a task's ended items with the indices `numbers` again. Reopen the task if it has ended too."""
+    task = live.tasks[name]
+    if task.row.state in TERMINAL:
+        _undo_end(state, live, name, "ItemsRequeued.open")
+    for number in numbers:
+        state._count_ended_item(task, task.items[number].state, -1)
+        # The ID only names the item, so its attempt number is a placeholder.
+        reopen_item(state, live, task, AttemptId(live.row.id, name, number, 0), at_ms, "ItemsRequeued")
+    task.row.cause = first_failure(task)
+    state._dirty_tasks[(live.row.id, name)] = task.row
+    # An item whose cached result is still being checked continues when that check ends.
+    state._queue(live, name, [number for number in numbers if (name, number) not in live.artifact_checks])
 
 
 def _undo_end(state: PersistentState, live: LiveWorkflow, name: str, trigger: str) -> None:

@@ -18,31 +18,51 @@ EARLIER_SNAPSHOTS_COUNT: Final = 100  # the most that a workflow keeps from bein
 
 
 def task_restarted(state: PersistentState, e: ev.TaskRestarted, at_ms: int) -> None:
-    """Record that a user may replace a task's checkpoints during a paused restart. Other events stop the attempts."""
-    if e.is_paused:  # The owner may replace the checkpoints, and the cache key would not describe the result.
-        set_flag(state, state.workflows[e.workflow], "has_outdated_checkpoints", (e.task,))
-        for number, item in enumerate(state.workflows[e.workflow].tasks[e.task].items):
-            is_restarted = e.item in (-1, number)  # -1 means all items.
-            # The user may go back to an older checkpoint, so repeated training steps are no sign of a fault.
-            if item.first_step is not None and is_restarted:
-                item.first_step = replace(item.first_step, is_saved=False)
-                state._dirty_items[(e.workflow, e.task, number)] = item
+    """Prepare a task for a paused restart, during which its owner may replace the checkpoints.
+
+    The task's cache key then no longer describes its result, and repeated training steps are no sign of a fault.
+    A restart without a pause changes nothing here. In both cases, other events stop the attempts.
+    """
+    if not e.is_paused:
+        return
+    live = state.workflows[e.workflow]
+    set_flag(state, live, "has_outdated_checkpoints", (e.task,))
+    for number, item in enumerate(live.tasks[e.task].items):
+        is_restarted = e.item in (-1, number)  # -1 means all items.
+        if item.first_step is not None and is_restarted:
+            item.first_step = replace(item.first_step, is_saved=False)
+            state._dirty_items[(e.workflow, e.task, number)] = item
 
 
 def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) -> None:
     """Switch a running workflow to the updated definition that came with the restart of a task."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
-    row = live.row
-    restarted = live.tasks[e.task]
-    for number, item in enumerate(restarted.items):
+    _prepare_items_for_update(state, live, e.task)
+    _replace_definition(live, e)
+    set_flag(state, live, "was_updated", (e.task,))
+    # Mark the tasks that keep results or checkpoints from before the update.
+    set_flag(state, live, "has_outdated_items", e.outdated_items)
+    set_flag(state, live, "has_outdated_checkpoints", e.outdated_checkpoints)
+    set_flag(state, live, "has_older_code", e.older_code)
+    _queue_again(state, live)
+
+
+def _prepare_items_for_update(state: PersistentState, live: LiveWorkflow, name: str) -> None:
+    """Before a task's definition changes, save the requests of its active attempts and restart its items' waits."""
+    for number, item in enumerate(live.tasks[name].items):
         # An active attempt keeps its old request, so that it releases exactly what it was allocated.
         if item.live is not None:
-            spec = live.spec_of(e.task, number)
+            spec = live.spec_of(name, number)
             item.live.request = Request(spec.resources, spec.gang)
         if item.live is not None or item.queued_at_ms >= 0:
             item.queued_at_ms = -1  # The item must get its `max_parallel` slot anew.
-            state._dirty_items[(row.id, e.task, number)] = item
-        state._require_full_gang(live, e.task, number)
+            state._dirty_items[(live.row.id, name, number)] = item
+        state._require_full_gang(live, name, number)
+
+
+def _replace_definition(live: LiveWorkflow, e: ev.WorkflowUpdated) -> None:
+    """Give a workflow the event's definition, parameters and code, and rebuild its graph from them."""
+    row = live.row
     # `mended` holds the definition that replaces the submitted one.
     row.mended = e.spec
     row.params = e.params
@@ -56,12 +76,6 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
     live.upstream_artifacts = {}
     for name, task in live.tasks.items():
         task.vertex = live.dag.vertices[name]
-    set_flag(state, live, "was_updated", (e.task,))
-    # Mark the tasks that keep results or checkpoints from before the update.
-    set_flag(state, live, "has_outdated_items", e.outdated_items)
-    set_flag(state, live, "has_outdated_checkpoints", e.outdated_checkpoints)
-    set_flag(state, live, "has_older_code", e.older_code)
-    _queue_again(state, live)
 
 
 def _queue_again(state: PersistentState, live: LiveWorkflow) -> None:

@@ -21,6 +21,7 @@ from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.model import (
     AttemptId,
     Task,
+    Workflow,
 )
 
 
@@ -30,6 +31,25 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
     live.row.state = advance(WORKFLOW, live.row.state, "WorkflowReopened", live.row.handle)
     state.tenancy.charge(live.tenant, ONE_WORKFLOW)
     row = live.row
+    _begin_round(row, e, at_ms)
+    since_round = row.round if e.notes_round else 0  # Events from older releases do not track rounds.
+    # The graph changes if the retry brings a new definition (`mended`) or discards a sub-workflow's computed list.
+    if e.mended:
+        row.mended = e.mended
+        row.params = e.params
+        _replace_graph_for_retry(state, live, run_dag(dag_of(e.mended), e.expansions), since_round)
+    elif len(e.expansions) != len(row.expansions):
+        _replace_graph_for_retry(state, live, run_dag(Dag(live.dag.definition), e.expansions), since_round)
+    _prepare_tasks(state, live, e, since_round, at_ms)
+    for lane in state.ready_queue.lanes.values():
+        if lane.project == live.tenant.path or not state.is_fair:
+            state.ready_queue.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
+    state._recount_dependencies(live)
+    _rerun_items(state, live, e.items, at_ms)
+
+
+def _begin_round(row: Workflow, e: ev.WorkflowReopened, at_ms: int) -> None:
+    """Clear the previous round's result from a workflow's row, and record the retry's user, inputs and code."""
     row.round = e.round
     row.verdict = ""
     row.skip_finally = False
@@ -47,14 +67,12 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         row.code = e.code
         row.code_commit = e.code_commit
         row.base_dir = ""
-    since_round = row.round if e.notes_round else 0  # Events from older releases do not track rounds.
-    # The graph changes if the retry brings a new definition (`mended`) or discards a sub-workflow's computed list.
-    if e.mended:
-        row.mended = e.mended
-        row.params = e.params
-        _replace_spec(state, live, run_dag(dag_of(e.mended), e.expansions), since_round)
-    elif len(e.expansions) != len(row.expansions):
-        _replace_spec(state, live, run_dag(Dag(live.dag.definition), e.expansions), since_round)
+
+
+def _prepare_tasks(
+    state: PersistentState, live: LiveWorkflow, e: ev.WorkflowReopened, since_round: int, at_ms: int
+) -> None:
+    """Reset, flag or reopen each task that the event lists. `since_round` is the new round, or 0 for an old event."""
     for name in e.waiting:  # tasks that start over
         _reset_task(state, live, name, since_round, forgets=e.forgets)
     for name in e.continued:  # tasks whose successful items run again too
@@ -73,25 +91,27 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         _reopen_task(state, live, name, at_ms)
     for name in e.later:  # tasks with too many items to list in `e.items`
         defer_item_retries(state, live, name)
-    for lane in state.ready_queue.lanes.values():
-        if lane.project == live.tenant.path or not state.is_fair:
-            state.ready_queue.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
-    state._recount_dependencies(live)
+
+
+def _rerun_items(state: PersistentState, live: LiveWorkflow, items: tuple[tuple[str, int], ...], at_ms: int) -> None:
+    """Make failed or cancelled items ready again, and queue them. `items` holds (task name, item index) pairs."""
     ready: dict[str, list[int]] = {}
-    for name, number in e.items:
+    for name, number in items:
         task = live.tasks[name]
         state._count_ended_item(task, task.items[number].state, -1)
-        reopen_item(state, live, task, AttemptId(row.id, name, number, 0), at_ms)  # The attempt number is unused.
+        reopen_item(state, live, task, AttemptId(live.row.id, name, number, 0), at_ms)  # The attempt number is unused.
         ready.setdefault(name, []).append(number)
     for name, numbers in ready.items():
         state._queue(live, name, numbers)
 
 
-def _replace_spec(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
+def _replace_graph_for_retry(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
     """Switch a workflow to the graph `dag` for a manual retry.
 
     A sub-workflow that fans out over a computed list has one copy of its tasks per value. Remember the run directories
     of the copies that `dag` lacks, so that later copies do not reuse them.
+
+    `since_round` is the new round, or 0 if the event comes from a release that did not track rounds.
     """
     if dag.computed.templates or live.dag.computed.templates:
         kept = {copy.prefix for copy in dag.spec.subworkflows}
@@ -103,7 +123,8 @@ def _reset_task(state: PersistentState, live: LiveWorkflow, name: str, since_rou
     """Discard a task's results and reset it to `waiting` for a manual retry. Attempt numbers do not restart.
 
     Args:
-        since_round: Stored items from before this round (retry number) are ignored when the task is loaded.
+        since_round: The new round. Stored items from earlier rounds are ignored when the task is loaded. It is 0 if
+            the event comes from a release that did not track rounds.
         forgets: Whether the task gets a new checkpoint directory.
     """
     old = live.tasks[name]

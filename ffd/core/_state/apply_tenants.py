@@ -9,7 +9,7 @@ from msgspec.structs import asdict, replace
 
 from ffd.core import events as ev
 from ffd.core._quota.tenant_rules import TENANT_RULES, max_run_ms
-from ffd.core._quota.tenant_tree import UNDECLARED
+from ffd.core._quota.tenant_tree import UNDECLARED, Tenant
 from ffd.core._state.apply_nodes import NodeState
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -52,19 +52,28 @@ class TenantState(NodeState):
         """
         disabled = [name for name, node in self.tenancy.nodes.items() if not node.is_open]
         row = replace(self.tenancy.tenant(path).row, **changed)
-        old_limits = {}
+        old_limits: dict[Tenant, int] = {}
         if "max_run_ms" in changed or "parent" in changed:
             old_limits = {live.tenant: max_run_ms(live.tenant) for live in self.workflows.values()}
         self.tenancy.declare({path: row})
         self._dirty_meta[f"tenant/{path}"] = _encode(row)
         if "parent" in changed:
             self.ready_queue.rebuild()
-        enabled = {name for name in disabled if self.tenancy.nodes[name].is_open}  # for membership tests only
-        if enabled or old_limits:
-            for live in self.workflows.values():
-                # A disabled tenant has no queue entries, and a task's lane depends on its maximum run time.
-                if live.tenant.path in enabled or (old_limits and old_limits[live.tenant] != max_run_ms(live.tenant)):
-                    self._requeue(live)
+        self._requeue_affected_workflows(disabled, old_limits)
         self.ready_queue.recheck_preemption()
         self.ready_queue.unblock()
         self.ready_queue.mark_dirty()
+
+    def _requeue_affected_workflows(self, disabled_before: list[str], old_limits: dict[Tenant, int]) -> None:
+        """Rebuild the queue entries of the workflows whose tenant was just enabled or got a new maximum run time.
+
+        `disabled_before` lists the paths of the tenants that were disabled before the change. `old_limits` holds the
+        previous maximum run times, and is empty if they cannot have changed.
+        """
+        enabled = {name for name in disabled_before if self.tenancy.nodes[name].is_open}  # for membership tests only
+        if not enabled and not old_limits:
+            return
+        for live in self.workflows.values():
+            # A disabled tenant has no queue entries, and a task's lane depends on its maximum run time.
+            if live.tenant.path in enabled or (old_limits and old_limits[live.tenant] != max_run_ms(live.tenant)):
+                self._requeue(live)

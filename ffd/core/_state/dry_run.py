@@ -51,6 +51,19 @@ class DryRun:
             state.ready_queue.trial(),
         ):
             self._stack.enter_context(trial)
+        self._save_attributes()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        for undo in reversed(self._undo):
+            undo()
+        self._stack.close()
+
+    def _save_attributes(self) -> None:
+        """Freeze the request statistics, and make `__exit__` restore the attributes that no index rolls back."""
+        state = self.state
         capacity = state.capacity
         mix = state.capacity.mix
         nodes = state.nodes
@@ -67,14 +80,6 @@ class DryRun:
             state.recovering = recovering
 
         self._undo.append(undo)
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        for undo in reversed(self._undo):
-            undo()
-        self._stack.close()
 
     def _mark_reviewed(self) -> None:
         """Tell the scheduler's periodic review (`_scheduler.review`) that nothing has changed since it last ran."""
@@ -109,7 +114,7 @@ class DryRun:
         """Requeue pending task instances (items) with the hypothetical definition `task`, e.g. one with fewer GPUs.
 
         `numbers` holds the item indices in ascending order. `is_small` lets an elastic gang start with fewer replicas.
-        Return the sub-queue (lane) that now holds the items.
+        Return the sub-queue (lane) that now holds the items. Their reservations are dropped.
         """
         state = self.state
         order = live.dag.vertices[task.name].order

@@ -48,15 +48,7 @@ from ffd.core._workflow.duration_estimates import DurationEstimates, estimate_ke
 from ffd.core._workflow.live import LiveTask, LiveWorkflow, SchedulableItems
 from ffd.core._workflow.path_claims import PathClaims
 from ffd.core._workflow.prebuilt import PrebuiltWorkflow
-from ffd.core.model import (
-    TERMINAL,
-    Attempt,
-    AttemptId,
-    Item,
-    Node,
-    Place,
-    Workflow,
-)
+from ffd.core.model import TERMINAL, Attempt, AttemptId, Item, Node, Place, Workflow
 from ffd.core.spec import Request, Resources
 from ffd.core.spec import Task as TaskSpec
 
@@ -627,9 +619,7 @@ class IndexedState(EligibilitySource):
             if gang.min_replicas and not gang.wait_ms:
                 self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
             if any(items[number].recovery is not None for number in numbers):
-                for number in [number for number in numbers if items[number].recovery is not None]:
-                    is_small = self._accepts_smaller_gang(live.row.id, vertex.order, number)
-                    self._push_to(live, name, [number], self.lane_of(live, name, is_small, number))
+                self._push_recovering(live, name, numbers)
                 numbers = [number for number in numbers if items[number].recovery is None]
             if gang.min_replicas:
                 reduced = [
@@ -638,6 +628,14 @@ class IndexedState(EligibilitySource):
                 self._push_to(live, name, reduced, self.lane_for(live, vertex.spec, is_small=True, joins=bool(reduced)))
                 numbers = [number for number in numbers if number not in reduced]
             self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, is_small=False, joins=bool(numbers)))
+
+    def _push_recovering(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
+        """Put each item in `numbers` that has a recovery hold into a lane of its own. Ignore the other items."""
+        task = live.tasks[name]
+        for number in numbers:
+            if task.items[number].recovery is not None:
+                is_small = self._accepts_smaller_gang(live.row.id, task.vertex.order, number)
+                self._push_to(live, name, [number], self.lane_of(live, name, is_small, number))
 
     def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
         """Create queue entries for a task's items and add them to `lane`. `_queue.groups.Entry` lists the fields."""
@@ -668,9 +666,24 @@ class IndexedState(EligibilitySource):
 
         All workflows with the same project and name as `source` share the estimate, so their pending tasks are all
         repositioned. These tasks keep any priority that they have gained by waiting.
+        """
+        affected = self._tasks_with_new_estimates(source, task)
+        for lane in dict.fromkeys(lane for live in affected.values() for lane in live.lanes):
+            for (workflow, order), entries in lane.take(affected).items():
+                live = affected[workflow, order]
+                name = live.dag.names[order]
+                sort_key = self.rank(live, name), workflow, -self.critical_path_ms(live, order)
+                updated: list[Entry] = [(*sort_key, *entry[3:]) for entry in entries]
+                spec = live.dag.tasks[name]
+                shape = lane.kind.shape
+                if spec.request_fields:
+                    spec = live.dag.vertices[name].variant(Request(shape.task_resources, shape.gang)).spec
+                self._enter_lane(live, self.lane_for(live, spec, shape.is_small, shape.owner, joins=True), updated)
 
-        First find the tasks whose duration or critical path has changed. Then give their queue entries a new rank and
-        critical path, and put them into the lane for their new duration.
+    def _tasks_with_new_estimates(self, source: LiveWorkflow, task: str) -> dict[tuple[int, int], LiveWorkflow]:
+        """Find the tasks whose duration or critical path changes with the new estimate for `task` in `source`.
+
+        Recompute the critical paths where that is due. The result maps (workflow ID, task index) to the workflow.
         """
         affected: dict[tuple[int, int], LiveWorkflow] = {}
         for workflow, live in self.series[source.series].items():
@@ -687,17 +700,7 @@ class IndexedState(EligibilitySource):
                 ]
             if orders and live.is_waiting():
                 affected.update(((workflow, order), live) for order in orders)
-        for lane in dict.fromkeys(lane for live in affected.values() for lane in live.lanes):
-            for (workflow, order), entries in lane.take(affected).items():
-                live = affected[workflow, order]
-                name = live.dag.names[order]
-                sort_key = self.rank(live, name), workflow, -self.critical_path_ms(live, order)
-                updated: list[Entry] = [(*sort_key, *entry[3:]) for entry in entries]
-                spec = live.dag.tasks[name]
-                shape = lane.kind.shape
-                if spec.request_fields:
-                    spec = live.dag.vertices[name].variant(Request(shape.task_resources, shape.gang)).spec
-                self._enter_lane(live, self.lane_for(live, spec, shape.is_small, shape.owner, joins=True), updated)
+        return affected
 
     def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
         """Invalidate the predicted end times and reservations that were based on a task's old duration estimate.

@@ -111,35 +111,50 @@ class PersistentState(IndexedState):
         if not state.nodes:
             inventory = [name for name in sorted(rows.meta) if name.startswith("inventory/") and rows.meta[name]]
             state.nodes = tuple(_decode_node(rows.meta[name]) for name in inventory)
-        # Restore the idempotency keys in their original order, because the oldest are evicted first.
-        keys = [(_decode_key(blob), name) for name, blob in rows.meta.items() if name.startswith("key/")]
-        for (sequence, scope, payload_digest, workflow), name in sorted(keys):
-            state._add_idempotency_key(sequence, scope, payload_digest, workflow, int(name.removeprefix("key/")))
-        estimates = [_decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")]
-        for estimate in sorted(estimates):
-            state.duration_estimates.load(estimate)
-        for name in sorted(name for name in rows.meta if name.startswith("run-time/")):
-            state.duration_estimates.load_run_time(*_decode_run_time(rows.meta[name]))
+        state._load_idempotency_keys(rows.meta)
+        state._load_duration_estimates(rows.meta)
         results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
         state.result_cache.load({name.removeprefix("result/"): blob for name, blob in results.items()})
         # Load the workflows, and then account for the resources that their active attempts hold.
         state.adopt(rows)
         state._restore_allocations()
         state._set_nodes(state.nodes)
-        for attempt_id, attempt, live in state.active_attempts():
-            request = state.resources_of(attempt_id, live)
-            state.capacity.mix.observe(request, len(attempt.places))
-            state.tenancy.charge(live.tenant, amounts_on(request, len(attempt.places), attempt.models))
-        tenants = [name for name in sorted(rows.meta) if name.startswith("tenant/")]
-        declared = {name.removeprefix("tenant/"): _decode_tenant(rows.meta[name]) for name in tenants}
-        state.tenancy.declare({path: row for path, row in declared.items() if row is not None})
-        if "past" in rows.meta:
-            state.tenancy.load_decay_snapshot(*_decode_past_usage(rows.meta["past"]))
+        state._charge_active_attempts()
+        state._load_tenants(rows.meta)
         state.ready_queue.rebuild()
         return state
 
+    def _load_idempotency_keys(self, meta: dict[str, bytes]) -> None:
+        """Load the idempotency keys in their original order, because the oldest are evicted first."""
+        keys = [(_decode_key(blob), name) for name, blob in meta.items() if name.startswith("key/")]
+        for (sequence, scope, payload_digest, workflow), name in sorted(keys):
+            self._add_idempotency_key(sequence, scope, payload_digest, workflow, int(name.removeprefix("key/")))
+
+    def _load_duration_estimates(self, meta: dict[str, bytes]) -> None:
+        """Load the task durations that were learned from earlier runs."""
+        estimates = [_decode_estimate(blob) for name, blob in meta.items() if name.startswith("learnt/")]
+        for estimate in sorted(estimates):
+            self.duration_estimates.load(estimate)
+        for name in sorted(name for name in meta if name.startswith("run-time/")):
+            self.duration_estimates.load_run_time(*_decode_run_time(meta[name]))
+
+    def _charge_active_attempts(self) -> None:
+        """Count the loaded active attempts in their tenants' usage and in the statistics of typical requests."""
+        for attempt_id, attempt, live in self.active_attempts():
+            request = self.resources_of(attempt_id, live)
+            self.capacity.mix.observe(request, len(attempt.places))
+            self.tenancy.charge(live.tenant, amounts_on(request, len(attempt.places), attempt.models))
+
+    def _load_tenants(self, meta: dict[str, bytes]) -> None:
+        """Load the tenants' configuration, and the past usage that counts toward their fair share."""
+        tenants = [name for name in sorted(meta) if name.startswith("tenant/")]
+        declared = {name.removeprefix("tenant/"): _decode_tenant(meta[name]) for name in tenants}
+        self.tenancy.declare({path: row for path, row in declared.items() if row is not None})
+        if "past" in meta:
+            self.tenancy.load_decay_snapshot(*_decode_past_usage(meta["past"]))
+
     def _load_meta(self, name: str, blob: bytes) -> None:
-        """Load one row of daemon-wide state, named `KIND` or `KIND/KEY`. Ignore the kinds that `load` reads itself."""
+        """Load one row of daemon-wide state, named `KIND` or `KIND/KEY`. Ignore the kinds that `load` reads later."""
         kind, _, rest = name.partition("/")
         if kind == "next_workflow":
             self.next_workflow = msgspec.msgpack.decode(blob, type=int)

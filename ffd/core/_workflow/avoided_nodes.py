@@ -64,7 +64,11 @@ def suspect_wait_end_ms(item: Item) -> int:
 
 
 def has_failed_on_suspect(task: Task, item: Item, attempt: Attempt, cause: Cause, now_ms: int) -> bool:
-    """Return whether a failed attempt ran on the suspect node again because no replacement became free in time."""
+    """Return whether a failed attempt ran on the suspect node again because no replacement became free in time.
+
+    Return False if the task does not retry `cause`, or if the node's time on the list is over. An item that has never
+    made progress must also have had more failures than recovery holds.
+    """
     avoided = item.avoided
     if avoided is None or not is_retryable(task, cause):
         return False

@@ -489,8 +489,8 @@ BUGS = [
         "a project's high-priority tasks are preempted first",
         "test_lower_priority_task_in_project_is_preempted_first",
         "core/_scheduler/victim_rules.py",
-        "            max_lost = max(max_lost, lost)\n",
-        "            max_lost = lost\n",
+        "        max_cost = max(max_cost, cost)\n",
+        "        max_cost = cost\n",
         core("preemption_planning", "test_lower_priority_task_in_project_is_preempted_first"),
     ),
     Bug(
