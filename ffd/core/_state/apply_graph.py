@@ -59,7 +59,7 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
     state._count_live_items(row, item_count_change)
     row.gone = removed
     row.expansions = dag.computed.expansions
-    live.dag = dag
+    live.use_dag(dag)
     live.tasks = tasks
     live.critical_paths = []
     state._clear_lookup_cache()

@@ -71,7 +71,7 @@ def _replace_definition(live: LiveWorkflow, e: ev.WorkflowUpdated) -> None:
     row.retried_by = e.by
     _set_code(row, e.code, e.code_commit)
     row.expansions = e.expansions  # the computed lists over which sub-workflows fan out
-    live.dag = run_dag(dag_of(e.spec), e.expansions, live.dag.names)
+    live.use_dag(run_dag(dag_of(e.spec), e.expansions, live.dag.names))
     live.critical_paths = []
     live.upstream_artifacts = {}
     for name, task in live.tasks.items():

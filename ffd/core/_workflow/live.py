@@ -192,8 +192,8 @@ class LiveWorkflow:
         main_left: The number of unfinished main tasks.
         finally_left: The number of unfinished `finally` tasks.
         slot_holders: The items that hold a slot, as (task index, item index).
-        backlogged: The tasks that can take the next free slot, as a heap of task indices. Each has items waiting and is
-            below its own `max_parallel` limit.
+        backlogged: The tasks that can take the next free slot, as a heap of positions in `dag.file_order`. Each has
+            items waiting and is below its own `max_parallel` limit.
         tenant: The tenant of the workflow's project, which is charged for its usage.
         series: `project/name`. Workflows in the same series share run numbers and duration estimates.
     """
@@ -244,6 +244,12 @@ class LiveWorkflow:
         self.artifact_checks: dict[tuple[str, int], Any] = {}
         self.upstream_artifacts: dict[str, Any] = {}  # task name -> `UpstreamArtifacts`, for fan-outs
         self.changing_items: dict[tuple[str, int], None] | None = None  # see `artifact_changes`; built on first use
+
+    def use_dag(self, dag: Dag) -> None:
+        """Switch to another graph, in which the tasks that wait for a slot may have other positions."""
+        waiting = [self.dag.file_order[position] for position in self.backlogged]
+        self.backlogged = sorted([dag.position(name) for name in waiting if name in dag.vertices])
+        self.dag = dag
 
     def summary(self) -> Summary:
         """Return the workflow's description, its number of tasks, and the number of task instances in each state."""
@@ -411,7 +417,7 @@ class LiveWorkflow:
         for copy in self.dag.limited[name]:
             if self.has_ended(copy):
                 for order in self.copy_slots().release(copy):
-                    heappush(self.backlogged, order)
+                    heappush(self.backlogged, self.dag.position(self.dag.names[order]))
         return self._grant_slots()
 
     def restore_copy_slots(self) -> None:
@@ -439,7 +445,7 @@ class LiveWorkflow:
             numbers = [number for number in numbers if not self.is_exempt(name, number)]
         if not task.backlog:
             task.backlog = deque()
-            heappush(self.backlogged, self.dag.vertices[name].order)
+            heappush(self.backlogged, self.dag.position(name))
         task.backlog.extend(numbers)
         return [(name, exempt), *self._grant_slots()] if exempt else self._grant_slots()
 
@@ -460,7 +466,7 @@ class LiveWorkflow:
         task = self.tasks[name]
         task.active -= 1
         if task.backlog:
-            heappush(self.backlogged, slot[0])
+            heappush(self.backlogged, self.dag.position(name))
         return self._grant_slots()
 
     def mark_infeasible(self, name: str) -> SchedulableItems:
@@ -507,8 +513,9 @@ class LiveWorkflow:
         """
         granted: SchedulableItems = []
         while self.backlogged and not self._is_at_limit():
-            order = heappop(self.backlogged)
-            name = self.dag.names[order]
+            position = heappop(self.backlogged)
+            name = self.dag.file_order[position]
+            order = self.dag.vertices[name].order
             task = self.tasks[name]
             if (blocked := self.blocked_copy(name)) is not None:
                 self.copy_slots().wait(blocked, order)
@@ -521,7 +528,7 @@ class LiveWorkflow:
                     task.active += 1
                     numbers.append(number)
             if task.backlog and not self.is_full(name):
-                heappush(self.backlogged, order)
+                heappush(self.backlogged, position)
             if numbers:
                 granted.append((name, sorted(numbers)))
                 if name in self.dag.limited:
