@@ -398,8 +398,8 @@ def _has_artifact_in(directory: str, content: str) -> bool:
 def _write_setup_warnings(setup: Setup, output: str) -> None:
     """Add warnings to the `output` file about an input that an upstream task edited, and an unsuitable version of uv.
 
-    A warning has the form of an artifact line with the value `+KIND DETAILS`. Only the first edited input is named, and
-    long values are cut, because a pod's outputs must fit in 4 KiB.
+    The file has no separate syntax for warnings, so they use that of artifacts, with a value that starts with `+`.
+    Only the first edited input is named, and long values are cut, because a pod's outputs must fit in 4 KiB.
     """
     if setup.edited_inputs:
         uri, editor = next(iter(setup.edited_inputs.items()))
