@@ -125,4 +125,10 @@ def starts_of_cheat(seed: int, *, invents: bool, is_forbidden: bool) -> int:
 def test_inventing_subprojects_gains_nothing_where_it_is_forbidden(seed: int) -> None:
     honest = starts_of_cheat(seed, invents=False, is_forbidden=True)
     assert starts_of_cheat(seed, invents=True, is_forbidden=True) == honest
-    assert starts_of_cheat(seed, invents=True, is_forbidden=False) > honest, "without the rule, the trick works"
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_inventing_subprojects_can_gain_where_it_is_allowed(seed: int) -> None:
+    """This shows that the test above can detect a gain. Nothing guarantees one, so the seeds are fixed."""
+    honest = starts_of_cheat(seed, invents=False, is_forbidden=True)
+    assert starts_of_cheat(seed, invents=True, is_forbidden=False) > honest
