@@ -59,7 +59,7 @@ from ffd.core._scheduler.backfill import (
 )
 from ffd.core._scheduler.end_times import FOREVER_MS
 from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._scheduler.late_reservations import expire_reservations, has_pending_gang
+from ffd.core._scheduler.late_reservations import expire_reservations, has_pending_gang, trusted_forecast
 from ffd.core._scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
 from ffd.core._scheduler.parallel_preemption import next_preemptor, preemptor_of, with_storage_key
 from ffd.core._scheduler.precedence import Obligations, is_any_reserved_to_borrow
@@ -802,7 +802,7 @@ class Cycle:
         if block is not None or is_parallel:
             until_ms = defer_preemption_until_ms(state, shape, workflow.tenant, domains, block, now_ms, deadline_ms)
         else:
-            forecast = state.reservations.get(shape) or self._forecast(candidate)
+            forecast = trusted_forecast(state, shape, deadline_ms) or self._forecast(candidate)
             if forecast is None:
                 return True
             until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0

@@ -98,6 +98,20 @@ def has_pending_gang(state: State, reservation: Reservation) -> bool:
     return reservation.lane is not None and head_of(state, reservation.lane) is not None
 
 
+def trusted_forecast(state: State, shape: Shape, deadline_ms: int) -> Reservation | None:
+    """Return the reservation for the request `shape`, or None if a gang needs a new forecast before it decides to wait.
+
+    A gang does not preempt if it should start by `deadline_ms`. Only a preemption's reservation can promise that,
+    because a gang further ahead in the queue may have taken the nodes of any other reservation.
+    """
+    reservation = state.reservations.get(shape)
+    if reservation is None:
+        return None
+    if reservation.victims or reservation.start_at_ms > deadline_ms:
+        return reservation
+    return None
+
+
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:
     """Return the overdue reservation `found` with a new start time, or None if it should be dropped.
 
