@@ -104,7 +104,7 @@ def trusted_forecast(state: State, shape: Shape, deadline_ms: int) -> Reservatio
     A gang does not preempt if it should start by `deadline_ms`. Only a preemption's reservation can promise that,
     because a gang further ahead in the queue may have taken the nodes of any other reservation.
     """
-    reservation = state.reservations.get(shape)
+    reservation: Reservation | None = state.reservations.get(shape)
     if reservation is None:
         return None
     if reservation.victims or reservation.start_at_ms > deadline_ms:
