@@ -23,6 +23,7 @@ Reservations are not stored. The scheduler recomputes them after a restart.
 Terms: an *ordinary* reservation has no victims. A reservation is *enforced* once it has taken effect, so that other
 gangs must not delay it. Changes made inside a `trial()` block are simulated, and are undone when the block ends.
 A *shape* is a gang's resource request, and a *lane* is one project's queue of similar gangs of one shape.
+`ask` is what a gang's replicas request, and `places` gives each replica's node and GPUs.
 A reservation's `counts_on` lists the attempts that must end before its gang can start.
 """
 
@@ -44,6 +45,9 @@ from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Resources, Task
+
+ANY_DOMAIN: frozenset[str] = frozenset()
+_IMPOSSIBLE_DEADLINE_MS = -1
 
 
 class Reservation(NamedTuple):
@@ -94,32 +98,33 @@ def reserve(
 ) -> Reservation | None:
     """Compute the earliest reservation for a gang that does not fit now.
 
-    The search simulates the end of running attempts, in their expected order, until the gang fits. Return None if the
-    gang would not fit even after all of them have ended. `domains` and `models` restrict the nodes as in `find_places`.
+    Simulate the end of running attempts, in their expected order, until the gang fits. Return None if it never does.
 
-    `entry` identifies the gang in the ready queue.
+    `entry` identifies the gang in the ready queue. `domains` are the racks or zones that it may use (empty for any),
+    and `models` the GPU models (None for any).
     """
-    candidates = ReleaseCandidates(state, shape.ask)
-    size = shape.sizes()[-1]  # the fewest replicas that the gang accepts
-    ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
-    # End times of the attempts visited so far. If an attempt is listed twice, its first entry applies.
+    useful_attempts = ReleaseCandidates(state, shape.ask)  # those that hold resources which the gang needs
+    min_replicas = shape.sizes()[-1]
+    expected_ends = sorted_end_times(state, now_ms, with_gpus=useful_attempts.is_gpu_only)
     end_times: dict[AttemptId, int] = {}
 
     def by_end_time() -> Iterator[AttemptId]:
-        for end_ms, _, attempt in ends:
-            if attempt in state.allocations and candidates.includes(attempt) and attempt not in end_times:
+        """Yield each useful attempt that still runs, once, and record when it ends in `end_times`."""
+        for end_ms, _, attempt in expected_ends:
+            if attempt in state.allocations and useful_attempts.includes(attempt) and attempt not in end_times:
                 end_times[attempt] = end_ms
                 yield attempt
 
-    result = shortest_sufficient_prefix(
+    earliest_fit = shortest_sufficient_prefix(
         by_end_time(),
-        lambda attempt: state.capacity.release(*allocation_of(state, attempt)),
-        state.capacity.trial,
-        lambda: find_places(state.capacity, shape.ask, shape.gang, size, domains, models),
+        end=lambda attempt: state.capacity.release(*allocation_of(state, attempt)),
+        trial=state.capacity.trial,
+        fits=lambda: find_places(state.capacity, shape.ask, shape.gang, min_replicas, domains, models),
     )
-    if result is None:
+    if earliest_fit is None:
         return None
-    ended, places = result
+
+    ended, places = earliest_fit
     return Reservation(
         entry=entry,
         ask=shape.ask,
@@ -133,12 +138,12 @@ def reserve(
 def _attempts_on_nodes(state: State, attempts: Sequence[AttemptId], places: tuple[Place, ...]) -> tuple[AttemptId, ...]:
     """Return the `attempts` that have a replica on one of the nodes of `places`."""
     reserved_nodes = {place.node for place in places}  # membership tests only
-    found: list[AttemptId] = []
+    matching: list[AttemptId] = []
     for attempt in attempts:
         freed_places, _ = allocation_of(state, attempt)
         if any(place.node in reserved_nodes for place in freed_places):
-            found.append(attempt)
-    return tuple(found)
+            matching.append(attempt)
+    return tuple(matching)
 
 
 def wants_reservation(state: State, shape: Shape) -> bool:
@@ -147,8 +152,9 @@ def wants_reservation(state: State, shape: Shape) -> bool:
     A reservation helps only if gangs with a different request are pending, because only those could overtake. It is
     pointless for a request that is known not to fit even on the empty cluster.
     """
-    is_infeasible = shape.infeasible_at == state.capacity.inventory_version
-    return not is_infeasible and len(state.ready_queue.shapes) > 1
+    if shape.infeasible_at == state.capacity.inventory_version:
+        return False  # It did not fit on the empty cluster, and the nodes have not changed since.
+    return len(state.ready_queue.shapes) > 1
 
 
 def is_enforced(state: State, reservation: Reservation) -> bool:
@@ -171,19 +177,21 @@ def forbids_backfill(state: State, reservation: Reservation) -> bool:
     Normally, a gang may use (backfill) the capacity if it will end before the reservation starts. This is forbidden in
     three cases:
 
-    * The capacity was freed by preemption.
-    * The reservation's start time is unknown.
+    * The capacity was freed by preemption, so it belongs to the gang that preempted.
+    * The reservation's start time is unknown, so no gang is sure to end in time.
     * The reservation was postponed, and at least `overtakes_count` other gangs have started since it was created.
+      More wrong estimates could starve its gang.
     """
     if reservation.victims or reservation.start_at_ms == FOREVER_MS:
         return True
-    return bool(reservation.late_nodes) and is_overtaken(state, reservation)
+    was_postponed = bool(reservation.late_nodes)
+    return was_postponed and is_overtaken(state, reservation)
 
 
 def backfill_deadline_ms(state: State, reservations: list[Reservation]) -> int:
-    """Return the time by which a gang must end to delay none of the reservations, or -1 if one forbids backfill."""
+    """Return the time by which a gang must end to delay none of the reservations (in the past if no gang can)."""
     if any(forbids_backfill(state, reservation) for reservation in reservations):
-        return -1
+        return _IMPOSSIBLE_DEADLINE_MS
     return min(reservation.start_at_ms for reservation in reservations)
 
 
@@ -195,8 +203,10 @@ def can_estimate_start(state: State, reservation: Reservation) -> bool:
     """
     if reservation.start_at_ms != FOREVER_MS:
         return False
-    remaining = [current for current in map(state.current, reservation.counts_on) if current is not None]
-    return bool(remaining) and all(item.state == "stopping" for _, _, item, _ in remaining)
+    active_attempts = [lookup for lookup in map(state.current, reservation.counts_on) if lookup is not None]
+    if not active_attempts:
+        return False
+    return all(item.state == "stopping" for _workflow, _task, item, _attempt in active_attempts)
 
 
 def is_usable_by(reservation: Reservation, lane: Lane) -> bool:
@@ -219,10 +229,14 @@ def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:
 
 
 def register_preemption(state: State, found: Reservation) -> None:
-    """Register the reservation of a gang whose preemption victims are about to be stopped."""
-    assert found.lane is not None
-    state.reservations[found.key or found.lane.kind.shape] = found
-    state.ready_queue.stamp += 1
+    """Record `found`, the reservation of a gang whose preemption victims are about to be stopped.
+
+    It is stored under the gang's shape. If several gangs of one shape preempt at once, each further one has a `key`.
+    """
+    reservation = found
+    assert reservation.lane is not None
+    state.reservations[reservation.key or reservation.lane.kind.shape] = reservation
+    state.ready_queue.stamp += 1  # Makes the scheduler reconsider the gangs that were held back.
 
 
 def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple[Place, ...]) -> bool:
@@ -239,12 +253,15 @@ def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple
         return False
     if not reservation.victims:
         return True
-    requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+
+    # Treat the starting gang as a competitor. If it leaves too little for the reservation, it has taken what was
+    # reserved. This reservation goes last, so that a shortage falls on it and not on another preemption.
     others = [other for other in state.reservations.values() if other.victims and other is not reservation]
-    preemptions = [*others, reservation]  # Check this reservation last, because the others are already satisfied.
-    if reserved_quota_block(state, preemptions, state.tenancy.tenant(lane.project), requested) is not None:
-        return True
-    return reservation in conflicts(state, preemptions, places, reservation.ask)
+    preemptions = [*others, reservation]
+    requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+    tenant = state.tenancy.tenant(lane.project)
+    takes_reserved_quota = reserved_quota_block(state, preemptions, tenant, requested) is not None
+    return takes_reserved_quota or reservation in conflicts(state, preemptions, places, reservation.ask)
 
 
 def conflicts(
@@ -260,6 +277,7 @@ def conflicts(
     for reservation in _enforced_placements(state, reservations):
         if any(place.node in nodes for place in reservation.places):
             overlapping.append(reservation)
+
     conflicting: list[Reservation] = []
     for group in _alone_and_together(overlapping):
         conflicting.extend(_displaced(state, group, places, ask, nodes))
@@ -279,12 +297,15 @@ def _displaced(
             if state.is_live(attempt):
                 trial.release(*allocation_of(state, attempt))
         trial.allocate(places, ask)
+
         for reservation in group:
-            places_on_shared_nodes, request = on_nodes(reservation.ask, reservation.places, nodes)
-            if not fits_on_same_nodes(state.capacity, places_on_shared_nodes, request):
+            # Only the reserved replicas that share a node with the new gang can be affected.
+            contested_places, contested_ask = on_nodes(reservation.ask, reservation.places, nodes)
+            if not fits_on_same_nodes(state.capacity, contested_places, contested_ask):
                 displaced.append(reservation)
-            elif reservation is not group[-1]:  # The rest of the group must fit beside this gang.
-                trial.allocate(places_on_same_nodes(state.capacity, places_on_shared_nodes, request) or (), request)
+            elif reservation is not group[-1]:  # Start these replicas, because the rest of the group must fit too.
+                free_places = places_on_same_nodes(state.capacity, contested_places, contested_ask)
+                trial.allocate(free_places or (), contested_ask)
     return displaced
 
 
@@ -325,13 +346,14 @@ def _alone_and_together(reservations: Sequence[Reservation]) -> Iterator[Sequenc
 def reserved_quota_block(
     state: State, reservations: Sequence[Reservation], tenant: Tenant, asked: Amounts
 ) -> QuotaBlock | None:
-    """Return the quota that would block a request if the gangs that are preempting others had already started, or None.
+    """Return the quota that would deny `tenant` the amounts `asked` once preempting gangs have started, or None.
 
-    This keeps other requests from taking the quota that a preemption frees. Reservations on lost nodes are ignored,
-    because their gangs will be placed elsewhere.
+    This keeps other requests from taking the quota that a preemption frees. Preemptions can finish in any order, so
+    each is tried alone, and then all together. Those on lost nodes are ignored, because their gangs will run elsewhere.
     """
     if not tenant.has_quota:
         return None
+
     nodes = state.capacity.nodes
     preemptions = [
         reservation
@@ -340,18 +362,26 @@ def reserved_quota_block(
     ]
     for group in _alone_and_together(preemptions):
         with state.tenancy.trial():
-            for attempt in _awaited_attempts(group):
-                current = state.current(attempt)
-                if current is not None:
-                    live, _, _, running = current
-                    amounts = amounts_on(state.resources_of(attempt, live), len(running.places), running.models)
-                    state.tenancy.discharge(live.tenant, amounts)
-            for reservation in group:
-                state.tenancy.charge(*reserved_usage(state, reservation))
+            _transfer_quota(state, group)
             block = check_quota(tenant, asked)
         if block is not None:
             return block
     return None
+
+
+def _transfer_quota(state: State, preemptions: Sequence[Reservation]) -> None:
+    """Update quota usage, inside a trial, as if the awaited attempts had ended and the preempting gangs had started."""
+    for attempt_id in _awaited_attempts(preemptions):
+        lookup = state.current(attempt_id)
+        if lookup is None:  # It has already ended.
+            continue
+        workflow, _task, _item, attempt = lookup
+        freed = amounts_on(state.resources_of(attempt_id, workflow), len(attempt.places), attempt.models)
+        state.tenancy.discharge(workflow.tenant, freed)
+
+    for reservation in preemptions:
+        tenant, usage = reserved_usage(state, reservation)
+        state.tenancy.charge(tenant, usage)
 
 
 def fits_beside_preemptions(
@@ -371,19 +401,21 @@ def fits_beside_preemptions(
 
 
 def reserved_usage(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
-    """Return the tenant of a preemption reservation and the resources that its gang will use."""
-    assert found.lane is not None
-    models = state.models_of(found.places, found.ask)
-    usage = amounts_on(found.ask, len(found.places), models)
-    if not state.is_fair:  # Fair share is off, so all projects share the lane. Ask the workflow instead.
-        live = state.workflows.get(found.entry[ENTRY_WORKFLOW])
-        if live is not None:
-            return live.tenant, usage
-    return state.tenancy.tenant(found.lane.project), usage
+    """Return the tenant to charge for the preemption reservation `found`, and the resources that its gang will use."""
+    reservation = found
+    assert reservation.lane is not None
+    gpu_models = state.models_of(reservation.places, reservation.ask)
+    usage = amounts_on(reservation.ask, len(reservation.places), gpu_models)
+
+    if not state.is_fair:  # Without fair share, projects share their lanes, so only the workflow knows the tenant.
+        workflow = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+        if workflow is not None:
+            return workflow.tenant, usage
+    return state.tenancy.tenant(reservation.lane.project), usage
 
 
 def reserved_places(state: State, found: Reservation) -> tuple[Place, ...] | None:
-    """Return a placement on the reserved nodes that fits now, or None.
+    """Return a placement that fits now on the nodes of the reservation `found`, or None.
 
     The reserved GPUs are preferred, but other GPUs on the same nodes are accepted.
     """
@@ -416,18 +448,17 @@ def affinity_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[
     """Return where `task` may run if it must be near other tasks (`with`), e.g. the racks that those tasks occupy.
 
     An empty set means no restriction, because the task has no `with` or none of those tasks is running. Use the set
-    only for membership tests, because its order is not deterministic.
+    only for membership tests, because its order is not deterministic. `live` is the task's workflow.
     """
     if not task.gang.topology_with:
         return ANY_DOMAIN
+
     places: list[Place] = []
     for name in task.gang.topology_with:
         for item in live.tasks[name].items:
-            if item.live is not None:
-                places.extend(item.live.places)
+            active_attempt = item.live
+            if active_attempt is not None:
+                places.extend(active_attempt.places)
     return frozenset(
         state.capacity.domain(place.node, task.gang.topology) for place in places if place.node in state.capacity.nodes
     )
-
-
-ANY_DOMAIN: frozenset[str] = frozenset()

@@ -36,27 +36,28 @@ def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]
     """
     allocations = state.allocations
     if with_gpus:
-        ends = allocations.gpu_ends
+        index = allocations.gpu_ends
         running_count = len(allocations.with_gpus)
     else:
-        ends = allocations.ends
+        index = allocations.ends
         running_count = len(allocations)
-    if len(ends.entries) > 2 * running_count + SPARE_COUNT:  # Most entries are outdated, so rebuild the list.
-        ends.invalidate_all()
-    added = allocations.take_outdated(ends)
-    _insert_sorted(state, ends.entries, added, now_ms)
-    _reestimate_overdue(state, ends.entries, now_ms)
-    return ends.entries
+
+    if len(index.entries) > 2 * running_count + SPARE_COUNT:  # Most entries are outdated, so rebuild the list.
+        index.invalidate_all()
+    needing_estimate = allocations.take_outdated(index)  # the attempts that are new or changed since the last call
+    _insert_sorted(state, index.entries, needing_estimate, now_ms)
+    _reestimate_overdue(state, index.entries, now_ms)
+    return index.entries
 
 
 def _insert_sorted(state: State, entries: list[End], added: list[tuple[int, AttemptId]], now_ms: int) -> None:
     """Add an entry to the sorted list `entries` for each (admission sequence number, attempt) in `added`."""
     if len(added) * _ENTRIES_PER_INSERTION > len(entries):  # One sort is faster than this many insertions.
-        entries += (_end(state, *allocation, now_ms) for allocation in added)
+        entries += (_estimated_entry(state, sequence, attempt, now_ms) for sequence, attempt in added)
         entries.sort()
     else:
         for sequence, attempt in added:
-            insort(entries, _end(state, sequence, attempt, now_ms))
+            insort(entries, _estimated_entry(state, sequence, attempt, now_ms))
 
 
 def _reestimate_overdue(state: State, entries: list[End], now_ms: int) -> None:
@@ -66,36 +67,47 @@ def _reestimate_overdue(state: State, entries: list[End], now_ms: int) -> None:
     del entries[:overdue_count]
     for _, sequence, attempt in overdue:
         if attempt in state.allocations:
-            insort(entries, _end(state, sequence, attempt, now_ms))
+            insort(entries, _estimated_entry(state, sequence, attempt, now_ms))
 
 
-def _end(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:
+def _estimated_entry(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:
     return end_at_ms(state, attempt, now_ms), sequence, attempt
 
 
 def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
     """Estimate when an attempt will end. The result is after `now_ms`, or `FOREVER_MS` if there is no estimate.
 
-    A stopping attempt is expected to use its whole grace period. An attempt that has outlasted its estimate is expected
-    to continue for a quarter of its elapsed time, and at least a minute, unless its timeout comes first.
+    A stopping attempt is expected to use its whole grace period.
     """
-    live = state.workflows[attempt.workflow]
-    task = live.dag.tasks[attempt.task]
-    item = live.tasks[attempt.task].items[attempt.item]
+    workflow = state.workflows[attempt.workflow]
+    task = workflow.dag.tasks[attempt.task]
+    item = workflow.tasks[attempt.task].items[attempt.item]
     running = item.live
     assert running is not None
     if item.state == "stopping":
-        return max(now_ms + MIN_STOPPING_MS, item.since_at_ms + running.stop_grace_ms)
-    duration_ms = state.duration_estimates.duration_ms(live.series, task)
-    if running.max_run_ms:
-        duration_ms = min(duration_ms or running.max_run_ms, running.max_run_ms)
+        grace_ends_at_ms = item.since_at_ms + running.stop_grace_ms
+        return max(now_ms + MIN_STOPPING_MS, grace_ends_at_ms)
+
+    duration_ms = state.duration_estimates.duration_ms(workflow.series, task)  # 0 if unknown
+    project_limit_ms = running.max_run_ms
+    if project_limit_ms and (not duration_ms or duration_ms > project_limit_ms):
+        duration_ms = project_limit_ms
     if not duration_ms:
         return FOREVER_MS
-    began_at_ms = running.running_at_ms or now_ms
+
+    began_at_ms = running.running_at_ms or now_ms  # An attempt that is still starting counts as beginning now.
     if began_at_ms + duration_ms > now_ms:
         return began_at_ms + duration_ms
-    overdue_at_ms = now_ms + max(MIN_OVERDUE_MS, (now_ms - began_at_ms) // OVERDUE_DIVISOR)
-    timeout_at_ms = began_at_ms + run_timeout_ms(task, running)
-    if timeout_at_ms > now_ms:
-        return min(overdue_at_ms, timeout_at_ms)
-    return overdue_at_ms
+    return _overdue_end_at_ms(began_at_ms, run_timeout_ms(task, running), now_ms)
+
+
+def _overdue_end_at_ms(began_at_ms: int, timeout_ms: int, now_ms: int) -> int:
+    """Guess when an attempt that has outlasted its estimate will end. `timeout_ms` is 0 if it has no timeout.
+
+    Expect it to continue for a quarter of its elapsed time, and at least a minute, unless its timeout comes first.
+    """
+    elapsed_ms = now_ms - began_at_ms
+    remaining_ms = max(MIN_OVERDUE_MS, elapsed_ms // OVERDUE_DIVISOR)
+    if timeout_ms > elapsed_ms:
+        remaining_ms = min(remaining_ms, timeout_ms - elapsed_ms)
+    return now_ms + remaining_ms

@@ -11,6 +11,10 @@ reservation keeps its nodes and adds spare ones. For example, a gang needs four 
 
 Replacing the reservation instead could starve the gang (invariant L8). The scheduler would keep switching to nodes that
 appear to finish sooner, while other tasks refill the nodes that had drained.
+
+Reservations are stored by `shape`, the gang's resource request. A reservation's `counts_on` lists the attempts that
+must end before its gang can start. It has `victims` if it comes from a preemption, and is *ordinary* otherwise.
+Changes made inside a `trial()` block are simulated, and are undone when the block ends.
 """
 
 from __future__ import annotations
@@ -62,15 +66,18 @@ def _update_ordinary_reservation(state: State, shape: Shape, reservation: Reserv
     time has passed, or was unknown and can now be estimated. If postponing fails, remove it.
     """
     capacity = state.capacity
-    is_wanted = bool(shape.kinds_count)
+    has_pending_gangs = bool(shape.kinds_count)
     has_lost_node = any(
         place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
     )
-    if not is_wanted or has_lost_node:
+    if not has_pending_gangs or has_lost_node:
         _remove_reservation(state, shape)
         return
-    if now_ms < reservation.start_at_ms and not can_estimate_start(state, reservation):
+
+    needs_new_start = now_ms >= reservation.start_at_ms or can_estimate_start(state, reservation)
+    if not needs_new_start:
         return
+
     postponed = postpone(state, shape, reservation, now_ms)
     if postponed is None:
         _remove_reservation(state, shape)
@@ -99,74 +106,87 @@ def has_pending_gang(state: State, reservation: Reservation) -> bool:
 
 
 def trusted_forecast(state: State, shape: Shape, deadline_ms: int) -> Reservation | None:
-    """Return the reservation for the request `shape`, or None if a gang needs a new forecast before it decides to wait.
+    """Return the reservation for `shape` if a gang can rely on it to choose between waiting and preempting.
 
-    A gang does not preempt if it should start by `deadline_ms`. Only a preemption's reservation can promise that,
-    because a gang further ahead in the queue may have taken the nodes of any other reservation.
+    The gang waits if it is expected to start by `deadline_ms`. None means that the caller must compute a new forecast.
     """
     reservation: Reservation | None = state.reservations.get(shape)
     if reservation is None:
         return None
-    if reservation.victims or reservation.start_at_ms > deadline_ms:
-        return reservation
-    return None
+    if reservation.victims:
+        return reservation  # No other gang can take what a preemption frees.
+    if reservation.start_at_ms > deadline_ms:
+        return reservation  # The start is too late even if the gang gets these nodes.
+    return None  # The start seems early enough, but a gang further ahead in the queue may have taken the nodes.
 
 
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:
     """Return the overdue reservation `found` with a new start time, or None if it should be dropped.
 
-    `shape` is the gang's request. The result depends on the reserved nodes:
-
-    * If they are free, drop the reservation, because the gang can start.
-    * If tasks are running late there, keep the nodes, and reserve spare nodes too if possible.
-    * If they are busy for another reason, search for nodes again. But if all attempts that the gang waited for have
-      ended, another gang has taken the nodes, so drop the reservation.
+    The gang keeps its nodes only if it is waiting for a task there that has outlasted its estimate.
     """
-    nodes = by_node(found.ask, found.places)
-    busy_nodes = [node for node, (places, ask) in nodes.items() if not fits_on_same_nodes(state.capacity, places, ask)]
+    overdue = found
+    replicas_by_node = by_node(overdue.ask, overdue.places)
+    busy_nodes = [
+        node for node, (places, ask) in replicas_by_node.items() if not fits_on_same_nodes(state.capacity, places, ask)
+    ]
     if not busy_nodes:
-        return None
-    delayed = _delay_on_same_nodes(state, found, nodes, now_ms)
-    if delayed is None:
-        if not any(map(state.is_live, found.counts_on)):
-            return None
-        return _reserve_elsewhere(state, shape, found, now_ms)
-    late_nodes = tuple(dict.fromkeys((*found.late_nodes, *busy_nodes)))
-    kept_placements = ((found.places, found.counts_on), *found.also_kept)
-    with_nodes_kept = found._replace(late_nodes=late_nodes, also_kept=kept_placements)
-    with_spare_nodes = _reserve_elsewhere(state, shape, with_nodes_kept, now_ms)
-    if with_spare_nodes is not None:
-        return with_spare_nodes
-    return delayed._replace(late_nodes=late_nodes)
+        return None  # The gang fits now, so it needs no reservation.
+
+    after_late_tasks = _wait_for_late_tasks(state, overdue, replicas_by_node, now_ms)
+    if after_late_tasks is not None:
+        late_nodes = tuple(dict.fromkeys((*overdue.late_nodes, *busy_nodes)))  # without duplicates
+        with_spare_nodes = _add_spare_nodes(state, shape, overdue, late_nodes, now_ms)
+        if with_spare_nodes is not None:
+            return with_spare_nodes
+        return after_late_tasks._replace(late_nodes=late_nodes)
+
+    if not any(map(state.is_live, overdue.counts_on)):
+        return None  # The awaited attempts have ended, so another gang must have taken the nodes.
+    return _reserve_again(state, shape, overdue, now_ms)  # No late task is to blame, so the gang may change nodes.
 
 
-def _delay_on_same_nodes(
+def _add_spare_nodes(
+    state: State, shape: Shape, reservation: Reservation, late_nodes: tuple[str, ...], now_ms: int
+) -> Reservation | None:
+    """Return the reservation with a further placement that avoids `late_nodes`, or None if none can be added.
+
+    The new placement becomes the current one, and the earlier ones stay reserved in `also_kept`.
+    """
+    current_placement = (reservation.places, reservation.counts_on)
+    with_nodes_kept = reservation._replace(late_nodes=late_nodes, also_kept=(current_placement, *reservation.also_kept))
+    return _reserve_again(state, shape, with_nodes_kept, now_ms)
+
+
+def _wait_for_late_tasks(
     state: State, reservation: Reservation, nodes: Container[str], now_ms: int
 ) -> Reservation | None:
-    """Return the reservation with a later start time on the same nodes, because a task there is running late.
+    """Return the reservation with its start moved to when the late tasks on its `nodes` should have ended.
 
-    Simulate the end of the attempts on the reserved `nodes`, earliest first, until the gang fits. Return None if it
-    never fits, or if none of the attempts that it must wait for is overdue.
+    Simulate the end of the attempts there, earliest first, until the gang fits. Return None if late tasks do not
+    explain the delay: the gang never fits, or none of the attempts in its way has outlasted its estimate.
     """
-    candidates = ReleaseCandidates(state, reservation.ask)
-    ended: dict[AttemptId, None] = {}
+    useful_attempts = ReleaseCandidates(state, reservation.ask)  # those that hold resources which the gang needs
+    awaited: dict[AttemptId, None] = {}  # an ordered set
     with state.capacity.trial() as trial:
-        for at_ms, _, attempt in sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only):
-            if attempt not in state.allocations or attempt in ended or not candidates.includes(attempt):
+        for end_ms, _, attempt in sorted_end_times(state, now_ms, with_gpus=useful_attempts.is_gpu_only):
+            is_stale_entry = attempt not in state.allocations or attempt in awaited
+            if is_stale_entry or not useful_attempts.includes(attempt):
                 continue
             places, request = allocation_of(state, attempt)
             if not any(place.node in nodes for place in places):
                 continue
-            ended[attempt] = None
+
+            awaited[attempt] = None
             trial.release(places, request)
             if fits_on_same_nodes(state.capacity, reservation.places, reservation.ask):
-                if not any(_is_overdue(state, awaited, now_ms) for awaited in ended):
+                if not any(_is_overdue(state, blocker, now_ms) for blocker in awaited):
                     return None
-                return reservation._replace(start_at_ms=at_ms, counts_on=tuple(ended))
+                return reservation._replace(start_at_ms=end_ms, counts_on=tuple(awaited))
     return None
 
 
-def _reserve_elsewhere(state: State, shape: Shape, reservation: Reservation, now_ms: int) -> Reservation | None:
+def _reserve_again(state: State, shape: Shape, reservation: Reservation, now_ms: int) -> Reservation | None:
     """Return the earliest replacement for `reservation` that avoids its `late_nodes`, where tasks ran late.
 
     The replacement inherits the earlier placements that stay reserved (`also_kept`). Return None if there are too many
@@ -174,12 +194,15 @@ def _reserve_elsewhere(state: State, shape: Shape, reservation: Reservation, now
     """
     if len(reservation.also_kept) > MAX_KEPT_PLACEMENTS:
         return None
-    live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
-    if live is None:
+    workflow = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+    if workflow is None:
         return None
-    name = live.dag.names[reservation.entry[ENTRY_TASK]]
-    domains = affinity_domains(state, live, live.dag.tasks[name])
-    models = allowed_models(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
+
+    task_name = workflow.dag.names[reservation.entry[ENTRY_TASK]]
+    domains = affinity_domains(state, workflow, workflow.dag.tasks[task_name])
+    min_replicas = shape.sizes()[-1]
+    models = allowed_models(state.tenancy, workflow.tenant, shape.ask, min_replicas)
+
     with state.capacity.trial() as trial:
         for node in reservation.late_nodes:
             if node in state.capacity.nodes:
@@ -195,10 +218,10 @@ def _reserve_elsewhere(state: State, shape: Shape, reservation: Reservation, now
 
 
 def _is_overdue(state: State, attempt: AttemptId, now_ms: int) -> bool:
-    """Return whether an attempt has run longer than its estimated duration."""
-    live = state.workflows[attempt.workflow]
-    running = live.tasks[attempt.task].items[attempt.item].live
-    expected_ms = state.duration_estimates.duration_ms(live.series, live.dag.tasks[attempt.task])
+    """Return whether an attempt has run longer than its estimated duration. Without an estimate, it never has."""
+    workflow = state.workflows[attempt.workflow]
+    running = workflow.tasks[attempt.task].items[attempt.item].live
+    expected_ms = state.duration_estimates.duration_ms(workflow.series, workflow.dag.tasks[attempt.task])
     if running is None or expected_ms <= 0:
         return False
     has_started = running.running_at_ms > 0

@@ -67,18 +67,26 @@ def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
     if not capacity.batch_pools:
         return NodeNeeds(duration_ms)
     fit = batch_fit(capacity, ask_of(task), task.gang, task, duration_ms)
-    if fit is None:
+    if fit is None:  # The task would not run in a batch pool.
         return NodeNeeds(duration_ms)
-    live_task = live.tasks[task.name]
+
     must_run_near_task = bool(task.gang.topology_with)
-    is_recovering = any(key[0] == live.row.id and key[1] == live_task.vertex.order for key in state.recovering)
     # Trust only the timeout here, because an estimate may come from a brief test run.
-    is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(live_task.items) <= 1
-    gpus_count: int | None = None
+    is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(live.tasks[task.name].items) <= 1
+    gpu_limit: int | None = None
     if not must_run_near_task and not is_short:
-        gpus_count = max_gpus_count(fit.pool, ask_of(task), fit.gang)
-    left_ms = needed_ms(capacity, fit.pool, task, duration_ms, must_run_near_task or is_recovering)
-    return NodeNeeds(left_ms, gpus_count, fit)
+        gpu_limit = max_gpus_count(fit.pool, ask_of(task), fit.gang)
+
+    # A task that is tied to certain nodes cannot wait for fresh ones, so it may have to accept less time.
+    is_tied_to_nodes = must_run_near_task or _has_recovery_hold(state, live, task)
+    left_ms = needed_ms(capacity, fit.pool, task, duration_ms, is_tied_to_nodes)
+    return NodeNeeds(left_ms=left_ms, max_gpus_count=gpu_limit, fit=fit)
+
+
+def _has_recovery_hold(state: State, live: LiveWorkflow, task: Task) -> bool:
+    """Return whether an item of the task is keeping its nodes for its next attempt."""
+    task_index = live.tasks[task.name].vertex.order
+    return any(workflow_id == live.row.id and index == task_index for workflow_id, index, _item in state.recovering)
 
 
 def estimate_ms(state: State, live: LiveWorkflow, task: Task) -> int:
@@ -89,7 +97,7 @@ def estimate_ms(state: State, live: LiveWorkflow, task: Task) -> int:
 def accepts_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
     """Return whether a task's batch job may now use a substitute: a GPU model other than the task's usual model.
 
-    See `_cluster.substitute_gpus`.
+    An eligible task may, until it has failed on a substitute (`needs_usual_model`). See `_cluster.substitute_gpus`.
     """
     return not live.tasks[task.name].row.needs_usual_model and is_eligible_for_substitutes(live, task, fit)
 
@@ -100,7 +108,8 @@ def is_eligible_for_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -
     The task must leave the model unspecified and fit in a one-node job. Its tenant must have no quotas by GPU model. It
     must not have to run near another task, because neither task could move back to the usual model alone.
     """
-    if task.gang.topology_with or live.dag.followers.get(task.name):
+    tasks_near_this_one = live.dag.followers.get(task.name)
+    if task.gang.topology_with or tasks_near_this_one:
         return False
     if any(resource.startswith(MODEL_PREFIX) for resource in live.tenant.quota_resources):
         return False
@@ -111,7 +120,8 @@ def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) 
     """Return whether a task must stay off a node's GPUs although its request allows any model.
 
     A substitute is wrong for a task that accepts no substitutes. Once the task has failed on a substitute
-    (`needs_usual_model`), every model but the usual one is wrong.
+    (`needs_usual_model`), every model but the usual one is wrong. Both rules apply only to a task that leaves the
+    model open. If it names a model, ordinary placement enforces that.
     """
     if is_substitute(node):
         return leaves_model_open(task) and not accepts_substitutes(live, task, fit)
@@ -124,15 +134,31 @@ def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) 
 def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
     """Keep placement searches in the `with` block off the expiring nodes that do not meet the task's needs.
 
-    A node is excluded if it ends too early. On a batch system, it can also have too many GPUs or the wrong GPU model.
-    Only the tasks meant for the login node run there, and they run nowhere else. Yield whether any node was excluded.
+    Yield whether any node was excluded. The nodes are available again after the block.
+    """
+    reasons = _unsuitable_nodes(state, live, task, now_ms)
+    if not reasons:
+        yield False
+        return
+    with state.capacity.trial() as trial:
+        for node_name, reason in reasons.items():
+            trial.close(node_name, reason)
+        yield True
+
+
+def _unsuitable_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> dict[str, str]:
+    """Map the name of each expiring node that the task must avoid to the reason, worded for the user.
+
+    A node is unsuitable if it ends too early. On a batch system, it can also have too many GPUs or the wrong GPU model.
+    The batch system's login node runs only the tasks that are meant for it, and they run nowhere else.
     """
     capacity = state.capacity
     needs = node_needs(state, live, task)
     needs_login_node = needs.fit is not None and needs.fit.pool.name == LOGIN_POOL
+
     reasons: dict[str, str] = {}
     for node_capacity in capacity.expiring:
-        if node_capacity.is_closed:
+        if node_capacity.is_closed:  # It already accepts no work.
             continue
         node = node_capacity.node
         ends_at_ms = capacity.ends_at_ms(node)
@@ -147,13 +173,7 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
             reasons[node.name] = "does not have the task's usual GPU model"
         elif ends_at_ms <= now_ms + needs.left_ms:
             reasons[node.name] = _early_end_reason(state, node, needs.left_ms, now_ms)
-    if not reasons:
-        yield False
-        return
-    with capacity.trial() as trial:
-        for name, reason in reasons.items():
-            trial.close(name, reason)
-        yield True
+    return reasons
 
 
 def _early_end_reason(state: State, node: Node, duration_ms: int, now_ms: int) -> str:
@@ -163,6 +183,7 @@ def _early_end_reason(state: State, node: Node, duration_ms: int, now_ms: int) -
     reason = f"{ending} {time_until_text(ends_at_ms, now_ms)}"
     if not duration_ms:
         return reason
+    # On a batch system, `duration_ms` is the time that a node must have left, which may not be the run time.
     verb = "needs" if state.capacity.batch_pools else "takes"
     return f"{reason}, but the task {verb} {duration_text(duration_ms)}"
 
@@ -179,9 +200,11 @@ def reserve_before_expiry(
     """
     if not state.capacity.expiring:
         return reserve(state, entry, shape, domains, models, now_ms)
+
     live = state.workflows[entry[ENTRY_WORKFLOW]]
-    name = live.dag.names[entry[ENTRY_TASK]]
-    duration_ms = node_needs(state, live, live.dag.tasks[name]).left_ms
+    task_name = live.dag.names[entry[ENTRY_TASK]]
+    duration_ms = node_needs(state, live, live.dag.tasks[task_name]).left_ms
+
     with state.capacity.trial() as trial:
         for _ in range(MAX_SEARCHES):
             reservation = reserve(state, entry, shape, domains, models, now_ms)
