@@ -12,10 +12,16 @@ On a busy cluster, allocations change in every step, so the cache does not help.
 therefore also have two rate limits (see `SearchRate`): one for the front of the queue, and one for the postponed lanes,
 which take turns. Neither can use up the other's searches, so every postponed lane gets its search.
 
-A lane is *postponed* if it needed a search when none was left. A *check* examines a lane after the cycle has gone
-through the queue, and may lead to a search. `lane` and `live` are the queue and the workflow of the pending gang.
+Terms:
 
-`shape` is the gang's resource request. A dry run ignores the cache and the rate limits.
+* `lane`, `live` and `shape` are the pending gang's queue, workflow and resource request.
+* A gang is *entitled* if a preemption rule may apply to it. For the next `patience_ms`, it prefers waiting to
+  preempting if it expects to start within that period. Its search is then *deferred*.
+* A lane is *postponed* if it needed a search when none was left.
+* A *check* is a cheap look at whether a lane needs a search. After going through the queue, a cycle checks the lanes
+  that are due, such as the postponed ones.
+
+A dry run ignores the cache and the rate limits, and records nothing for later cycles.
 """
 
 from __future__ import annotations
@@ -64,7 +70,8 @@ class VictimSearchBudget:
         if self._state.policy.preempt == "off":
             return False
         shape = lane.kind.shape
-        self._postponed.pop(lane, None)
+        self._postponed.pop(lane, None)  # This call decides anew whether the lane is postponed.
+
         if not self._is_dry_run and self._is_known_to_fail(lane, live):
             self.failed.add(live.tenant, shape, live.row.priority)
             return False
@@ -73,6 +80,7 @@ class VictimSearchBudget:
         if not may_preempt(self._state, shape, live):
             self._record_not_entitled(lane, live)
             return False
+
         self.note_entitled(lane, now_ms)
         if not self._has_search_left():
             self._postponed[lane] = None
@@ -85,11 +93,17 @@ class VictimSearchBudget:
         priority = live.row.priority
         if (live.tenant, shape, priority) in self._searched:
             return True
-        return not self._is_dry_run and shape.is_search_deferred((live.tenant.path, priority), self._versions(), now_ms)
+        if self._is_dry_run:
+            return False
+        return shape.is_search_deferred((live.tenant.path, priority), self._change_counters(), now_ms)
 
     def _record_not_entitled(self, lane: Lane, live: LiveWorkflow) -> None:
-        """Record that a gang may not preempt. Reset its `patience_ms` period, unless a later check is scheduled."""
-        if not self._is_dry_run and not self._state.ready_queue.preemption_deferred.get(lane):
+        """Record that a gang may not preempt, so that its `patience_ms` starts over when it becomes entitled.
+
+        A lane that is already waiting for a deferred search keeps its current period.
+        """
+        is_deferred = bool(self._state.ready_queue.preemption_deferred.get(lane))
+        if not self._is_dry_run and not is_deferred:
             lane.entitled_at_ms = NEVER
         self._remember_no_victims(lane.kind.shape, live, has_searched=False)
 
@@ -102,13 +116,17 @@ class VictimSearchBudget:
             lane.has_preempted = False
 
     def _is_known_to_fail(self, lane: Lane, live: LiveWorkflow) -> bool:
-        """Return whether a search is known to fail, either for all similar gangs of the tenant or for this lane."""
+        """Return whether the same search has failed before, and nothing that could affect it has changed since.
+
+        A failure is cached either for all of the tenant's gangs with this request and priority, or for one lane.
+        """
         shape = lane.kind.shape
-        versions = self._versions()
-        stamp = self._state.allocations.version
-        if shape.has_search_failed((live.tenant.path, live.row.priority), versions, stamp):
+        priority = live.row.priority
+        counters = self._change_counters()
+        allocations_version = self._state.allocations.version  # also counts tasks without GPUs
+        if shape.has_search_failed((live.tenant.path, priority), counters, allocations_version):
             return True
-        return shape.has_search_failed((lane, live.row.priority), versions, stamp)
+        return shape.has_search_failed((lane, priority), counters, allocations_version)
 
     def record_success(self, lane: Lane) -> None:
         """Record that the last search led to a preemption, so that it does not count against the rate limit."""
@@ -126,11 +144,14 @@ class VictimSearchBudget:
 
     def _has_search_left(self) -> bool:
         """Return whether the budget and the rate limit allow a search. Remember if only the rate limit forbids it."""
-        is_allowed = self._rate.allows(self._state.now_ms, has_backlog=self._state.ready_queue.has_input_backlog)
-        if self.left_count and not self._is_dry_run and not is_allowed:
-            self._was_rate_limited = True
+        state = self._state
+        is_within_rate = self._rate.allows(state.now_ms, has_backlog=state.ready_queue.has_input_backlog)
+        if not self.left_count:
             return False
-        return bool(self.left_count)
+        if is_within_rate or self._is_dry_run:
+            return True
+        self._was_rate_limited = True
+        return False
 
     def is_postponed(self, lane: Lane, unchecked: Container[Lane]) -> bool:
         """Return whether a rate limit has kept `lane` from getting its search in this cycle.
@@ -145,27 +166,28 @@ class VictimSearchBudget:
             lane.entitled_at_ms = now_ms
 
     def allow_check(self) -> bool:
-        """Return whether the cycle may examine one more lane after it has gone through the queue.
+        """Count one more check of a lane, and return whether the cycle may make it.
 
-        These lanes get at least one search and have their own rate limit, so that the front of the queue cannot use up
-        every cycle's budget.
-
-        Each call counts as one check, and makes the cycle's remaining searches use the rate limit for checks.
+        Checks end when no search is left to follow up on them, or after `MAX_CHECKS_PER_CYCLE`.
         """
-        self._rate = self._state.ready_queue.check_search_rate
         is_first_check = self._checks_count == 0
-        if is_first_check and self._state.policy.preempt != "off":
-            self.left_count = max(self.left_count, 1)
+        if is_first_check:
+            # The front of the queue may have used up all searches. So that the checked lanes do not starve, switch to
+            # their own rate limit, and grant them at least one search.
+            self._rate = self._state.ready_queue.check_search_rate
+            if self._state.policy.preempt != "off":
+                self.left_count = max(self.left_count, 1)
+
         self._checks_count += 1
         if self._checks_count > MAX_CHECKS_PER_CYCLE:
             self.left_count = 0
         return self._has_search_left()
 
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
-        """Defer the gang's next victim search until `until_ms`, because it should start soon without preemption."""
+        """Defer the gang's next victim search until `until_ms`, when it should have started or may find victims."""
         if not self._is_dry_run:
             self._state.ready_queue.preemption_deferred[lane] = until_ms
-            lane.kind.shape.defer_search((live.tenant.path, live.row.priority), until_ms, self._versions())
+            lane.kind.shape.defer_search((live.tenant.path, live.row.priority), until_ms, self._change_counters())
 
     def check_again(self, lane: Lane, live: LiveWorkflow, at_ms: int) -> None:
         """Request a preemption check for a lane at `at_ms` if its gangs may be entitled to preempt. 0 means never."""
@@ -184,42 +206,47 @@ class VictimSearchBudget:
     ) -> None:
         """Record that a search found no victims, and decide when to search again.
 
-        The failure normally counts for all of the tenant's gangs with this request and priority. It counts for this
-        lane alone in these cases:
-
-        * `has_yielded`: the gang could have preempted, but would have delayed a reservation.
-        * `has_excluded_nodes`: the search left out nodes that a similar gang might use.
-        * Nodes are on hold for a starving gang.
-
-        If `min_runtime_ms` still protects an attempt from preemption, search again when that protection ends. `block`
-        is the quota that blocks the gang, or None if it lacks capacity.
+        Args:
+            block: The quota that blocks the gang, or None if it lacks capacity.
+            has_yielded: Whether the gang gave up its victims because it would have delayed a reservation.
+            has_excluded_nodes: Whether the search left out nodes that a gang of another lane might use.
         """
         if has_yielded:
             self.record_yield(lane)
-        unprotected_ms = next_unprotected_ms(self._state, now_ms)
-        concerns_only_lane = has_yielded or has_excluded_nodes or bool(self._state.ready_queue.holds)
-        if concerns_only_lane:
+
+        # An attempt cannot be preempted during its first `min_runtime_ms`, so time alone can bring new victims.
+        next_victim_at_ms = next_unprotected_ms(self._state, now_ms)  # 0 if no attempt is that young
+        has_nodes_on_hold = bool(self._state.ready_queue.holds)
+        other_lanes_may_succeed = has_yielded or has_excluded_nodes or has_nodes_on_hold
+        if other_lanes_may_succeed:
             self.record_lane_failure(lane, live)
-            self.check_again(lane, live, unprotected_ms)
-        elif unprotected_ms:
-            self.wait(lane, live, unprotected_ms)
+            self.check_again(lane, live, at_ms=next_victim_at_ms)
+        elif next_victim_at_ms:
+            self.wait(lane, live, until_ms=next_victim_at_ms)
         else:
             self.record_failure(lane, live, block)
 
     def record_failure(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
-        """Record a failed victim search. `block` is the quota that blocks the gang, or None if it lacks capacity."""
+        """Record a failed search for all of the tenant's gangs with this request and priority.
+
+        `block` is the quota that blocks the gang, or None if it lacks capacity.
+        """
         self._remember_no_victims(lane.kind.shape, live, has_searched=True)
         if block is not None and not self._is_dry_run:
+            # The queue skips a lane that a quota blocks, so ask for a check when capacity is next released.
             self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
 
     def record_lane_failure(self, lane: Lane, live: LiveWorkflow) -> None:
-        """Record a failed search that could succeed for the same request in another lane, such as a shorter gang."""
+        """Record a failed search for `lane` alone, so that it is skipped until allocations, nodes or quotas change.
+
+        The same request could succeed in another lane, for example one whose gangs end before a reservation starts.
+        """
         shape = lane.kind.shape
         priority = live.row.priority
         self.failed.add(live.tenant, shape, priority)
         self._searched.pop((live.tenant, shape, priority), None)  # Other lanes may still search in this cycle.
         if not self._is_dry_run:
-            shape.record_failed_search((lane, priority), self._versions(), self._state.allocations.version)
+            shape.record_failed_search((lane, priority), self._change_counters(), self._state.allocations.version)
 
     def record_yield(self, lane: Lane) -> None:
         """Record that only a reservation keeps a gang from preempting, so that it tries again if the queue changes."""
@@ -235,10 +262,15 @@ class VictimSearchBudget:
         is_exhausted = self._was_rate_limited or (not self.left_count and self._state.policy.preempt != "off")
         if not is_exhausted:
             return {}
-        # A lane that has left the ready queue is no longer attached to its branch.
-        return {lane: None for lane in (*news, *self._postponed) if lane.branch.lane is lane}
 
-    def _versions(self) -> tuple[int, int, int]:
+        postponed: dict[Lane, None] = {}  # an ordered set
+        for lane in (*news, *self._postponed):
+            is_still_queued = lane.branch.lane is lane
+            if is_still_queued:
+                postponed[lane] = None
+        return postponed
+
+    def _change_counters(self) -> tuple[int, int, int]:
         """Return the change counters of the GPU allocations, the node inventory and the tenant settings.
 
         A cached search result is compared with these counters to detect whether it is outdated.
@@ -257,7 +289,7 @@ class VictimSearchBudget:
             cpu_tasks_matter = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=has_searched)
             # With `ANY_STAMP`, the cached failure stays valid when tasks without GPUs start or end.
             stamp = state.allocations.version if cpu_tasks_matter else ANY_STAMP
-            shape.record_failed_search((live.tenant.path, live.row.priority), self._versions(), stamp)
+            shape.record_failed_search((live.tenant.path, live.row.priority), self._change_counters(), stamp)
 
 
 class FailedVictimSearches:
@@ -275,43 +307,51 @@ class FailedVictimSearches:
         self._has_recovering = False  # whether one of the gangs may preempt to replace a failed node
 
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
-        """Record that a gang with this tenant, request and priority found nothing to preempt."""
+        """Record that a gang with this tenant, request and priority found nothing to preempt.
+
+        Keep only the strongest case for each reason to preempt: recovery from a failure, priority and nominal quota.
+        """
         is_recovering = shape.owner is not None
         if is_recovering and self._state.policy.recovery_preemption != "off":
             self._has_recovering = True
         self._highest_priorities[tenant] = max(priority, self._highest_priorities.get(tenant, priority))
-        if not tenant.has_quota:
-            return
-        for level, strength in best_claims(self._state, shape, tenant).items():
-            self._strongest_claims[level] = max(strength, self._strongest_claims.get(level, NONE))
+        if tenant.has_quota:
+            for ancestor, strength in best_claims(self._state, shape, tenant).items():
+                self._strongest_claims[ancestor] = max(strength, self._strongest_claims.get(ancestor, NONE))
 
     def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
-        """Return whether a new gang of the workflow `live` could be preempted by a gang that found no victims earlier.
+        """Return whether a gang that is starting could be a victim for a gang that found none earlier in this cycle.
 
-        This is possible if the new gang has a lower priority in the same project, if its tenant will be borrowing, or
-        if it raises its tenant's share while preemption by fair share is on. It is always possible if an earlier
-        gang may preempt to replace a failed node.
+        If so, the scheduler must run again. The starting gang belongs to the workflow `live`, and has `replicas`
+        replicas with the request `ask`.
         """
         priority = live.row.priority
-        state = self._state
-        if self._preempts_by_priority and priority < self._highest_priorities.get(live.tenant, priority):
+        highest_waiting_priority = self._highest_priorities.get(live.tenant, priority)
+        if self._preempts_by_priority and priority < highest_waiting_priority:
             return True
-        if self._has_recovering or (state.policy.fair_share_preemption and self._highest_priorities):
-            return True
+        if self._has_recovering:
+            return True  # A waiting gang may preempt to replace a failed node.
+        has_any_search_failed = bool(self._highest_priorities)
+        if self._state.policy.fair_share_preemption and has_any_search_failed:
+            return True  # The start may put the tenant above its fair share.
         if not self._strongest_claims:
-            return False
+            return False  # No waiting gang has quota to reclaim.
         return self._may_reclaim_from(live.tenant, ask, replicas)
 
     def _may_reclaim_from(self, tenant: Tenant, ask: Resources, replicas: int) -> bool:
-        """Return whether a gang that found no victims could have a stronger quota guarantee than a new gang.
+        """Return whether a gang that found no victims could reclaim quota from a gang that `tenant` is starting.
 
-        The new gang belongs to `tenant` and has the resource request `ask`. Consider every GPU model that it could get.
+        That takes a stronger claim under a common ancestor. For example, under `research`, a gang within the nominal
+        quota of `research/llm` beats a gang for which `research/vision` borrows.
+
+        The starting gang has `replicas` replicas with the request `ask`. Consider every GPU model that it could get.
         """
         tenancy = self._state.tenancy
         for usage in possible_usages(tenancy, ask, replicas, tenancy.models_for(ask)):
-            new_claims = claims_of(tenant, usage)
-            if any(new_claims.get(level, NONE) < self._strongest_claims.get(level, NONE) for level in tenant.chain()):
-                return True
+            starting_claims = claims_of(tenant, usage)
+            for ancestor in tenant.chain():
+                if starting_claims.get(ancestor, NONE) < self._strongest_claims.get(ancestor, NONE):
+                    return True
         return False
 
 
@@ -320,18 +360,20 @@ def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *
 
     If they cannot, a failed search need not be repeated whenever one of those tasks starts or ends.
 
-    `is_without_room` is True if a search ran and failed, and False if the gang was not entitled to preempt. Tasks
-    without GPUs matter in these cases:
-
-    * Preemption by fair share is on.
-    * The gang was not entitled to preempt, and its tenant has a quota.
-    * They count against a quota that the gang needs.
-    * The search failed, and the gang must run near another task or a node is short of a resource such as memory.
+    `is_without_room` is True if a search ran and failed, and False if the gang was not entitled to preempt.
     """
     if state.policy.fair_share_preemption:
-        return True  # They count toward shares.
-    if not is_without_room and tenant.has_quota:
-        return True  # The next one to start could block guaranteed GPUs.
-    if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quota_resources):
-        return True
-    return is_without_room and (bool(shape.follows) or has_non_gpu_bottleneck(state.capacity, shape.ask))
+        return True  # Tasks without GPUs count toward the shares, which decide who may preempt.
+
+    was_entitled = is_without_room
+    if not was_entitled and tenant.has_quota:
+        return True  # The gang can become entitled when such a task takes the CPUs next to its guaranteed GPUs.
+
+    resources_with_quota = shape.resources & tenant.quota_resources
+    if any(not resource.startswith("gpus") for resource in resources_with_quota):
+        return True  # They count against a quota that the gang needs, such as one for CPUs.
+    if not was_entitled:
+        return False  # It does not matter where the gang would fit.
+
+    must_run_near_another_task = bool(shape.follows)  # That task may have no GPUs.
+    return must_run_near_another_task or has_non_gpu_bottleneck(state.capacity, shape.ask)

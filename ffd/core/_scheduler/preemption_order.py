@@ -54,23 +54,29 @@ def plan_preemption(
     the gang, or None if it lacks capacity.
     """
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
-    found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
-    # Quota reclaim (`LENT`) may delay reservations.
-    if found is None or LENT in found.rules:
-        return PreemptionPlan(found, yields_to=None)
-    ahead = _reservations_ahead(state, candidate, found)
-    delayed = _delayed_reservations(state, ahead, candidate.lane, found.places, found.counts_on, found.start_at_ms)
+    preemption = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    if preemption is None:
+        return PreemptionPlan(found=None, yields_to=None)
+    reclaims_quota = LENT in preemption.rules
+    if reclaims_quota:  # A tenant may take back its own quota even if that delays a reservation.
+        return PreemptionPlan(found=preemption, yields_to=None)
+
+    ahead = _reservations_ahead(state, candidate, preemption)
+    delayed = _delayed_reservations(
+        state, ahead, candidate.lane, preemption.places, ended=preemption.counts_on, start_at_ms=preemption.start_at_ms
+    )
     if not delayed:
-        return PreemptionPlan(found, yields_to=None)
-    with state.capacity.trial() as trial:
+        return PreemptionPlan(found=preemption, yields_to=None)
+
+    with state.capacity.trial() as trial:  # Hide the reserved nodes until the end of this block.
         reserved_nodes = dict.fromkeys(place.node for reservation in ahead for place in reservation.places)
         for node in reserved_nodes:
             if node in state.capacity.nodes:
                 trial.close(node, "reserved")
-        found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
-    if found is None:
+        preemption_elsewhere = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    if preemption_elsewhere is None:
         return PreemptionPlan(found=None, yields_to=delayed[0])
-    return PreemptionPlan(found, yields_to=None)
+    return PreemptionPlan(found=preemption_elsewhere, yields_to=None)
 
 
 def delays_gang_ahead(state: State, candidate: Candidate, places: tuple[Place, ...], now_ms: int) -> bool:
@@ -80,71 +86,82 @@ def delays_gang_ahead(state: State, candidate: Candidate, places: tuple[Place, .
 
 
 def _reservations_ahead(state: State, candidate: Candidate, preemption: Reservation | None = None) -> list[Reservation]:
-    """List the placements that are reserved, with a start time, for gangs ahead of `candidate` in the queue.
+    """List the reservations that `candidate` must not delay, because their gangs are ahead of it in the queue.
 
-    Leave out the reservations of gangs that are themselves preempting. If `candidate` plans a `preemption`, also leave
-    out the gangs for which that makes room. The list is empty if `candidate` has a hold or is recovering from a
-    failure, because it then yields to no reservation.
+    A reservation with several placements appears once for each. `preemption` holds the victims and the placement that
+    `candidate` has chosen, if it plans to preempt.
     """
     is_recovering = candidate.lane.kind.shape.owner is not None
     if candidate.lane in state.ready_queue.holds or is_recovering:
-        return []
-    own_position = _queue_position(state, candidate)
+        return []  # A starving or recovering gang goes first, wherever it is in the queue.
+
+    own_key = _queue_sort_key(state, candidate)
     ahead: list[Reservation] = []
     for shape, reservation in state.reservations.items():
-        if reservation.victims or reservation.start_at_ms >= FOREVER_MS:
-            continue
+        is_preempting = bool(reservation.victims)
+        has_start_time = reservation.start_at_ms < FOREVER_MS
+        if is_preempting or not has_start_time:
+            continue  # This rule protects only gangs that wait for tasks to end by themselves, at a known time.
         waiting = _gangs_first_in_line(state, shape, reservation, excluded=candidate.lane)
-        is_ahead = any(_queue_position(state, gang) < own_position for gang in waiting)
+        is_ahead = any(_queue_sort_key(state, gang) < own_key for gang in waiting)
         if not is_ahead:
             continue
-        if preemption is None or not _makes_room_for(state, preemption, reservation):
-            ahead.extend(reservation.alternatives)
+        if preemption is not None and _makes_room_for(state, preemption, reservation):
+            continue  # The waiting gang gains from the preemption.
+        ahead.extend(reservation.alternatives)
     return ahead
 
 
 def _makes_room_for(state: State, preemption: Reservation, reservation: Reservation) -> bool:
-    """Return whether a preemption also makes room for a gang whose reservation was postponed.
+    """Return whether `preemption` also frees one of the several placements that a late `reservation` keeps.
 
-    Such a reservation keeps several placements. One of them must be free once the victims have ended, and must share no
-    node with the preempting gang.
+    For example, a gang has reserved both node 1 and node 2, and needs only one of them. If a victim runs on both, and
+    the preempting gang takes only node 1, the waiting gang can start on node 2.
     """
-    if not reservation.also_kept:
+    has_several_placements = bool(reservation.also_kept)
+    if not has_several_placements:
         return False
-    taken = {place.node for place in preemption.places}  # membership tests only
-    with state.capacity.trial() as trial:
+
+    preemptor_nodes = {place.node for place in preemption.places}  # membership tests only
+    with state.capacity.trial() as trial:  # Pretend that the victims have ended.
         for victim in preemption.victims:
             trial.release(*allocation_of(state, victim))
         for alternative in reservation.alternatives:
-            is_apart = taken.isdisjoint(place.node for place in alternative.places)
-            if is_apart and fits_on_same_nodes(state.capacity, alternative.places, reservation.ask):
+            avoids_preemptor = preemptor_nodes.isdisjoint(place.node for place in alternative.places)
+            if avoids_preemptor and fits_on_same_nodes(state.capacity, alternative.places, reservation.ask):
                 return True
     return False
 
 
 def _gangs_first_in_line(state: State, shape: Shape, reservation: Reservation, excluded: Lane) -> list[Candidate]:
-    """List the gangs that are first in line for a reservation, in the project for which it was made.
+    """List the pending gangs that could use `reservation` next, and so determine its place in the queue.
 
-    Each of the project's lanes with the resource request `shape` supplies its first gang, except the lane `excluded`.
-    The list is empty if the reservation's workflow is no longer active.
+    The project that made the reservation has one lane with the reserved request (`shape`) for each expected duration.
+    Return the first gang of each, except for the lane `excluded`. Return no gangs if the reserving workflow has ended.
     """
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return []
     project = live.tenant.path if state.is_fair else ""  # Without fair share, all lanes belong to the root tenant.
-    branches = state.ready_queue.branches.get(project, {}).values()
-    lanes = [branch.lane for branch in branches if branch.kind.shape is shape and branch.lane is not excluded]
-    heads = [head_of(state, lane) for lane in lanes if lane is not None]
-    return [head for head in heads if head is not None]
+
+    gangs: list[Candidate] = []
+    for branch in state.ready_queue.branches.get(project, {}).values():
+        lane = branch.lane
+        if lane is None or lane is excluded or branch.kind.shape is not shape:
+            continue
+        first_gang = head_of(state, lane)
+        if first_gang is not None:
+            gangs.append(first_gang)
+    return gangs
 
 
-def _queue_position(state: State, candidate: Candidate) -> Urgency:
-    """Return a gang's sort key in the whole queue. The gang with the smaller key goes first.
+def _queue_sort_key(state: State, gang: Candidate) -> Urgency:
+    """Return a key that compares pending gangs of any projects. The gang with the smaller key is ahead in the queue.
 
-    Unlike `candidate.urgency`, the key always includes the order of the tenants.
+    The fair-share order of their tenants decides first, then priority (`rank`), and then submission order (`entry`).
     """
-    _, rank, entry, _ = candidate.urgency
-    return path_of(state, candidate.lane.branch), rank, entry
+    tenant_order = path_of(state, gang.lane.branch)
+    return tenant_order, gang.rank, gang.entry
 
 
 def _delayed_reservations(
@@ -157,13 +174,20 @@ def _delayed_reservations(
 ) -> list[Reservation]:
     """Return the reservations in `ahead` that a gang from `lane` would delay by starting at `places`.
 
-    The gang would start at `start_at_ms`, after the attempts in `ended` have released their resources.
+    The gang would start at `start_at_ms`, after the attempts in `ended`, such as its victims, have stopped. It delays
+    a reservation if it may still be running when that is due, and the two do not fit on the nodes together.
     """
-    ends_at_ms = start_at_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
+    ends_at_ms = FOREVER_MS  # unless the gang's duration is known
+    if lane.kind.duration_ms:
+        ends_at_ms = start_at_ms + lane.kind.duration_ms
+
     at_risk: list[Reservation] = []
     for reservation in ahead:
-        if ends_at_ms > reservation.start_at_ms or forbids_backfill(state, reservation):
-            ended_before_start = (*reservation.counts_on, *ended)
-            # `ahead` already lists the `also_kept` placements separately.
-            at_risk.append(reservation._replace(counts_on=ended_before_start, also_kept=()))
+        ends_in_time = ends_at_ms <= reservation.start_at_ms
+        if ends_in_time and not forbids_backfill(state, reservation):
+            continue
+        # The reserving gang can use what `ended` frees, besides the resources of the attempts that it waits for.
+        # Its other placements (`also_kept`) are dropped here, because they have their own entries in `ahead`.
+        ended_before_start = (*reservation.counts_on, *ended)
+        at_risk.append(reservation._replace(counts_on=ended_before_start, also_kept=()))
     return conflicts(state, at_risk, places, lane.kind.shape.ask)

@@ -20,7 +20,11 @@ Pending gangs with the same resource request and a similar duration form a group
 
 A *lane* holds one project's gangs of a kind. A *branch* is one tenant's part of a kind: it has the tenant's own lane
 and the branches of its child tenants. A branch is *closed* while a quota blocks its gangs. A gang's *rank* is its first
-sort key within a lane, normally the negated priority.
+sort key within a lane, normally the negated priority. Its *path* holds the sort key of each tenant from the top of the
+tree down to its project. Gangs compare by path, then by rank, and then by their queue entries.
+
+Sort keys and closed branches are cached. Code that caches a result sets `Branch.is_known`, which tells `refresh` to
+discard the result when the tenant's usage or settings change.
 """
 
 from __future__ import annotations
@@ -57,9 +61,10 @@ Urgency = tuple[object, ...]
 class Candidate:
     """A pending gang that the scheduler could try next. The candidate with the smallest `urgency` goes first."""
 
-    __slots__ = ("entry", "lane", "order", "urgency")
+    __slots__ = ("entry", "lane", "order", "rank", "urgency")
 
     def __init__(self, path: tuple[Key, ...], rank: int, entry: Entry, order: int, lane: Lane) -> None:
+        self.rank = rank
         self.entry = entry
         self.order = order
         self.lane = lane
@@ -73,13 +78,14 @@ def peek(state: State, kind: Kind, order: int) -> Candidate | None:
     longer valid are removed along the way.
     """
     if _is_single_project(state):
-        for lane in kind.lanes.values():  # There is at most one.
+        # The kind has at most one lane, so there are no tenants to compare.
+        for lane in kind.lanes.values():
             head = _first_in_lane(state, lane)
             if head is None:
                 return None
             rank, entry = head
-            return Candidate((), rank, entry, order, lane)
-    return _first_in_subtree(state, kind.root, (), order)
+            return Candidate(path=(), rank=rank, entry=entry, order=order, lane=lane)
+    return _first_in_subtree(state, kind.root, path=(), kind_index=order)
 
 
 def head_of(state: State, lane: Lane) -> Candidate | None:
@@ -101,53 +107,71 @@ def _is_single_project(state: State) -> bool:
     return len(projects) == 1 and not state.tenancy.has_quotas
 
 
-def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Candidate | None:
+def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], kind_index: int) -> Candidate | None:
     """Return the next gang to schedule from the tenant of `branch` or its descendants, or None.
 
-    `path` holds the fair-share sort key of each tenant from the root down to `branch`. `order` is the index of
-    the branch's kind. Both become part of the result's sort key.
+    A tenant can have both child tenants and gangs of its own. For example, the gangs submitted to `research` itself
+    compete with `research/llm` and `research/vision` like a third child.
 
-    Try the children in fair-share order until it is the turn of the tenant's own lane. On the way, remove outdated
-    entries, and children without a schedulable gang, from the heap of children.
+    `path`, the sort keys of the tenants down to `branch`, and `kind_index` only serve to build the `Candidate`.
     """
     if branch.is_closed:
         return None
-    if branch.fresh:
+    if branch.fresh:  # Some children are new or have changed.
         _update_child_heap(state, branch)
-    tenant = branch.tenant
-    lane = branch.lane
+
+    own_lane = branch.lane
     own_gang: tuple[int, Entry] | None = None
-    if lane is not None and not branch.is_own_closed:
-        own_gang = _first_in_lane(state, lane)
-    # A tenant's own lane competes with its children. The root is exempt, because its lane is the single queue for all
-    # projects.
-    competes_with_children = own_gang is not None and tenant.children and tenant.parent is not None
-    own_key = own_key_of(state, tenant) if competes_with_children else None
-    heap = branch.heap
+    if own_lane is not None and not branch.is_own_closed:
+        own_gang = _first_in_lane(state, own_lane)
+    if own_lane is None or own_gang is None:
+        return _first_in_children(state, branch, path, kind_index, ahead_of=None)
+
+    own_key: Key | None = None
+    is_root = branch.tenant.parent is None  # Its lane is one queue for all projects, so it has no share to compare.
+    if branch.tenant.children and not is_root:
+        own_key = own_key_of(state, branch.tenant)
+    child_gang = _first_in_children(state, branch, path, kind_index, ahead_of=own_key)
+    if child_gang is not None:
+        return child_gang
+
+    if own_key is not None:
+        path = (*path, own_key)
+    rank, entry = own_gang
+    return Candidate(path, rank, entry, kind_index, own_lane)
+
+
+def _first_in_children(
+    state: State, parent: Branch, path: tuple[Key, ...], kind_index: int, ahead_of: Key | None
+) -> Candidate | None:
+    """Try the child tenants of `parent` in fair-share order, and return the first gang to schedule, or None.
+
+    With `ahead_of`, try only the children that go before that sort key. `path`, the sort keys of the tenants down to
+    `parent`, and `kind_index` only serve to build the `Candidate`.
+    """
+    heap = parent.heap
     while heap:
         key, child = heap[0]
         is_outdated = key != child.key or not child.is_queued
         if is_outdated:
             heappop(heap)
             continue
-        if own_key is not None and own_key < key:
-            break  # The tenant's own lane goes first.
-        if key[KEY_BORROWS] and branch.closed_pool:
-            break  # All remaining children would borrow from an exhausted pool.
-        candidate = _first_in_subtree(state, child, (*path, key), order)
+        if ahead_of is not None and ahead_of < key:
+            return None
+        has_nothing_to_lend = bool(parent.closed_pool)
+        if has_nothing_to_lend and key[KEY_BORROWS]:
+            return None  # Borrowers sort last, so the remaining children would have to borrow too.
+
+        candidate = _first_in_subtree(state, child, (*path, key), kind_index)
         if candidate is not None:
             return candidate
+
+        # The child has nothing to schedule. Leave it out of later searches until it changes, or this dry run ends.
         state.ready_queue.journal.reopen_on_undo(child)
         heappop(heap)
-        child.is_queued = False  # Skip the child until its subtree changes.
-        # Make `refresh` invalidate this result when the child's tenant changes.
+        child.is_queued = False
         child.is_known = True
-    if own_gang is None or lane is None:
-        return None
-    if own_key is not None:
-        path = (*path, own_key)
-    rank, entry = own_gang
-    return Candidate(path, rank, entry, order, lane)
+    return None
 
 
 def _first_in_lane(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
@@ -157,9 +181,11 @@ def _first_in_lane(state: State, lane: Lane, *, include_blocked: bool = False) -
     the gang anyway. A blocked lane with a reservation is still visited once per cycle, so that the cycle keeps later
     gangs off the reserved nodes.
     """
-    if lane.blocked_at == state.capacity.version and not include_blocked:
-        was_visited = lane.blocked_in_cycle == state.ready_queue.cycle_count
-        if was_visited or lane.kind.shape not in state.reservations:
+    is_blocked = lane.blocked_at == state.capacity.version
+    if is_blocked and not include_blocked:
+        is_first_visit = lane.blocked_in_cycle != state.ready_queue.cycle_count
+        must_enforce_reservation = is_first_visit and lane.kind.shape in state.reservations
+        if not must_enforce_reservation:
             return None
     return lane.head(state, bonus_of(state, lane))
 
@@ -176,24 +202,29 @@ def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
 
 
 def _update_child_heap(state: State, branch: Branch) -> None:
-    """Update the heap that orders a tenant's child tenants, by pushing a sort key for each new or changed child.
+    """Put the new and changed child tenants of `branch` (`branch.fresh`) at their places in its fair-share heap.
 
-    `branch.fresh` lists these children. A child that `is_stale` is already in the heap, and needs a new entry only if
-    its key has changed. Old entries stay in the heap, so it is rebuilt when it is over twice as large as necessary.
+    A heap cannot move an entry, so a child whose sort key has changed gets another entry. Searches skip the old one.
     """
     for child in branch.fresh:
         key = _sort_key(child, _cached_share(state, child.tenant))
-        is_unchanged = child.is_stale and key == child.key
+        is_in_heap = child.is_stale  # as opposed to a new child
         child.is_stale = False
         child.is_known = True
-        if is_unchanged:
+        if is_in_heap and key == child.key:
             continue
         child.key = key
         heappush(branch.heap, (key, child))
-        if branch.closed_pool and key[KEY_BORROWS] and child.tenant.has_unused_quota(branch.closed_pool):
-            branch.closed_pool = ""  # This child has its own quota left for the exhausted resource.
+
+        # While the parent has run out of a resource to lend, searches skip all borrowing children. That must end if
+        # this child borrows only other resources.
+        exhausted_resource = branch.closed_pool
+        if exhausted_resource and key[KEY_BORROWS] and child.tenant.has_unused_quota(exhausted_resource):
+            branch.closed_pool = ""
     branch.fresh = []
-    if len(branch.heap) > SPARE_COUNT + 2 * len(branch.children):
+
+    is_mostly_outdated = len(branch.heap) > SPARE_COUNT + 2 * len(branch.children)
+    if is_mostly_outdated:
         branch.heap = [(child.key, child) for child in branch.children.values() if child.is_queued and child.key]
         heapify(branch.heap)
 
@@ -233,9 +264,13 @@ def borrows(tenant: Tenant, asked: frozenset[str]) -> bool:
     The size of the request is deliberately ignored. Otherwise a tenant with large gangs would be scheduled last even
     while below its nominal quota (decision 12).
     """
-    quotas = tenant.row.quotas
-    exhausted = [tenant.usage.get(name, 0) >= quota.nominal for name, quota in quotas.items() if name in asked]
-    return not exhausted or any(exhausted)
+    has_quota = False
+    for resource, quota in tenant.row.quotas.items():
+        if resource in asked:
+            if tenant.usage.get(resource, 0) >= quota.nominal:
+                return True
+            has_quota = True
+    return not has_quota
 
 
 def refresh(state: State) -> None:
@@ -267,42 +302,45 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
     Return True if the gangs will be skipped. Return False if the queue has no separate part for the quota's tenant,
     because the queue policy (`fifo` or `sjf`) puts all projects in one queue.
     """
-    # Walk up to the tenant that owns the quota. `subtree` becomes its child on the way to `lane`, if there is one.
-    subtree: Branch | None = None
-    branch: Branch | None = lane.branch
-    while branch is not None and branch.tenant.path != block.tenant:
-        subtree = branch
-        branch = branch.parent
-    if branch is None:
+    # Walk up from the lane to the tenant that owns the quota.
+    owner: Branch | None = lane.branch
+    child_of_owner: Branch | None = None
+    while owner is not None and owner.tenant.path != block.tenant:
+        child_of_owner = owner
+        owner = owner.parent
+    if owner is None:
         return False
-    state.ready_queue.journal.reopen_on_undo(branch)
-    # Make `refresh` invalidate these branches when their tenants change.
-    branch.is_known = True
+
+    # Reopen the branches when their tenants change, or when this dry run ends.
+    state.ready_queue.journal.reopen_on_undo(owner)
+    owner.is_known = True
     lane.branch.is_known = True
-    if block.is_full:
-        # The quota leaves no room for this request anywhere under its tenant.
-        branch.is_closed = True
-    elif subtree is None:  # The lane belongs to the quota's own tenant.
-        branch.is_own_closed = True
-    else:
-        _close_below(branch, subtree, lane, block.resource)
+
+    if block.is_full:  # No project under the owner has room for this request.
+        owner.is_closed = True
+    elif child_of_owner is None:  # The gang was submitted to the owner itself, whose children may still have room.
+        owner.is_own_closed = True
+    else:  # The owner's other children may still have room.
+        _close_below(owner, child_of_owner, lane, block.resource)
     return True
 
 
 def _close_below(parent: Branch, child: Branch, lane: Lane, resource: str) -> None:
-    """Skip the gangs under `child`, because the quota of `parent` has refused `resource` to a gang there, in `lane`.
+    """Skip the gangs under `child`, because the quota of its `parent` had too little of `resource` for one of them.
 
-    If `child` has idle quota that it does not lend, skip only `lane`, because other projects under `child` may still
-    use that quota. What is skipped goes into `parent.refused`, and reopens when the parent's tenant changes.
+    That gang waits in `lane`. The skipped branch goes into `parent.refused`, so that it reopens when `parent` changes.
     """
-    if child.tenant.reserve.get(resource):
+    unlent_idle_quota = child.tenant.reserve.get(resource)
+    if unlent_idle_quota:
+        # A project under `child` keeps this quota for itself and may still use it, so skip only the refused lane.
         lane.branch.is_own_closed = True
         parent.refused.append(lane.branch)
         return
+
     child.is_closed = True
     child.is_known = True
     parent.refused.append(child)
-    if child.key and child.key[KEY_BORROWS]:
+    if child.key and child.key[KEY_BORROWS]:  # If this child cannot borrow enough, neither can its siblings.
         _close_borrowers(parent, resource)
 
 
@@ -326,28 +364,34 @@ def in_order(state: State) -> Iterator[list[Lane]]:
     roots = [kind.root for kind in state.ready_queue.kinds.values()]
     if not roots:
         return
-    # Each entry is (sort keys, is_own, branches). With `is_own`, it stands for a tenant's own lanes, not its subtree.
-    heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)]
+
+    # Walk the tenant trees of all kinds together, always continuing with the smallest path. An entry holds branches
+    # of one tenant, and stands either for their whole subtrees or only for their own lanes.
+    whole_subtrees, own_lanes = False, True
+    heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), whole_subtrees, roots)]
     while heap:
-        path, is_own, branches = heappop(heap)
-        if is_own:
+        path, scope, branches = heappop(heap)
+        if scope == own_lanes:
             yield [branch.lane for branch in branches if branch.lane is not None]
             continue
-        with_lanes = [branch for branch in branches if branch.lane is not None]
-        if with_lanes:
-            tenant = with_lanes[0].tenant
+
+        # Split the subtrees into the tenant's own lanes and its children, which compete for the next turn.
+        branches_with_lane = [branch for branch in branches if branch.lane is not None]
+        if branches_with_lane:
+            tenant = branches_with_lane[0].tenant
             own_path = path
             if tenant.children:
                 own_path = (*path, own_key_of(state, tenant))
-            heappush(heap, (own_path, True, with_lanes))
+            heappush(heap, (own_path, own_lanes, branches_with_lane))
         for key, children in _children_by_sort_key(state, branches).items():
-            heappush(heap, ((*path, key), False, children))
+            heappush(heap, ((*path, key), whole_subtrees, children))
 
 
 def _children_by_sort_key(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
     """Return the child branches of one tenant, grouped by fair-share sort key.
 
-    `branches` holds the tenant's parts of the ready queue, one for each group of similar gangs.
+    `branches` holds the tenant's parts of the ready queue, one for each kind. A child tenant can appear under two
+    keys, because it may have to borrow for one kind and not for another.
     """
     by_tenant: dict[str, list[Branch]] = {}
     for branch in branches:
@@ -362,7 +406,11 @@ def _children_by_sort_key(state: State, branches: list[Branch]) -> dict[Key, lis
 
 
 def path_of(state: State, branch: Branch) -> tuple[Key, ...]:
-    """Return the fair-share sort key of each tenant from the top of the tenant tree down to `branch`."""
+    """Return the fair-share sort key of each tenant from the top of the tenant tree down to `branch`.
+
+    For `research/llm`, these are the keys of `research` and `research/llm`. If the last tenant has children, one more
+    key follows, which places the tenant's own gangs among those children.
+    """
     path: list[Key] = []
     if branch.tenant.children:
         path.append(own_key_of(state, branch.tenant))
@@ -401,6 +449,8 @@ class Heads:
             if kind.shape in done:
                 heappop(heap)
                 continue
+
+            # Gangs may have started since this entry was pushed, so look up the kind's first gang again.
             refresh(self._state)
             current = peek(self._state, kind, candidate.order)
             if current is None:
