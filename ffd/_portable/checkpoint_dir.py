@@ -28,7 +28,7 @@ from typing import NamedTuple
 from ffd.errors import Refusal
 
 INCOMING, REPLACING, COMPLETE = ".ffd-incoming.", ".ffd-replacing", ".ffd-complete"
-# See `ffd._runner.kept.keeper`.
+# See `ffd._runner.kept.links`.
 KEPT_SUFFIX = "-kept"
 KEPT_PREFIX = ".ffd-kept-"
 KEPT_ELSEWHERE = "elsewhere"

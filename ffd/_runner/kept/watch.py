@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.kept.files import find_markers
-from ffd._runner.kept.keeper import Keeper, choose_root
+from ffd._runner.kept.links import CheckpointLinks, choose_root
 from ffd._runner.setup import Setup, StagingError
 from ffd.errors import FfdError, Refusal
 from ffd.sdk.lines import notice
@@ -34,7 +34,7 @@ class CheckpointReporter:
         self._directory = _watched_directory(setup)
         self._old_ids = frozenset(each.id for each in find_markers(self._directory, self._plan["each"]))
         self._daemon = DaemonLink(SILENCE_S)
-        self._keeper: Keeper | None = None
+        self._links: CheckpointLinks | None = None
         self._reported: set[str] = set()
         self._warnings: set[str] = set()
         self._has_ended = threading.Event()
@@ -75,13 +75,13 @@ class CheckpointReporter:
         if not os.path.isdir(self._directory):  # The program may create it later.
             return
         try:
-            if self._keeper is None:
+            if self._links is None:
                 root = choose_root(self._directory, self._plan.get("kept_dir", ""), self._owner)
-                self._keeper = Keeper(self._directory, root, self._plan["each"], self._plan["kept_bytes"])
-            self._keeper.scan(is_running=is_running, old_ids=self._old_ids)
+                self._links = CheckpointLinks(self._directory, root, self._plan["each"], self._plan["kept_bytes"])
+            self._links.scan(is_running=is_running, old_ids=self._old_ids)
         except OSError as error:
             self._warn(f"cannot keep the checkpoints in {self._directory}: {error.strerror}")
-        if self._keeper is not None and self._keeper.records.keys() - self._reported:
+        if self._links is not None and self._links.records.keys() - self._reported:
             self._has_news.set()
 
     def _keep_reporting(self) -> None:
@@ -101,24 +101,24 @@ class CheckpointReporter:
 
         This blocks while the daemon is unreachable.
         """
-        keeper = self._keeper
-        if keeper is None or not (keeper.held or set(keeper.records) - self._reported):
+        links = self._links
+        if links is None or not (links.held or set(links.records) - self._reported):
             return
-        self._exchange(keeper, {})
-        for record in list(keeper.records.values()):
+        self._exchange(links, {})
+        for record in list(links.records.values()):
             if record.id not in self._reported:
                 try:
-                    self._exchange(keeper, {field: str(value) for field, value in record._asdict().items()})
+                    self._exchange(links, {field: str(value) for field, value in record._asdict().items()})
                 except Refusal as error:
                     self._warn(f"{record.name} gets no task for now: {error.message}")
                     return
 
-    def _exchange(self, keeper: Keeper, parts: dict[str, str]) -> None:
+    def _exchange(self, links: CheckpointLinks, parts: dict[str, str]) -> None:
         (states,) = self._daemon.post("phase", {"rank": self._rank, "phase": "checkpoints", "parts": parts})["parts"]
         self._reported = set(states)
-        for identity in list(keeper.held):
+        for identity in list(links.held):
             if states.get(identity) == "released":
-                keeper.release(identity)
+                links.release(identity)
 
     def _warn(self, text: str) -> None:
         if text not in self._warnings:

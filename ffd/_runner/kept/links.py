@@ -76,7 +76,7 @@ def _is_same_mount(first: str, second: str) -> bool:
     return os.stat(first).st_dev == os.stat(second).st_dev
 
 
-class Keeper:
+class CheckpointLinks:
     """The hard links that protect one task's checkpoints.
 
     One thread may look for new checkpoints while another reads `records` and deletes links that are no longer needed.

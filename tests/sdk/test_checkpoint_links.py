@@ -10,9 +10,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._runner.kept import keeper as keeper_module
+from ffd._runner.kept import links as links_module
 from ffd._runner.kept.files import find_markers, step_of, verify
-from ffd._runner.kept.keeper import Keeper, choose_root
+from ffd._runner.kept.links import CheckpointLinks, choose_root
 from ffd._runner.setup import StagingError
 from ffd.plugins._support import workflow_directories
 
@@ -27,10 +27,10 @@ def save(root: Path, step: int, marker: str = "{}", size: int = 98) -> Path:
     return directory
 
 
-def scanned(root: Path, limit_bytes: int = 1_000) -> Keeper:
-    keeper = Keeper(str(root / "o[u]t"), str(root / "kept"), "c-*/state.json", limit_bytes)
-    keeper.scan(is_running=False)
-    return keeper
+def scanned(root: Path, limit_bytes: int = 1_000) -> CheckpointLinks:
+    links = CheckpointLinks(str(root / "o[u]t"), str(root / "kept"), "c-*/state.json", limit_bytes)
+    links.scan(is_running=False)
+    return links
 
 
 @pytest.mark.parametrize(
@@ -68,13 +68,13 @@ def test_only_complete_and_settled_checkpoints_are_kept(tmp_path: Path) -> None:
     save(tmp_path, 1, marker="")
     save(tmp_path, 2, marker='{"step":')
     (save(tmp_path, 3) / "state.json").unlink()
-    keeper = scanned(tmp_path)
+    links = scanned(tmp_path)
     directory = save(tmp_path, 4)
-    keeper.scan(is_running=True)
+    links.scan(is_running=True)
     (directory / "late").write_text("another rank")
-    keeper.scan(is_running=True)
-    assert not keeper.records
-    keeper.scan(is_running=True)
+    links.scan(is_running=True)
+    assert not links.records
+    links.scan(is_running=True)
     shutil.rmtree(directory)
     (record,) = scanned(tmp_path).held.values()
     assert Path(record.path, "late").read_text() == "another rank"
@@ -84,12 +84,12 @@ def test_a_rewrite_is_new_but_a_released_checkpoint_is_not(tmp_path: Path) -> No
     save(tmp_path, 1)
     scanned(tmp_path)
     save(tmp_path, 1, marker="{ }")
-    keeper = scanned(tmp_path)
-    old, new = keeper.records.values()
+    links = scanned(tmp_path)
+    old, new = links.records.values()
     verify(new.path, new.digest, "")
     with pytest.raises(StagingError, match="changed"):
         verify(old.path, old.digest, "")
-    keeper.release(new.id)
+    links.release(new.id)
     assert list(scanned(tmp_path).held) == [old.id]
 
 
@@ -100,9 +100,9 @@ def test_checkpoints_beyond_the_space_are_skipped(tmp_path, monkeypatch, limit: 
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=10_000, free=free))
     for step in (1, 2, 3):
         save(tmp_path, step)
-    keeper = scanned(tmp_path, limit)
-    assert [reason in each.skip_reason for each in keeper.records.values()] == [False, False, True]
-    assert len(keeper.held) == 2
+    links = scanned(tmp_path, limit)
+    assert [reason in each.skip_reason for each in links.records.values()] == [False, False, True]
+    assert len(links.held) == 2
 
 
 def test_without_hard_links_the_original_is_passed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,18 +111,18 @@ def test_without_hard_links_the_original_is_passed(tmp_path: Path, monkeypatch: 
 
     monkeypatch.setattr(os, "link", refuse)
     directory = save(tmp_path, 1)
-    keeper = scanned(tmp_path)
-    (record,) = keeper.records.values()
-    keeper.release(record.id)
+    links = scanned(tmp_path)
+    (record,) = links.records.values()
+    links.release(record.id)
     assert record.path == str(directory)
     verify(record.path, record.digest, "")
 
 
 def test_links_on_another_file_system_go_with_the_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keeper_module, "_is_same_mount", lambda *paths: False)
+    monkeypatch.setattr(links_module, "_is_same_mount", lambda *paths: False)
     directory = save(tmp_path, 1)
     root = choose_root(str(directory.parent), f"{tmp_path}/runs/7/train.0.checkpoint-kept", "7")
-    Keeper(str(directory.parent), root, "c-*/state.json", 1_000).scan(is_running=False)
+    CheckpointLinks(str(directory.parent), root, "c-*/state.json", 1_000).scan(is_running=False)
     assert Path(root).parent == tmp_path
     assert Path(root, ".gitignore").read_text() == "*\n"
     assert (directory / "state.json").stat().st_nlink == 2
