@@ -63,7 +63,7 @@ def awaits_checkpoints(live: LiveWorkflow, task: LiveTask) -> bool:
 def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> tuple[int, ...]:
     """Return the positions of the checkpoints that `new` replaces, by having their name or by rolling training back.
 
-    `is_rescan` means that `new` existed before the program started, so it is no sign of a rollback.
+    `is_rescan` means that `new` existed before the program started, so it does not indicate a rollback.
     """
     positions = []
     for position, old in enumerate(producer.row.checkpoints):
