@@ -14,13 +14,14 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-from ffd.core._queue.groups import Lane, Shape, item_key
+from ffd.core._queue.groups import ENTRY_RANK, Lane, Shape, item_key
 from ffd.core._scheduler.backfill import Reservation
 from ffd.core._scheduler.queue_order import Candidate, head_of
 from ffd.core._state.apply import State
 
 MAX_PARALLEL_PREEMPTIONS: Final = 128  # in the whole cluster; each one slows down every placement
 SLOW_STOP_MS: Final = 1_000
+_NO_RETRY: Final = 0
 _MAX_SCANNED_ENTRIES: Final = 4 * MAX_PARALLEL_PREEMPTIONS  # per heap, with a margin for outdated entries
 
 
@@ -37,29 +38,32 @@ def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidat
     third gang is next.
 
     Return (gang, retry time). The gang is None if no gang may preempt now. The retry time says when to ask again if
-    earlier victims have been stopping for less than `SLOW_STOP_MS`, and is otherwise 0.
+    earlier victims have been stopping for less than `SLOW_STOP_MS`, and is otherwise `_NO_RETRY`.
     """
     lane = head.lane
-    preemptions: list[Reservation] = [found for found in state.reservations.values() if found.victims]
-    lane_preemptions = [found for found in preemptions if found.lane is lane]
-    if not lane_preemptions and not is_preempting(state, lane.kind.shape):
-        return head, 0
-    if len(preemptions) >= MAX_PARALLEL_PREEMPTIONS:
-        return None, 0
-    if not state.is_fair:
-        return None, 0
-    if lane.count <= len(lane_preemptions):
-        return None, 0  # Every gang in the lane already has a preemption.
-    retry_at_ms = _stopping_since_ms(state, preemptions, lane.kind.shape) + SLOW_STOP_MS
+    shape = lane.kind.shape
+    preemptions: list[Reservation] = [reservation for reservation in state.reservations.values() if reservation.victims]
+    lane_preemptions = [preemption for preemption in preemptions if preemption.lane is lane]
+    if not lane_preemptions and not is_preempting(state, shape):
+        return head, _NO_RETRY  # Neither this lane nor another with the same request is preempting yet.
+
+    may_add_parallel = state.is_fair and len(preemptions) < MAX_PARALLEL_PREEMPTIONS
+    has_gang_without_preemption = lane.count > len(lane_preemptions)
+    if not may_add_parallel or not has_gang_without_preemption:
+        return None, _NO_RETRY
+
+    # If the earlier victims stop quickly, one preemption at a time is fast enough.
+    retry_at_ms = _stopping_since_ms(state, preemptions, shape) + SLOW_STOP_MS
     if now_ms < retry_at_ms:
         return None, retry_at_ms
-    return _pending_gang_at(state, lane, len(lane_preemptions)), 0
+    return _pending_gang_at(state, lane, position=len(lane_preemptions)), _NO_RETRY
 
 
 def _stopping_since_ms(state: State, preemptions: list[Reservation], shape: Shape) -> int:
-    """Return the earliest time at which a victim began to stop for a gang with the resource request of `shape`.
+    """Return since when gangs with the resource request of `shape` have been waiting for their victims to stop.
 
-    Only the first victim of each preemption counts, and only until it has ended. Return 0 if there is no such victim.
+    The victims of a preemption are told to stop together, so the first stands for all. If all those first victims have
+    ended, return 0, which counts as long ago.
     """
     stop_times_ms: list[int] = []
     for preemption in preemptions:
@@ -72,22 +76,27 @@ def _stopping_since_ms(state: State, preemptions: list[Reservation], shape: Shap
 
 
 def _pending_gang_at(state: State, lane: Lane, position: int) -> Candidate | None:
-    """Return the gang at roughly `position` in a lane, counting from 0, or None if too few eligible gangs are found."""
-    # The front of a heap holds its smallest entries only roughly, but any of the lane's gangs will do.
+    """Return the pending gang at roughly `position` in a lane, counting from 0, or None if too few are found.
+
+    A lane has one heap of entries per priority. Sorting a long lane would be slow, so only the front of each heap is
+    read. The inexact order does no harm, because all of the lane's gangs need the same resources.
+    """
     front = (entry for heap in lane.levels.values() for entry in islice(heap, _MAX_SCANNED_ENTRIES))
-    by_item = {item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}
-    pending = sorted(by_item.values())
+    # Drop outdated entries, and count an item that was queued twice only once.
+    entry_by_item = {item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}
+    pending = sorted(entry_by_item.values())
     if len(pending) <= position:
         return None
     chosen = pending[position]
     # `path` and `order` only rank gangs of different lanes, so they are left empty.
-    return Candidate(path=(), rank=chosen[0], entry=chosen, order=0, lane=lane)
+    return Candidate(path=(), rank=chosen[ENTRY_RANK], entry=chosen, order=0, lane=lane)
 
 
 def with_storage_key(state: State, found: Reservation, shape: Shape) -> Reservation:
     """Return the new preemption reservation `found` with the `key` under which to store it in `State.reservations`.
 
-    The key is normally `shape`. If another preemption has that key, use a copy of `shape`, which is a distinct key.
+    The key is normally `shape`. If another preemption has that key, use a copy of `shape`. Shapes are compared by
+    identity, so the copy does not replace the other preemption.
     """
     if not is_preempting(state, shape):
         return found._replace(key=shape)
@@ -106,8 +115,8 @@ def preemptor_of(state: State, reservation: Reservation) -> Candidate | None:
     lane = reservation.lane
     entry = reservation.entry
     if lane is None:
-        return None
+        return None  # Only the reservation of a preemption records a lane.
     if not state.is_fair and state.is_eligible(entry, lane):
         # `path` and `order` only rank gangs of different lanes, so they are left empty.
-        return Candidate(path=(), rank=entry[0], entry=entry, order=0, lane=lane)
+        return Candidate(path=(), rank=entry[ENTRY_RANK], entry=entry, order=0, lane=lane)
     return head_of(state, lane)

@@ -1,8 +1,8 @@
 """Decide which reservations and holds of other pending gangs a gang must respect when it starts or preempts.
 
-A gang that has waited for `patience_ms` within its nominal quota overrides the reservations and holds of gangs that
-would be borrowing, because it could preempt them as soon as they started. It still leaves a hold alone if it can
-preempt borrowers on other nodes.
+A gang that has waited for `patience_ms` within its nominal quota is *insisting*. It *overrides* (ignores) the
+reservations and holds of gangs that would be borrowing, because it could preempt them as soon as they started. It still
+leaves a hold alone if it can preempt borrowers on other nodes.
 
 To *reclaim* is to preempt a gang that has a weaker quota guarantee (see `_quota.guarantee`). An *ordinary* reservation
 was not created by preemption. `lane` and `live` are the queue and the workflow of the gang that wants to start.
@@ -48,16 +48,17 @@ class Obligations:
         self._now_ms = now_ms
 
     def holds(self, lane: Lane, live: LiveWorkflow) -> list[Hold]:
-        """Return the holds that a gang must respect.
+        """Return the holds of starving gangs that a gang must respect.
 
-        It may ignore the holds of gangs that it could reclaim from in two cases: it has waited for `patience_ms` within
-        its nominal quota (`is_insisting`), or it is overriding recovery holds (`overridden`).
+        A gang that is insisting, or is taking the resources of a recovery hold, acts like one that preempts. It may
+        therefore ignore the hold of any gang that it could preempt anyway.
         """
         state = self._state
         if not state.ready_queue.holds:
             return []
         holds = binding_holds(state, lane, live.row.priority)
-        if self.is_insisting or self.overridden:
+        takes_recovery_hold = bool(self.overridden)
+        if self.is_insisting or takes_recovery_hold:
             return [hold for hold in holds if not overrides_hold(state, lane, live, hold)]
         return holds
 
@@ -71,16 +72,19 @@ class Obligations:
         """Return the reservations of other gangs that a gang must not delay, including those of the holds."""
         lane = candidate.lane
         live = self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
-        ahead: list[Reservation] = []
+        takes_recovery_hold = bool(self.overridden)
+
+        binding: list[Reservation] = []
         for shape, reservation in self._enforced.items():
             if shape is lane.kind.shape and is_usable_by(reservation, lane):
                 continue  # This is the gang's own reservation.
-            if self.overridden and not reservation.victims:
-                continue  # A gang that overrides a recovery hold ignores ordinary reservations.
+            is_ordinary = not reservation.victims
+            if takes_recovery_hold and is_ordinary:
+                continue  # Taking a recovery hold counts as preempting, which goes before an ordinary reservation.
             if self.is_insisting and overrides_reservation(self._state, lane, live, reservation):
                 continue  # The gang has waited for `patience_ms` and could reclaim from the other gang.
-            ahead.append(reservation)
-        return ahead + [hold.reservation for hold in self.holds(lane, live)]
+            binding.append(reservation)
+        return binding + [hold.reservation for hold in self.holds(lane, live)]
 
     def quota_block(self, candidate: Candidate, places: tuple[Place, ...]) -> QuotaBlock | None:
         """Return the quota that keeps a gang from starting at `places` because other gangs need it, or None.
@@ -94,12 +98,19 @@ class Obligations:
             return None
         has_holds = bool(state.ready_queue.holds) or bool(state.recovering)
         if not has_holds and not any(reservation.victims for reservation in self._enforced.values()):
-            return None
+            return None  # No gang is starving, recovering or preempting.
+
         requested = amounts_on(kind.shape.ask, len(places), state.models_of(places, kind.shape.ask))
+        for_preempting = reserved_quota_block(state, self.reservations(candidate), live.tenant, requested)
+        if for_preempting is not None:
+            return for_preempting
+        for_recovering = kept_quota_block(state, self.recovery_holds(candidate.lane), live.tenant, requested)
+        if for_recovering is not None:
+            return for_recovering
+
+        # A starving gang's quota may be used by work that is known to end before that gang starts.
         ends_at_ms = self._now_ms + kind.duration_ms if kind.duration_ms else FOREVER_MS
-        block = reserved_quota_block(state, self.reservations(candidate), live.tenant, requested)
-        block = block or kept_quota_block(state, self.recovery_holds(candidate.lane), live.tenant, requested)
-        return block or held_quota_block(state, self.holds(candidate.lane, live), live.tenant, requested, ends_at_ms)
+        return held_quota_block(state, self.holds(candidate.lane, live), live.tenant, requested, ends_at_ms)
 
 
 def overrides_reservation(state: State, lane: Lane, live: LiveWorkflow, reservation: Reservation) -> bool:
@@ -124,10 +135,14 @@ def is_any_reserved_to_borrow(state: State) -> bool:
 
 
 def _might_borrow(tenant: Tenant, usage: Amounts) -> bool:
-    """Return whether a tenant's gang that uses `usage` might borrow quota. Assume so if the tenant has children."""
-    # A gang has a separate guarantee, from `NONE` to `FULL`, under each ancestor of its tenant.
+    """Return whether other work might be able to reclaim from a gang of `tenant` that uses `usage`.
+
+    The gang has one guarantee for each ancestor of its tenant, against the other work below that ancestor. It is safe
+    only if all of them are `FULL`. It has no guarantee against the tenant's own sub-projects.
+    """
     guarantees = claims_of(tenant, usage)
-    would_borrow = any(guarantees.get(ancestor, NONE) < FULL for ancestor in tenant.chain()[1:])
+    ancestors = tenant.chain()[1:]
+    would_borrow = any(guarantees.get(ancestor, NONE) < FULL for ancestor in ancestors)
     return would_borrow or bool(tenant.children)
 
 
@@ -144,13 +159,14 @@ def _tenant_and_usage(state: State, reservation: Reservation) -> tuple[Tenant, A
 
 
 def _could_reclaim(state: State, lane: Lane, live: LiveWorkflow, owner: Tenant, usage: Amounts) -> bool:
-    """Return whether a gang in `lane` has a stronger quota guarantee than the tenant `owner` has for `usage`.
+    """Return whether a gang in `lane` could reclaim from a gang of the tenant `owner` that started and used `usage`.
 
-    `owner` is the tenant of another pending gang, and `usage` is what that gang would use once it had started.
+    The two guarantees are compared where the project paths part: for `lab/llm` and `lab/vision`, within `lab`.
     """
     ancestor = common_ancestor(live.tenant, owner)
-    guarantee = claims_of(owner, usage).get(ancestor, NONE)
-    return best_claims(state, lane.kind.shape, live.tenant).get(ancestor, NONE) > guarantee
+    other_guarantee = claims_of(owner, usage).get(ancestor, NONE)
+    own_guarantee = best_claims(state, lane.kind.shape, live.tenant).get(ancestor, NONE)
+    return own_guarantee > other_guarantee
 
 
 def choose_victims_around_holds(
@@ -169,18 +185,22 @@ def choose_victims_around_holds(
     A nonempty `domains` restricts the gang to those topology domains. `block` is the quota that blocks it, if any.
     """
     holds = binding_holds(state, candidate.lane, live.row.priority)
-    firm_holds = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
+    must_respect = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
+    may_override_some = len(must_respect) < len(holds)
+
     with _exclude_held_nodes(state, holds):
-        found = choose_victims(state, candidate, live, domains, block, now_ms)
-    if found is None and len(firm_holds) < len(holds):
-        with _exclude_held_nodes(state, firm_holds):
-            found = choose_victims(state, candidate, live, domains, block, now_ms)
-    if found is None:
+        plan = choose_victims(state, candidate, live, domains, block, now_ms)
+    if plan is None and may_override_some:
+        with _exclude_held_nodes(state, must_respect):
+            plan = choose_victims(state, candidate, live, domains, block, now_ms)
+    if plan is None:
         return None
-    requested = amounts_on(found.ask, len(found.places), state.models_of(found.places, found.ask))
-    if held_quota_block(state, firm_holds, live.tenant, requested, FOREVER_MS) is not None:
+
+    # A gang that preempts may not backfill held quota, so treat it as if it never ended.
+    requested = amounts_on(plan.ask, len(plan.places), state.models_of(plan.places, plan.ask))
+    if held_quota_block(state, must_respect, live.tenant, requested, ends_at_ms=FOREVER_MS) is not None:
         return None
-    return found
+    return plan
 
 
 @contextmanager

@@ -12,6 +12,7 @@ The review also finds the starving gangs. It costs time for each lane, so it doe
 timer while nothing changes.
 
 A *lane* is one project's queue of similar pending gangs. A *search* looks for attempts that its first gang can preempt.
+The review requests one by adding the lane to `preemption_checks`, and the next scheduling cycle carries it out.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from ffd.core.model import AttemptId, Item, Timer
 REVIEW_INTERVAL_MS: Final = 60_000
 RETRY_MS: Final = 1_000  # delay before the victim searches that a cycle had no budget for
 SCHEDULE_TIMER: Final = Timer("schedule", AttemptId(0, "", -1, 0))
+_UNSET: Final = 0  # the value of `avoidance_ends_ms` while no item is waiting to return to a node
 
 
 def review_if_due(state: State) -> None:
@@ -39,12 +41,10 @@ def review_if_due(state: State) -> None:
     Even between reviews, make the scheduler reconsider blocked gangs as soon as an item stops avoiding a node.
     """
     queue = state.ready_queue
-    if 0 < queue.avoidance_ends_ms <= state.now_ms:
-        queue.avoidance_ends_ms = 0
-        queue.unblock()
-        queue.mark_dirty()
+    _unblock_if_avoidance_ended(state)
     if state.now_ms < queue.review_at_ms:
         return
+
     queue.review_at_ms = state.now_ms + REVIEW_INTERVAL_MS
     _forget_ended_work(state)
     update_holds(state)
@@ -53,52 +53,72 @@ def review_if_due(state: State) -> None:
         _request_searches(state)
 
 
+def _unblock_if_avoidance_ended(state: State) -> None:
+    """Make the scheduler try blocked gangs again once a pending item may return to a node on which it failed."""
+    queue = state.ready_queue
+    if queue.avoidance_ends_ms != _UNSET and queue.avoidance_ends_ms <= state.now_ms:
+        queue.avoidance_ends_ms = _UNSET
+        queue.unblock()
+        queue.mark_dirty()
+
+
 def _forget_ended_work(state: State) -> None:
     """Remove the queue's records of attempts that have ended, and of workflows that have left memory."""
     queue = state.ready_queue
+    # the attempts that started through a starvation hold
     queue.rescued = {attempt: None for attempt in queue.rescued if attempt in state.allocations}
-    # Each key begins with a workflow ID.
+    # why each item was last preempted, by (workflow ID, task name, item index)
     queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
 
 
 def _request_searches(state: State) -> None:
-    """Request a search for each lane that may preempt by any rule, and forget the results of its earlier searches."""
+    """Request a fresh search for each lane that might be allowed to take resources from other work.
+
+    A lane might do so by priority within its project, to recover from a failure, by quota or fair share against other
+    projects, or by overriding the reservation of a gang that would borrow. The search itself applies the exact rules.
+    """
     queue = state.ready_queue
     lanes_mix_projects = not state.is_fair  # Without fair share, no lane can be ruled out by its project.
     projects_compete = state.tenancy.has_quotas or state.policy.fair_share_preemption
-    has_borrower_reserved = projects_compete and is_any_reserved_to_borrow(state)
-    outranking = _lanes_above_running_work(state)
-    lanes: Iterable[Lane] = outranking
-    if lanes_mix_projects or projects_compete or state.recovering:
-        lanes = queue.lanes.values()
+    borrower_has_reservation = projects_compete and is_any_reserved_to_borrow(state)
+    higher_priority_lanes = _lanes_above_running_work(state)
+
+    lanes: Iterable[Lane] = queue.lanes.values()
+    only_priority_applies = not (lanes_mix_projects or projects_compete or state.recovering)
+    if only_priority_applies:
+        lanes = higher_priority_lanes  # Save the time of visiting the others.
+
     for lane in lanes:
         shape = lane.kind.shape
         has_recovery_hold = shape.owner is not None
         needs_search = (
             lanes_mix_projects
-            or lane in outranking
+            or lane in higher_priority_lanes
             or has_recovery_hold
             or (projects_compete and may_preempt_other_projects(state, shape, lane.branch.tenant))
-            or (has_borrower_reserved and _may_override_borrower(state, lane))
+            or (borrower_has_reservation and _may_override_borrower(state, lane))
         )
         if needs_search:
             shape.failed_searches.clear()
             shape.deferred_searches.clear()
             queue.preemption_checks[lane] = None
         elif lane not in queue.preemption_deferred:
-            lane.entitled_at_ms = NEVER  # Forget since when the lane has had the right to preempt.
+            # The lane has no right to preempt and no postponed search. If it regains the right, its wait starts over.
+            lane.entitled_at_ms = NEVER
     if queue.preemption_checks:
-        queue.is_dirty = True
+        queue.is_dirty = True  # Ask for a scheduling cycle.
 
 
 def _may_override_borrower(state: State, lane: Lane) -> bool:
-    """Return whether a lane's gang may be able to override the reservation of a gang that would borrow quota.
+    """Return whether a lane's gang might start on the free nodes that are reserved for a gang that would borrow quota.
 
-    The lane's gang must have a quota guarantee, and must not be known to lack free capacity.
+    For that, it must fit the free capacity, and a nominal quota must cover it.
     """
     shape = lane.kind.shape
-    may_fit = shape.blocked_at != state.capacity.version
-    return may_fit and bool(best_claims(state, shape, lane.branch.tenant))
+    if shape.blocked_at == state.capacity.version:
+        return False  # It did not fit at the last try, and no capacity has been released since.
+    quota_guarantees = best_claims(state, shape, lane.branch.tenant)
+    return bool(quota_guarantees)
 
 
 def _lanes_above_running_work(state: State) -> dict[Lane, None]:
@@ -110,33 +130,42 @@ def _lanes_above_running_work(state: State) -> dict[Lane, None]:
     lanes: dict[Lane, None] = {}
     if state.policy.preempt != "all" or not state.is_fair:
         return lanes
+
     for project in state.allocations.tenants():
         if not state.allocations.has_lower_priority(queue.max_priority, project):
-            continue
-        lowest_priority = min([live.row.priority for _, _, live in state.allocations.of(project)])
+            continue  # Not even the highest priority in the whole queue exceeds any of this project's attempts.
+        lowest_running_priority = min([live.row.priority for _, _, live in state.allocations.of(project)])
         # The queue is a tree in which a project's lanes hang from its branches.
         for branch in queue.branches.get(project, {}).values():
             lane = branch.lane
             if lane is None:
                 continue
-            for rank in lane.levels:  # A rank is a negated priority.
-                if -rank > lowest_priority:
+            for negated_priority in lane.levels:
+                pending_priority = -negated_priority
+                if pending_priority > lowest_running_priority:
                     lanes[lane] = None
     return lanes
 
 
 def review_at_expiry(state: State, item: Item) -> None:
-    """Make the scheduler run again when a pending item next stops avoiding a node. Do nothing in a dry run."""
+    """Make the scheduler run again when a pending item next stops avoiding a node. Do nothing in a dry run.
+
+    After a failure, an item avoids nodes for a limited time. No input marks the end of that time, so the queue keeps
+    the earliest end among all items in `avoidance_ends_ms`, for the scheduler's timer.
+    """
     queue = state.ready_queue
     is_dry_run = queue.journal.is_open
     if item.avoided is None or is_dry_run:
         return
-    times = [until_ms for _, until_ms in item.avoided.entries]
+
+    expiries_ms = [until_ms for _node, until_ms in item.avoided.entries]
     if item.avoided.suspect:
-        times.append(suspect_wait_end_ms(item))
-    for until_ms in times:
-        if until_ms > state.now_ms:
-            queue.avoidance_ends_ms = min(queue.avoidance_ends_ms or until_ms, until_ms)
+        # The item may also return to its suspect node once it has waited too long for a replacement.
+        expiries_ms.append(suspect_wait_end_ms(item))
+    for expiry_ms in expiries_ms:
+        is_earliest = queue.avoidance_ends_ms == _UNSET or expiry_ms < queue.avoidance_ends_ms
+        if expiry_ms > state.now_ms and is_earliest:
+            queue.avoidance_ends_ms = expiry_ms
 
 
 def has_unreviewed_changes(state: State) -> bool:
@@ -158,13 +187,14 @@ def next_check_ms(state: State) -> int | None:
         times.append(queue.recovery_check_ms)
     if not queue.lanes:
         return min(times, default=None)
-    times += queue.preemption_deferred.values()
-    if queue.avoidance_ends_ms:
+
+    times += queue.preemption_deferred.values()  # when each postponed search is due
+    if queue.avoidance_ends_ms != _UNSET:
         times.append(queue.avoidance_ends_ms)
-    if queue.preemption_checks:
+    if queue.preemption_checks:  # The last cycle had no budget left for these searches.
         times.append(state.now_ms + RETRY_MS)
     if has_unreviewed_changes(state):
         times.append(queue.review_at_ms)
     if not times:
         return None
-    return max(min(times), state.now_ms + 1)
+    return max(min(times), state.now_ms + 1)  # An overdue check still needs a time in the future.

@@ -18,6 +18,9 @@ is used, its project waits `starvation_ms` for the next one, so an old backlog c
 Two kinds of gangs take precedence over a hold: those that could reclaim from the held gang, and those of its project
 whose priority is more than `aging_points_count` higher. If one of them takes held resources, the wait starts over.
 A gang that is recovering from a failure goes first too, but the hold then stays and is planned again.
+
+Holds are granted in the *review*, which runs about once a minute. A hold's *plan* is a `Reservation`: where the gang
+will start (`places`), when (`start_at_ms`), and which running attempts must end first (`counts_on`).
 """
 
 from __future__ import annotations
@@ -48,6 +51,10 @@ from ffd.core.spec import Resources, Task
 MAX_LANES_EXAMINED: Final = 256  # per review, longest wait first
 MAX_PLANS: Final = 4  # new holds per review
 _RETRY_MS: Final = 600_000  # until a starving gang that does not fit the usable nodes is considered again
+
+# Positions in an entry of `sorted_end_times`.
+_END_TIME: Final = 0
+_END_ATTEMPT: Final = 2
 
 
 class Hold(NamedTuple):
@@ -82,40 +89,53 @@ def update_holds(state: State) -> None:
         previous: Hold | None = queue.holds.get(lane)
         if previous is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
             continue
+
         live, task = _task_of(state, candidate)
-        block = _awaited_quota(state, lane, live.tenant, previous)
-        if any(_competes(state, older, lane.kind.shape.ask, block) for older in holds.values()):
+        awaited_quota = _awaited_quota(state, lane, live.tenant, previous)
+        waits_for_nodes = awaited_quota is None
+        if any(_competes(state, older, lane.kind.shape.ask, awaited_quota) for older in holds.values()):
+            continue  # A gang that has starved longer gets these resources first.
+        if previous is None and waits_for_nodes and _waits_behind_own_project(state, candidate):
             continue
-        if previous is None and block is None and _waits_its_turn(state, candidate):
+        if _postpone_if_ineligible(state, lane, live, task):
             continue
-        if is_outranked(state, lane, live.row.priority):
-            _restart_wait(state, lane)
-            continue
-        if unschedulable_reason(state, live.tenant, task):
-            _postpone_hold(state, lane)
-            continue
-        if previous is not None and not _is_outdated(state, previous, block):
+        if previous is not None and not _is_outdated(state, previous, waits_for_nodes=waits_for_nodes):
+            # Keep the plan, but follow any change to the workflow.
             holds[lane] = previous._replace(tenant=live.tenant, priority=live.row.priority)
             continue
 
         plans_count += 1
         with exclude_expiring_nodes(state, live, task, state.now_ms):
-            planned: Hold | None = _plan_around_recoveries(state, candidate, previous, holds_nodes=block is None)
+            planned: Hold | None = _plan_around_recoveries(state, candidate, previous, holds_nodes=waits_for_nodes)
         if planned is None:
             _postpone_hold(state, lane)
         else:
             holds[lane] = planned
+
     if holds != queue.holds:
         _replace_holds(state, holds)
 
 
-def _awaited_quota(state: State, lane: Lane, tenant: Tenant, hold: Hold | None) -> QuotaBlock | None:
-    """Return the quota that blocks a lane's gang even at its smallest size, or None if the gang waits for nodes.
+def _postpone_if_ineligible(state: State, lane: Lane, live: LiveWorkflow, task: Task) -> bool:
+    """Postpone the hold and return True if the first gang of `lane`, an item of `task`, may not have one now."""
+    if is_outranked(state, lane, live.row.priority):
+        _restart_wait(state, lane)  # Waiting behind the project's own urgent work is not starvation.
+        return True
+    if unschedulable_reason(state, live.tenant, task):
+        _postpone_hold(state, lane)  # The gang could not start even on an idle cluster.
+        return True
+    return False
 
-    `hold` is the gang's current hold, if any. Once that has nodes, the result is None, so that the gang keeps them.
+
+def _awaited_quota(state: State, lane: Lane, tenant: Tenant, hold: Hold | None) -> QuotaBlock | None:
+    """Return the quota that a lane's first gang is waiting for, or None if it is waiting for nodes.
+
+    `hold` is the gang's current hold, if any. A gang that already holds nodes counts as waiting for them even if its
+    quota has filled up again. Otherwise its next plan would give the nodes up.
     """
     shape = lane.kind.shape
-    block = check_gang(state.tenancy, tenant, shape.ask, shape.sizes()[-1])
+    min_replicas = shape.sizes()[-1]
+    block = check_gang(state.tenancy, tenant, shape.ask, min_replicas)
     if hold is not None and hold.reservation.places:
         return None
     return block
@@ -126,14 +146,15 @@ def _postpone_hold(state: State, lane: Lane) -> None:
 
     A node may be down. If the whole wait started over at every failure, a very large gang would never get a hold.
     """
-    lane.stalled_at_ms = state.now_ms - max(0, state.policy.starvation_ms - _RETRY_MS)
+    credited_wait_ms = max(0, state.policy.starvation_ms - _RETRY_MS)
+    lane.stalled_at_ms = state.now_ms - credited_wait_ms
 
 
 def _replace_holds(state: State, holds: dict[Lane, Hold]) -> None:
     """Replace all holds, and make the scheduler reconsider the gangs that the old holds blocked."""
     queue = state.ready_queue
     for hold in queue.holds.values():
-        state.tenancy.touch(hold.tenant.path)
+        state.tenancy.touch(hold.tenant.path)  # Have its quotas checked again.
     queue.holds = holds
     queue.mark_dirty()
 
@@ -148,28 +169,43 @@ def _starving_gangs(state: State) -> list[Candidate]:
     # Holds need a starvation period, backfill with reservations, and fair-share order.
     if not (policy.starvation_ms and policy.backfill and policy.reservations_count and state.is_fair):
         return []
-    cutoff_ms = state.now_ms - policy.starvation_ms
+
+    cutoff_ms = state.now_ms - policy.starvation_ms  # A wait that began after this time is still too short.
     starving: list[tuple[int, int, Candidate]] = []
     for lane in queue.lanes.values():
         if lane.stalled_at_count == NEVER:
             lane.stalled_at_count = queue.admitted_count
-        # Skip a lane that has not waited long enough, or that too few gangs have overtaken.
-        if lane.stalled_at_ms > cutoff_ms or queue.admitted_count - lane.stalled_at_count < policy.overtakes_count:
-            continue
-        if lane.kind.shape.owner is not None:
-            continue  # It has a recovery hold.
-        # A project that has recently used a hold must wait for its next one.
-        if lane not in queue.holds and queue.rescued_at_ms.get(lane.project, NEVER) > cutoff_ms:
+        if lane.stalled_at_ms > cutoff_ms or not _may_have_hold(state, lane, cutoff_ms):
             continue
         candidate = head_of(state, lane)
-        if candidate is not None:
-            live, task = _task_of(state, candidate)
-            queued_ms = live.waits_since_ms(task.name, candidate.entry[ENTRY_ITEM]) or 0
-            since_ms = max(lane.stalled_at_ms, queued_ms)
-            if since_ms <= cutoff_ms:
-                # The position breaks ties, because candidates cannot be compared.
-                starving.append((since_ms, len(starving), candidate))
+        if candidate is None:
+            continue
+
+        # The gang itself must have waited long enough too. It may have joined the lane only recently.
+        live, task = _task_of(state, candidate)
+        queued_at_ms = live.waits_since_ms(task.name, candidate.entry[ENTRY_ITEM]) or 0
+        waiting_since_ms = max(lane.stalled_at_ms, queued_at_ms)
+        if waiting_since_ms <= cutoff_ms:
+            tie_breaker = len(starving)  # Candidates cannot be compared.
+            starving.append((waiting_since_ms, tie_breaker, candidate))
     return [candidate for _, _, candidate in sorted(starving)]
+
+
+def _may_have_hold(state: State, lane: Lane, cutoff_ms: int) -> bool:
+    """Return whether a lane that has waited long enough may get or keep a hold.
+
+    Enough gangs must have overtaken it, and it must not have a recovery hold already. To get a new hold, its project
+    must also not have used one after `cutoff_ms`.
+    """
+    queue = state.ready_queue
+    overtakes_count = queue.admitted_count - lane.stalled_at_count
+    has_recovery_hold = lane.kind.shape.owner is not None
+    if overtakes_count < state.policy.overtakes_count or has_recovery_hold:
+        return False
+    if lane in queue.holds:
+        return True
+    last_hold_used_at_ms = queue.rescued_at_ms.get(lane.project, NEVER)
+    return last_hold_used_at_ms <= cutoff_ms
 
 
 def _task_of(state: State, candidate: Candidate) -> tuple[LiveWorkflow, Task]:
@@ -179,14 +215,14 @@ def _task_of(state: State, candidate: Candidate) -> tuple[LiveWorkflow, Task]:
 
 
 def is_outranked(state: State, lane: Lane, priority: int) -> bool:
-    """Return whether the lane's project has a pending gang whose priority takes precedence over a hold.
+    """Return whether the lane's project has a pending gang so urgent that it goes before a starving gang.
 
-    That gang's priority must exceed `priority` by more than `aging_points_count`. Only the first gang of each lane is
-    checked, and gangs that can never be scheduled do not count.
+    Its priority must exceed `priority`, that of the starving gang, by more than waiting can add (`aging_points_count`).
+    Only the first gang of each of the project's lanes is checked, and gangs that can never be scheduled do not count.
     """
     for branch in state.ready_queue.branches.get(lane.project, {}).values():
         if branch.lane is None:
-            continue
+            continue  # This part of the queue has only gangs of sub-projects.
         head = head_of(state, branch.lane)
         if head is not None:
             live, task = _task_of(state, head)
@@ -196,13 +232,14 @@ def is_outranked(state: State, lane: Lane, priority: int) -> bool:
     return False
 
 
-def _competes(state: State, older: Hold, ask: Resources, block: QuotaBlock | None) -> bool:
+def _competes(state: State, older: Hold, ask: Resources, awaited_quota: QuotaBlock | None) -> bool:
     """Return whether a gang with the request `ask` waits for something that the hold `older` has set aside.
 
-    If the quota `block` stops the gang, check whether the hold uses that quota. If `block` is None, check the nodes.
+    The gang waits for `awaited_quota`, or for nodes if that is None.
     """
-    if block is not None:
-        return block.resource in older.usage and any(level.path == block.tenant for level in older.tenant.chain())
+    if awaited_quota is not None:
+        holds_resource = awaited_quota.resource in older.usage
+        return holds_resource and any(level.path == awaited_quota.tenant for level in older.tenant.chain())
     return _could_use(state, older.reservation, ask)
 
 
@@ -216,32 +253,31 @@ def _could_use(state: State, reservation: Reservation, ask: Resources) -> bool:
     return False
 
 
-def _waits_its_turn(state: State, candidate: Candidate) -> bool:
+def _waits_behind_own_project(state: State, candidate: Candidate) -> bool:
     """Return whether an earlier workflow of the same project has reserved nodes that the gang could use.
 
     The gang is then not starving, because only a finite amount of work is earlier. A hold would let it jump the queue.
     """
     live, task = _task_of(state, candidate)
     for shape, reservation in state.reservations.items():
+        if shape is candidate.lane.kind.shape:
+            continue  # Gangs with the same request share a reservation, so this one is the gang's own.
         owner = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
         is_earlier = owner is not None and owner.tenant is live.tenant and owner.row.id < live.row.id
-        if is_earlier and shape is not candidate.lane.kind.shape and _could_use(state, reservation, ask_of(task)):
+        if is_earlier and _could_use(state, reservation, ask_of(task)):
             return True
     return False
 
 
-def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
-    """Return whether a hold needs a new plan. `block` is the quota that still blocks its gang, if any.
-
-    A hold is outdated if its quota is now free but it has no nodes yet, if one of its nodes is no longer usable, or if
-    all the attempts that it was waiting for have ended.
-    """
+def _is_outdated(state: State, hold: Hold, *, waits_for_nodes: bool) -> bool:
+    """Return whether a hold needs a new plan. `waits_for_nodes` is False while its gang still waits for quota."""
     reservation = hold.reservation
     capacity = state.capacity
-    if block is None and not reservation.places:
-        return True
+    if waits_for_nodes and not reservation.places:
+        return True  # The quota has become free, so it is time to hold nodes too.
     if any(place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places):
-        return True
+        return True  # A held node is gone or takes no new work.
+    # If every awaited attempt has ended and the gang is still pending, the plan has failed.
     return not any(map(state.is_live, reservation.counts_on))
 
 
@@ -250,7 +286,8 @@ def _plan_around_recoveries(
 ) -> Hold | None:
     """Plan a hold that avoids the resources kept for recovering gangs. If that fails, plan with all resources.
 
-    The arguments and the result are those of `_plan_hold`.
+    `previous` is the hold to replace, if any. If `holds_nodes` is False, the new hold sets aside only quota. Return
+    None if the gang `candidate` fits in neither plan.
     """
     hold = None
     if state.recovering:
@@ -260,45 +297,63 @@ def _plan_around_recoveries(
 
 
 def _plan_hold(state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool) -> Hold | None:
-    """Plan the gang's earliest start, or return None if it would not fit even after all running attempts had ended.
+    """Return a hold for the gang's earliest start, or None if it would not fit even after all attempts had ended.
 
-    Simulate the end of running attempts, in their expected order, until the gang fits. `previous` is the hold that the
-    result replaces, if any. If `holds_nodes` is False, the new hold sets aside only quota.
+    `previous` is the hold that the result replaces, if any. If `holds_nodes` is False, only quota is set aside.
     """
-    live, task = _task_of(state, candidate)
-    shape = candidate.lane.kind.shape
     end_times = _end_times(state)
-    avoided = listed_nodes(state, task, item_of(state, candidate), state.now_ms)
-    with (
-        set_aside(state, (), avoided),
-        SimulatedEviction(state, shape, live.tenant, affinity_domains(state, live, task)) as simulation,
-    ):
-        places = simulation.fits()
-        ended: list[AttemptId] = []
-        if places is None:
-            result = shortest_sufficient_prefix(iter(end_times), simulation.end, simulation.trial, simulation.fits)
-            if result is None:
-                return None
-            ended, places = result
-    held_places = places if holds_nodes else ()
-    awaited = _awaited_attempts(state, live.tenant, held_places, ended)
-    # Other work may backfill until `start_at_ms`. A renewed hold starts now, so it allows no more backfill.
-    # Extending a hold from quota to nodes is not a renewal.
-    is_renewal = previous is not None and bool(previous.reservation.places) == holds_nodes
+    fit = _earliest_fit(state, candidate, end_times)
+    if fit is None:
+        return None
+    must_end, places = fit
+
+    # Other work may backfill until `start_at_ms`. A renewed hold is already late, so it allows none.
     start_at_ms = state.now_ms
-    if ended and not is_renewal:
-        start_at_ms = end_times[ended[-1]]
+    if must_end and not _is_renewal(previous, holds_nodes=holds_nodes):
+        start_at_ms = end_times[must_end[-1]]
+
+    live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+    shape = candidate.lane.kind.shape
+    held_places = places if holds_nodes else ()
     reservation = Reservation(
         entry=candidate.entry,
         ask=shape.ask,
         start_at_ms=start_at_ms,
         places=held_places,
-        counts_on=awaited,
-        # Backdate the reservation, as if the maximum number of gangs had already overtaken it.
+        counts_on=_awaited_attempts(state, live.tenant, held_places, must_end),
+        # A starving gang has already been overtaken `overtakes_count` times, so do not count from zero again.
         made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,
     )
     usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
     return Hold(reservation, live.tenant, usage, live.row.priority)
+
+
+def _is_renewal(previous: Hold | None, *, holds_nodes: bool) -> bool:
+    """Return whether a new hold repeats the hold `previous`. Extending a hold from quota to nodes does not count."""
+    if previous is None:
+        return False
+    held_nodes_before = bool(previous.reservation.places)
+    return held_nodes_before == holds_nodes
+
+
+def _earliest_fit(
+    state: State, candidate: Candidate, end_times: dict[AttemptId, int]
+) -> tuple[list[AttemptId], tuple[Place, ...]] | None:
+    """Simulate the end of running attempts, in the order of `end_times`, until the gang `candidate` fits.
+
+    Return the attempts that had to end and the gang's placement, or None if ending all of them is not enough.
+    """
+    live, task = _task_of(state, candidate)
+    shape = candidate.lane.kind.shape
+    avoided_nodes = listed_nodes(state, task, item_of(state, candidate), state.now_ms)  # after earlier failures
+    with (
+        set_aside(state, holds=(), avoided=avoided_nodes),
+        SimulatedEviction(state, shape, live.tenant, affinity_domains(state, live, task)) as simulation,
+    ):
+        places = simulation.fits()
+        if places is not None:
+            return [], places
+        return shortest_sufficient_prefix(iter(end_times), simulation.end, simulation.trial, simulation.fits)
 
 
 def _awaited_attempts(
@@ -312,7 +367,8 @@ def _awaited_attempts(
     limiting = _limiting_tenants(tenant)
     awaited: list[AttemptId] = []
     for attempt in (*ended, *state.allocations.stopping):
-        is_on_held_node = any(place.node in nodes for place in allocation_of(state, attempt)[0])
+        places, _ = allocation_of(state, attempt)
+        is_on_held_node = any(place.node in nodes for place in places)
         owner = state.workflows[attempt.workflow].tenant
         if is_on_held_node or any(level in limiting for level in owner.chain()):
             awaited.append(attempt)
@@ -326,24 +382,25 @@ def _end_times(state: State) -> dict[AttemptId, int]:
     service that never ends. Among them, gangs that have recovered from a failure come last: their current attempt may
     be young, but their work is older.
     """
+    ends = sorted_end_times(state, state.now_ms, with_gpus=False)  # False selects all attempts, with GPUs or not.
+    estimated = [end for end in ends if end[_END_TIME] < FOREVER_MS]
+    unestimated = ends[len(estimated) :]
+    unestimated.reverse()  # youngest first
+    unestimated.sort(key=lambda end: _has_recovered(state, end[_END_ATTEMPT]))
+
+    # The list is cached, so it can contain ended attempts and duplicates. An attempt's first entry is the valid one.
     allocations = state.allocations
     end_times: dict[AttemptId, int] = {}
-    # Each entry is (end time, sequence number, attempt). Attempts without GPUs are included.
-    ends = sorted_end_times(state, state.now_ms, with_gpus=False)
-    known = [end for end in ends if end[0] < FOREVER_MS]
-    unknown = ends[len(known) :]
-    unknown.reverse()
-    unknown.sort(key=lambda end: _has_recovered(state, end[2]))
-    for at_ms, _, attempt in (*known, *unknown):
+    for at_ms, _, attempt in (*estimated, *unestimated):
         if attempt in allocations and attempt not in allocations.stopping:
             end_times.setdefault(attempt, at_ms)
     return end_times
 
 
 def _has_recovered(state: State, attempt: AttemptId) -> bool:
-    """Return whether an attempt is active and follows a failure for which its item got a recovery hold.
+    """Return whether an active attempt is the retry of a gang that failed and got a recovery hold.
 
-    Holds from before the item's last `ProgressMade` event or manual retry do not count.
+    An item's recoveries are forgotten once it makes progress or a user retries it.
     """
     if attempt.attempt <= 1:
         return False
@@ -362,7 +419,8 @@ def _limiting_tenants(tenant: Tenant) -> list[Tenant]:
 def _restart_wait(state: State, lane: Lane) -> None:
     """Measure the lane's starvation from now on. Do nothing in a dry run."""
     queue = state.ready_queue
-    if not queue.journal.is_open:
+    is_dry_run = queue.journal.is_open
+    if not is_dry_run:
         lane.stalled_at_ms = state.now_ms
         lane.stalled_at_count = queue.admitted_count
 
@@ -391,15 +449,19 @@ def binding_holds(state: State, lane: Lane, priority: int) -> list[Hold]:
 def held_quota_block(
     state: State, holds: Iterable[Hold], tenant: Tenant, requested: Amounts, ends_at_ms: int
 ) -> QuotaBlock | None:
-    """Return the quota that a request would take from a starving gang by running until `ends_at_ms`, or None.
+    """Return the quota that keeps `tenant` from using `requested` until `ends_at_ms` because of a hold, or None.
 
-    `tenant` asks for the amounts `requested`. Only holds that share a limited quota with that tenant matter.
+    For example, with a quota of 16 GPUs and a hold on 12 of them from 09:00, a request for 8 GPUs is blocked unless it
+    ends by 09:00. Each of the `holds` is checked on its own.
     """
     limiting = _limiting_tenants(tenant)
     if not limiting:
         return None
     for hold in holds:
-        if _ends_in_time(state, hold, ends_at_ms) or not any(level in limiting for level in hold.tenant.chain()):
+        if _ends_in_time(state, hold, ends_at_ms):
+            continue
+        shares_quota = any(level in limiting for level in hold.tenant.chain())
+        if not shares_quota:
             continue
         with state.tenancy.trial():
             _charge_as_if_started(state, hold)
@@ -445,11 +507,11 @@ def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Pla
 
 
 def _outdate_conflicting_holds(state: State, places: tuple[Place, ...], ask: Resources) -> None:
-    """Make the next review plan each hold again whose nodes a gang with the request `ask` takes at `places`."""
+    """Mark the holds that lose nodes to a gang with the request `ask` at `places`, so that they are planned again."""
     holds = state.ready_queue.holds
     for lane, hold in holds.items():
         if conflicts(state, [hold.reservation], places, ask):
-            # A hold that waits for no attempts is outdated.
+            # The next review treats a hold that waits for no attempts as outdated (`_is_outdated`).
             holds[lane] = hold._replace(reservation=hold.reservation._replace(counts_on=()))
 
 
@@ -459,8 +521,9 @@ def _use_own_hold(state: State, lane: Lane, attempt: AttemptId) -> None:
     Except in a dry run, record the use. It makes the attempt harder to preempt, and delays the project's next hold.
     """
     queue = state.ready_queue
-    if not queue.journal.is_open:
-        queue.rescued[attempt] = None
+    is_dry_run = queue.journal.is_open
+    if not is_dry_run:
+        queue.rescued[attempt] = None  # the set of attempts that started through a hold
         queue.rescued_at_ms[lane.project] = state.now_ms
     release_hold(state, lane)
 
@@ -486,6 +549,7 @@ def _release_overridden_holds(
 
 def release_hold(state: State, lane: Lane) -> None:
     """Remove a lane's hold, and make the scheduler reconsider the gangs that it held back."""
-    state.tenancy.touch(state.ready_queue.holds.pop(lane).tenant.path)
+    hold: Hold = state.ready_queue.holds.pop(lane)
+    state.tenancy.touch(hold.tenant.path)  # Have its quotas checked again.
     _restart_wait(state, lane)
     state.ready_queue.mark_dirty()
