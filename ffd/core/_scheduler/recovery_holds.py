@@ -10,8 +10,11 @@ For other gangs, held resources are simply in use: the scheduler allocates them 
 therefore backfill, reserve and preempt as they would if the gang were still running. A gang that could preempt the
 running gang may take the resources (`recovery_overrides`), which ends the hold.
 
-A gang gets three holds in a row. After progress (`_workflow.progress`), it gets any number within a *period* that lasts
-as long as it has trained, up to `recovery_ms`. `ffd restart` counts like a failure, and a pause ends with the period.
+So that a crash loop frees its nodes, a gang gets only three holds in a row without *progress*, such as a new checkpoint
+(`_workflow.progress`). Training earns it more: a gang that has trained for two hours gets any number of holds within a
+*period* of two hours. The setting `recovery_ms` limits both that period and each hold, and 0 disables holds.
+
+`ffd restart` uses a hold as a failure does. It can also *pause* the gang, by suspending its workflow.
 
 The item's row stores the failed placement (`Item.recovery`). `recovery_plan` derives the hold from it, and
 `_handlers.recovery` starts and ends holds.
@@ -98,30 +101,36 @@ def deserves_hold(item: Item, attempt: Attempt, cause: Cause) -> bool:
 
 
 def is_held_cause(cause: Cause) -> bool:
-    """Return whether a multi-node gang that ends for this cause may keep its nodes."""
-    if cause.kind == "timeout":  # A hang is a failure, but a limit on run time must free nodes.
+    """Return whether a multi-node gang may keep its nodes after `cause`. It may, unless it was stopped to free them."""
+    if cause.kind == "timeout":
+        # These two messages mean that the gang hung. Any other timeout is a limit on run time.
         return cause.message.startswith((IDLE_TIMEOUT, _STALLED))
-    return cause.kind not in REQUEUED_CAUSES or bool(cause.node)  # A drain names a node, but ffd's preemption does not.
+    if cause.kind in REQUEUED_CAUSES:
+        # A drain names the one node that the gang must leave. A preemption for another gang names none.
+        return bool(cause.node)
+    return True
 
 
-def has_holds_left(state: State, progress: _Progress | None, holds_count: int, until_ms: int) -> bool:
-    """Return whether a gang may have one more hold.
+def has_holds_left(state: State, progress: _Progress | None, holds_without_progress: int, restart_at_ms: int) -> bool:
+    """Return whether a gang may have one more hold: it has had few in a row, or can restart within its period.
 
-    The first `MAX_HOLDS_IN_A_ROW` holds are allowed unless holds are disabled. For a further hold, the gang must have
-    made progress, and its period (see `period_end_ms`) must end after `until_ms`, the earliest time of its restart.
-
-    `progress` is the gang's last progress, which counts the holds since then. If the gang has made none, `progress` is
-    None and `holds_count` gives the number of its holds.
+    Args:
+        progress: The gang's last progress, which counts the holds since then, or None if none is recorded.
+        holds_without_progress: The number of holds that it has had in a row. Used only if `progress` is None.
+        restart_at_ms: The earliest time at which its next attempt can start.
     """
     if not state.policy.recovery_ms:
         return False
     if progress is None:
-        return holds_count < MAX_HOLDS_IN_A_ROW
-    return progress.holds_count < MAX_HOLDS_IN_A_ROW or until_ms < period_end_ms(state, progress)
+        return holds_without_progress < MAX_HOLDS_IN_A_ROW
+    return progress.holds_count < MAX_HOLDS_IN_A_ROW or restart_at_ms < period_end_ms(state, progress)
 
 
 def period_end_ms(state: State, progress: _Progress | None) -> int:
-    """Return the end of the period in which a gang gets any number of holds, or 0 if it has made no progress."""
+    """Return the end of the period in which a gang gets any number of holds, or 0 if it has made no progress.
+
+    The period starts with the first hold after the gang's last progress, or now if it has not had that hold yet.
+    """
     if progress is None:
         return 0
     start_ms = progress.held_at_ms or state.now_ms
@@ -129,19 +138,26 @@ def period_end_ms(state: State, progress: _Progress | None) -> int:
 
 
 def hold_end_ms(state: State, live: LiveWorkflow, task: Task, item: Item) -> int:
-    """Return when an item's hold expires.
+    """Return when an item's current hold expires.
 
-    A hold normally lasts `recovery_ms`. The stricter limit of `_shortened_end_ms` applies if the gang has used up
-    its holds in a row, if its workflow is suspended, or if it needs more replicas than before.
+    A hold normally lasts `recovery_ms`. It can end sooner if the nodes are likely to be wasted: the gang keeps failing,
+    is paused, or was restarted with more replicas than the hold has room for.
     """
-    recovery = item.recovery
-    progress = item.last_progress
-    assert recovery is not None
-    # `holds_count` includes the current hold.
-    earlier_count = progress.holds_count - 1 if progress else 0
-    if earlier_count >= MAX_HOLDS_IN_A_ROW or live.row.state == "suspended" or has_grown(task, item):
-        return _shortened_end_ms(state, progress, recovery.since_at_ms, earlier_count)
-    return recovery.since_at_ms + state.policy.recovery_ms
+    assert item.recovery is not None
+    start_ms = item.recovery.since_at_ms
+    earlier_holds = _holds_before_current(item)
+    keeps_failing = earlier_holds >= MAX_HOLDS_IN_A_ROW
+    is_paused = live.row.state == "suspended"
+    if keeps_failing or is_paused or has_grown(task, item):
+        return _shortened_end_ms(state, item.last_progress, start_ms, earlier_holds)
+    return start_ms + state.policy.recovery_ms
+
+
+def _holds_before_current(item: Item) -> int:
+    """Count the holds between an item's last progress and its current hold. Return 0 if it has made no progress."""
+    if item.last_progress is None:
+        return 0
+    return item.last_progress.holds_count - 1
 
 
 def has_grown(task: Task, item: Item) -> bool:
@@ -152,7 +168,7 @@ def has_grown(task: Task, item: Item) -> bool:
 
 
 def may_use_hold(live: LiveWorkflow, name: str, item: Item) -> bool:
-    """Return whether an item's workflow is running, or is suspended during a restart of the item."""
+    """Return whether an item of the task `name` can still run again, at once or after a paused restart."""
     is_paused = live.row.state == "suspended" and item.restarted_from is not None
     return (live.row.state == "running" or is_paused) and not live.is_aborted(name)
 
@@ -164,36 +180,42 @@ def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId)
     """
     item = live.tasks[attempt_id.task].items[attempt_id.item]
     task = live.spec_of(attempt_id.task, attempt_id.item)
-    progress = item.last_progress
-    if item.recovery is not None:  # The item already has a hold, which `holds_count` includes.
-        earlier_count = progress.holds_count - 1 if progress else 0
-        return _shortened_end_ms(state, progress, item.recovery.since_at_ms, earlier_count)
+    if item.recovery is not None:  # The item already has a hold, which the pause would shorten.
+        return _shortened_end_ms(state, item.last_progress, item.recovery.since_at_ms, _holds_before_current(item))
+
     attempt = item.live
     if attempt is None:
-        return 0
+        return 0  # The item is not running, so it has no nodes.
     if not item.restarted_from and attempt.stop_cause is not None and not is_held_cause(attempt.stop_cause):
         return 0  # The attempt is already stopping for a reason that frees its nodes.
-    # Predict the progress after the restart, which stops the attempt like a preemption.
+
+    # Predict the hold that would start now. A restart stops the attempt like a preemption.
     progress = progress_after(task, item, attempt, Cause("preempted"), state.policy, state.now_ms)
-    holds_count = 0 if has_made_progress(item, attempt, state.now_ms) else item.recoveries_count
-    if not has_holds_left(state, progress, holds_count, state.now_ms):
+    if not _has_holds_left_after(state, item, attempt, progress):
         return 0
-    earlier_count = progress.holds_count if progress else 0
-    return _shortened_end_ms(state, progress, state.now_ms, earlier_count)
+    earlier_holds = progress.holds_count if progress else 0
+    return _shortened_end_ms(state, progress, state.now_ms, earlier_holds)
 
 
-def _shortened_end_ms(state: State, progress: _Progress | None, since_ms: int, earlier_count: int) -> int:
-    """Return when a hold ends if it does not get the full `recovery_ms`, for example because its gang is paused.
+def _has_holds_left_after(state: State, item: Item, attempt: Attempt, progress: _Progress | None) -> bool:
+    """Return whether an item could have another hold if `attempt` ended now, with `progress` as its last progress."""
+    holds_without_progress = item.recoveries_count
+    if has_made_progress(item, attempt, state.now_ms):
+        holds_without_progress = 0
+    return has_holds_left(state, progress, holds_without_progress, restart_at_ms=state.now_ms)
 
-    It normally ends with the gang's period. But each of the first `MAX_HOLDS_IN_A_ROW` holds lasts at least
-    `MAX_BACKOFF_MS` or `recovery_ms`, whichever is less.
 
-    `since_ms` is the start of the hold. `earlier_count` is the number of holds before it since the last progress.
+def _shortened_end_ms(state: State, progress: _Progress | None, start_ms: int, earlier_holds: int) -> int:
+    """Return the end of a hold that starts at `start_ms` and is limited to the gang's period, as in a pause.
+
+    A gang that has hardly trained has almost no period, so its first few holds get a minimum length of ten minutes.
+    `earlier_holds` counts the holds between the gang's last progress and this hold.
     """
-    least_ms = 0
-    if earlier_count < MAX_HOLDS_IN_A_ROW:
-        least_ms = since_ms + min(MAX_BACKOFF_MS, state.policy.recovery_ms)
-    return max(period_end_ms(state, progress), least_ms)
+    end_ms = period_end_ms(state, progress)
+    if earlier_holds >= MAX_HOLDS_IN_A_ROW:
+        return end_ms
+    min_length_ms = min(MAX_BACKOFF_MS, state.policy.recovery_ms)
+    return max(end_ms, start_ms + min_length_ms)
 
 
 def stopping_to_recover(state: State) -> list[AttemptId]:
@@ -220,17 +242,28 @@ def _expects_hold(state: State, attempt_id: AttemptId) -> bool:
     if not may_use_hold(live, task.name, item):
         return False
 
-    has_progressed = has_made_progress(item, attempt, state.now_ms)
     progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
-    if cause.kind not in REQUEUED_CAUSES:  # A requeued item, as after a drain, needs no retry.
-        left_ms = window_left_ms(task, progress, state.now_ms)
-        has_retry = will_retry(task, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms)
-        if not has_retry and not has_failed_on_suspect(task, item, attempt, cause, state.now_ms):
-            return False
-        if task.retry.backoff_ms > MAX_BACKOFF_MS:
-            return False
-    holds_count = 0 if has_progressed else item.recoveries_count
-    return has_holds_left(state, progress, holds_count, state.now_ms)
+    if not _runs_again_soon(state, task, item, attempt, cause, progress):
+        return False
+    return _has_holds_left_after(state, item, attempt, progress)
+
+
+def _runs_again_soon(
+    state: State, task: Task, item: Item, attempt: Attempt, cause: Cause, progress: _Progress | None
+) -> bool:
+    """Return whether an item gets another attempt, without a long backoff, if `attempt` ends now with `cause`.
+
+    `progress` is the item's last progress, including that of `attempt`.
+    """
+    if cause.kind in REQUEUED_CAUSES:
+        return True  # After a drain or restart, the item returns to the queue without using a retry.
+
+    has_progressed = has_made_progress(item, attempt, state.now_ms)
+    retry_time_left_ms = window_left_ms(task, progress, state.now_ms)
+    has_retry = will_retry(task, item, cause, state.limits, has_progressed=has_progressed, left_ms=retry_time_left_ms)
+    # A failure uses no retry if the gang had to return to a node that it already suspected of being broken.
+    runs_again = has_retry or has_failed_on_suspect(task, item, attempt, cause, state.now_ms)
+    return runs_again and task.retry.backoff_ms <= MAX_BACKOFF_MS
 
 
 # ------------------------------------------------------------------------------------------------------ Enforcing holds
@@ -254,9 +287,10 @@ def holds_against(state: State, lane: Lane) -> list[RecoveryHold]:
 
     A recovering gang respects only the holds that precede its own, so two of them never wait for each other's nodes.
     """
+    own_key = lane.kind.shape.owner  # None unless the lane belongs to a recovering gang
     holds = active_holds(state)
     for position, hold in enumerate(holds):
-        if hold.key == lane.kind.shape.owner:
+        if hold.key == own_key:
             return holds[:position]
     return holds
 

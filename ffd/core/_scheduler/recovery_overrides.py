@@ -7,7 +7,8 @@
 Overriding is the last resort, which a cycle tries after it has gone through the queue. The pending gang first uses free
 resources, and preempts other gangs if it may.
 
-A *lane* is one project's queue of similar gangs. A recovering gang has its own hold and overrides no others.
+A *lane* is one project's queue of similar gangs, a *candidate* is its first gang, and a *shape* is their resource
+request. `live` is always the pending gang's workflow. A recovering gang has its own hold and overrides no others.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Lane
-from ffd.core._quota.admission import check_gang
+from ffd.core._quota.admission import QuotaBlock, check_gang
 from ffd.core._quota.guarantee import NONE, claims_of, common_ancestor, covers
+from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import amounts_on
 from ffd.core._scheduler.backfill import Reservation, affinity_domains
 from ffd.core._scheduler.parallel_preemption import is_preempting
@@ -40,14 +42,12 @@ def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, lis
     holds = active_holds(state)
     if not holds:
         return
-    tenants = [hold.live.tenant for hold in holds]
+
+    projects_with_holds = [hold.live.tenant for hold in holds]
     for lane in list(state.ready_queue.lanes.values()):
-        # Reclaiming needs a quota, and priority counts only within a project. Without fair share, lanes mix projects.
-        may_be_entitled = lane.branch.tenant.has_quota or lane.branch.tenant in tenants or not state.is_fair
-        if not may_be_entitled:
+        if not _may_have_right_to_override(state, lane, projects_with_holds):
             continue
-        is_recovering = lane.kind.shape.owner is not None
-        if is_recovering or _has_chosen_victims(state, lane):
+        if _is_recovering(lane) or _has_chosen_victims(state, lane):
             continue
         candidate = head_of(state, lane)
         if candidate is None:
@@ -58,19 +58,36 @@ def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, lis
             yield candidate, overridden
 
 
+def _may_have_right_to_override(state: State, lane: Lane, projects_with_holds: list[Tenant]) -> bool:
+    """Return False if a lane's project alone rules out overriding any hold, which saves the full check.
+
+    A guarantee needs a quota, and a higher priority counts only against a hold of the same project.
+    """
+    if not state.is_fair:
+        return True  # Without fair share, a lane mixes projects.
+    project = lane.branch.tenant
+    return project.has_quota or project in projects_with_holds
+
+
+def _is_recovering(lane: Lane) -> bool:
+    """Return whether `lane` belongs to a gang that has a recovery hold."""
+    return lane.kind.shape.owner is not None
+
+
 def _holds_overridable_now(state: State, candidate: Candidate, live: LiveWorkflow, now_ms: int) -> list[RecoveryHold]:
     """Return the holds that a pending gang of the workflow `live` may override at `now_ms`.
 
     If the gang must wait longer before it may reclaim quota, ask the scheduler to check again at that time.
     """
-    entry = candidate.entry
-    outranked, reclaimable = overridable_holds(state, candidate.lane, live)
-    queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM]) or 0
-    reclaim_at_ms = queued_ms + state.policy.patience_ms
-    if reclaimable and now_ms < reclaim_at_ms:
+    lower_priority, weaker_guarantee = overridable_holds(state, candidate.lane, live)
+
+    task_name = live.dag.names[candidate.entry[ENTRY_TASK]]
+    queued_at_ms = live.waits_since_ms(task_name, candidate.entry[ENTRY_ITEM]) or 0
+    reclaim_at_ms = queued_at_ms + state.policy.patience_ms
+    if weaker_guarantee and now_ms < reclaim_at_ms:
         _check_again(state, reclaim_at_ms)
-        return outranked
-    return outranked + reclaimable
+        return lower_priority
+    return lower_priority + weaker_guarantee
 
 
 def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[list[RecoveryHold], list[RecoveryHold]]:
@@ -79,12 +96,11 @@ def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[lis
     The first lists the holds of gangs with a lower priority. The second lists the holds of gangs with a weaker quota
     guarantee. The caller must check `patience_ms` for the second list.
     """
-    is_recovering = lane.kind.shape.owner is not None
-    if is_recovering or state.policy.preempt == "off":
+    if _is_recovering(lane) or state.policy.preempt == "off":
         return [], []
     holds = active_holds(state)
-    outranked = [hold for hold in holds if _could_preempt_by_priority(state, hold, live)]
-    return outranked, _holds_with_weaker_guarantee(state, lane, live, holds)
+    lower_priority = [hold for hold in holds if _could_preempt_by_priority(state, hold, live)]
+    return lower_priority, _holds_with_weaker_guarantee(state, lane, live, holds)
 
 
 def _holds_with_weaker_guarantee(
@@ -92,20 +108,23 @@ def _holds_with_weaker_guarantee(
 ) -> list[RecoveryHold]:
     """Return the `holds` whose quota guarantee is weaker than that of a gang in `lane`, from the workflow `live`.
 
-    Two gangs' guarantees are compared at the closest common ancestor of their projects.
+    A gang within its nominal quota has a stronger guarantee than a gang that borrows. A gang's *claims* give that
+    strength under each ancestor of its project. Gangs of `lab/llm` and `lab/vision` are compared under `lab`.
     """
     if not live.tenant.has_quota:
         return []
     with quota_set_aside(state, holds):
-        guarantees = best_claims(state, lane.kind.shape, live.tenant)
-    if not guarantees:
+        pending_claims = best_claims(state, lane.kind.shape, live.tenant)
+    if not pending_claims:
         return []
-    reclaimable = []
+
+    weaker_holds = []
     for hold in holds:
         ancestor = common_ancestor(live.tenant, hold.live.tenant)
-        if guarantees.get(ancestor, NONE) > claims_of(hold.live.tenant, hold.usage).get(ancestor, NONE):
-            reclaimable.append(hold)
-    return reclaimable
+        held_claims = claims_of(hold.live.tenant, hold.usage)
+        if held_claims.get(ancestor, NONE) < pending_claims.get(ancestor, NONE):
+            weaker_holds.append(hold)
+    return weaker_holds
 
 
 def _could_preempt_by_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) -> bool:
@@ -113,15 +132,19 @@ def _could_preempt_by_priority(state: State, hold: RecoveryHold, live: LiveWorkf
 
     A task with `preemptible: false` is protected, but only if its gang alone fits in its project's nominal quota.
     """
-    if state.policy.preempt != "all" or hold.live.tenant is not live.tenant:
+    is_same_project = hold.live.tenant is live.tenant
+    if state.policy.preempt != "all" or not is_same_project:
         return False
-    is_protected = not hold.task.preemptible and covers(state.tenancy.tenant(hold.live.row.project), {}, hold.usage)
-    return hold.live.row.priority < live.row.priority and not is_protected
+    if not hold.task.preemptible:
+        project = state.tenancy.tenant(hold.live.row.project)
+        if covers(project, used={}, requested=hold.usage):
+            return False
+    return hold.live.row.priority < live.row.priority
 
 
 def _has_chosen_victims(state: State, lane: Lane) -> bool:
     """Return whether victims have already been chosen for a gang in `lane`."""
-    return any(found.victims and found.lane is lane for found in state.reservations.values())
+    return any(reservation.victims and reservation.lane is lane for reservation in state.reservations.values())
 
 
 def _lacks_capacity_or_quota(state: State, lane: Lane, live: LiveWorkflow, holds: Sequence[RecoveryHold]) -> bool:
@@ -129,11 +152,19 @@ def _lacks_capacity_or_quota(state: State, lane: Lane, live: LiveWorkflow, holds
 
     A gang that only waits behind a reservation is not blocked, and therefore may not override a hold.
     """
-    shape = lane.kind.shape
-    if state.capacity.version in (shape.blocked_at, lane.blocked_at):
-        return True  # The gang did not fit, and the free capacity has not changed since.
+    # When a gang does not fit, the scheduler saves the version of the free capacity in `blocked_at`.
+    still_does_not_fit = state.capacity.version in (lane.kind.shape.blocked_at, lane.blocked_at)
+    if still_does_not_fit:
+        return True
     with quota_set_aside(state, holds):
-        return check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1]) is not None  # at its smallest size
+        return _blocking_quota(state, lane, live) is not None
+
+
+def _blocking_quota(state: State, lane: Lane, live: LiveWorkflow) -> QuotaBlock | None:
+    """Return the quota that keeps a gang in `lane` from starting even at its smallest size, or None."""
+    shape = lane.kind.shape
+    smallest_size = shape.sizes()[-1]
+    return check_gang(state.tenancy, live.tenant, shape.ask, smallest_size)
 
 
 def _check_again(state: State, at_ms: int) -> None:
@@ -149,43 +180,44 @@ def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHo
     `kept` lists the holds that the gang must still respect. Return a reservation that names the victims. Return None
     if the gang may not preempt, is already preempting, or finds no victims.
 
-    After a failed search, schedule another check if an attempt is still protected by `min_runtime_ms`. Otherwise, cache
-    the failure until the allocations, nodes or tenant settings change. A dry run does neither.
+    Searching is expensive, so a failure is cached until the allocations, nodes or tenant settings change.
     """
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
     shape = candidate.lane.kind.shape
-    # The suffix separates these failures from those of ordinary searches, which share the cache.
+
+    uses_cache = not state.ready_queue.journal.is_open  # The journal is open during a dry run.
+    # Ordinary preemption shares the cache, and uses the bare tenant path in its keys.
     cache_key = (f"{live.tenant.path} with {len(kept)} holds", live.row.priority)
-    versions = state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
-    is_dry_run = state.ready_queue.journal.is_open
-    if not is_dry_run and shape.has_search_failed(cache_key, versions, state.allocations.version):
+    change_counters = state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
+    if uses_cache and shape.has_search_failed(cache_key, change_counters, state.allocations.version):
         return None
     if is_preempting(state, shape) or not may_preempt(state, shape, live):
         return None
-    found = _search_victims(state, candidate, live, kept, now_ms)
-    if found is not None:
-        return found
-    unprotected_ms = next_unprotected_ms(state, now_ms)
-    if unprotected_ms:
-        _check_again(state, unprotected_ms)
-    elif not is_dry_run:
-        shape.record_failed_search(cache_key, versions, state.allocations.version)
+
+    reservation = _search_victims(state, candidate, live, kept, now_ms)
+    if reservation is not None:
+        return reservation
+
+    next_preemptible_at_ms = next_unprotected_ms(state, now_ms)
+    if next_preemptible_at_ms:  # An attempt is still too young to be preempted, so time alone can change the result.
+        _check_again(state, next_preemptible_at_ms)
+    elif uses_cache:
+        shape.record_failed_search(cache_key, change_counters, state.allocations.version)
     return None
 
 
 def _search_victims(
-    state: State, candidate: Candidate, live: LiveWorkflow, kept: Sequence[RecoveryHold], now_ms: int
+    state: State, candidate: Candidate, live: LiveWorkflow, respected_holds: Sequence[RecoveryHold], now_ms: int
 ) -> Reservation | None:
-    """Search for attempts that a gang of the workflow `live` can preempt, counting the `kept` holds' quota as used.
+    """Return a reservation that names the attempts which `candidate` must preempt to start, or None if none would do.
 
-    Return a reservation that names the victims, or None.
+    The quota of `respected_holds` counts as used.
     """
-    shape = candidate.lane.kind.shape
-    name = live.dag.names[candidate.entry[ENTRY_TASK]]
-    domains = affinity_domains(state, live, live.dag.tasks[name])
-    with quota_set_aside(state, kept):
-        block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])  # at its smallest size
-        return choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    task_name = live.dag.names[candidate.entry[ENTRY_TASK]]
+    allowed_domains = affinity_domains(state, live, live.dag.tasks[task_name])
+    with quota_set_aside(state, respected_holds):
+        quota_to_free = _blocking_quota(state, candidate.lane, live)
+        return choose_victims_around_holds(state, candidate, live, allowed_domains, quota_to_free, now_ms)
 
 
 def holds_ended_by(
@@ -196,15 +228,17 @@ def holds_ended_by(
     A hold ends if the gang takes one of its nodes or needs its quota. It does not end if the gang only takes a node
     that the hold was waiting for, because another node can serve as the replacement.
     """
+    taken_nodes = {place.node for place in places}  # membership tests only
+    ended = [hold for hold in overridden if any(node in taken_nodes for node in hold.by_node)]
+
+    # End further holds, last one first, until the gang has enough quota.
     ask = candidate.lane.kind.shape.ask
     tenant = state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
-    requested = amounts_on(ask, len(places), state.models_of(places, ask))
-    nodes = {place.node for place in places}  # membership tests only
-    ended = [hold for hold in overridden if any(name in nodes for name in hold.by_node)]
-    # End further holds, last one first, until the gang has enough quota.
+    needed_quota = amounts_on(ask, len(places), state.models_of(places, ask))
     for hold in reversed(overridden):
         remaining = [other for other in active_holds(state) if other not in ended]
-        lacks_quota = kept_quota_block(state, remaining, tenant, requested) is not None
-        if lacks_quota and hold not in ended and common_ancestor(tenant, hold.live.tenant).has_quota:
+        lacks_quota = kept_quota_block(state, remaining, tenant, needed_quota) is not None
+        shares_quota = common_ancestor(tenant, hold.live.tenant).has_quota
+        if lacks_quota and shares_quota and hold not in ended:
             ended.append(hold)
     return tuple(hold.attempt for hold in ended)

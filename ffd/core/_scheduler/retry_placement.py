@@ -3,7 +3,8 @@
 * If the retry also fits on another node, it starts there. Failing that, it takes other GPUs of the same node.
 * If only the same hardware is free, the retry normally uses it. The exception is a *suspect*, on which several items
   have failed with no success in between (see `_cluster.failure_history`). The retry then waits for other hardware.
-* It also waits rather than use a node on its own list (see `_workflow.avoided_nodes`).
+* It also waits rather than use a *listed* node (`Item.avoided`). An item lists the nodes that a user has excluded with
+  `ffd restart --without`, and one *blamed* node, on which its own failures began twice (see `_workflow.avoided_nodes`).
 
 A *device* is a pair (node, GPU indices), in which an empty tuple means the whole node. The argument `number` is always
 the index of an item in its task.
@@ -32,6 +33,7 @@ from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import Item, Place
 from ffd.core.spec import Task
 
+WHOLE_NODE: Final[tuple[int, ...]] = ()  # in place of a device's GPU indices
 LISTED_REASON: Final = "is avoided by this task"
 BATCH_WAIT_MS: Final = 3_600_000  # the wait for a replacement from a batch system, which may never grant one
 MAX_RECENT_COUNT: Final = 4  # how many of its latest failures a retry tries to avoid if it cannot avoid all
@@ -40,7 +42,8 @@ MAX_RECENT_COUNT: Final = 4  # how many of its latest failures a retry tries to 
 def failed_devices(state: State, live: LiveWorkflow, name: str, number: int) -> list[Device]:
     """Return the devices on which an item of the task `name` has failed.
 
-    If the failure history has none, use the node that the item's last cause names, unless that cause is a preemption.
+    The cluster's failure history does not keep every failure. If it has none for the item, use the node that ended the
+    last attempt. A preemption does not count, because it says nothing about the hardware.
     """
     cause = live.tasks[name].items[number].cause
     if cause is None:
@@ -49,7 +52,7 @@ def failed_devices(state: State, live: LiveWorkflow, name: str, number: int) -> 
     if devices:
         return devices
     if cause.node and cause.kind != "preempted":
-        return [(cause.node, ())]
+        return [(cause.node, WHOLE_NODE)]
     return []
 
 
@@ -62,13 +65,15 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
     devices = failed_devices(state, live, task.name, number)
     if len(devices) != 1:
         return None
-    node = devices[0][0]
-    gpus, until_at_ms = state.failures.suspect(node, state.policy)
-    if until_at_ms <= now_ms:
-        return None
-    if gpus and is_whole_node(state, node, gpus):
-        gpus = ()
-    suspect: Device = (node, gpus)
+    node, _ = devices[0]
+
+    suspect_gpus, suspected_until_ms = state.failures.suspect(node, state.policy)
+    if suspected_until_ms <= now_ms:
+        return None  # The node is not a suspect, or no longer.
+    if suspect_gpus and is_whole_node(state, node, suspect_gpus):
+        suspect_gpus = WHOLE_NODE
+
+    suspect: Device = (node, suspect_gpus)
     if not _fits_without_device(state, task, suspect):
         return None
     return suspect
@@ -80,7 +85,7 @@ def _fits_without_device(state: State, task: Task, avoided: Device) -> bool:
     with empty.trial():
         _exclude(empty, avoided)
         for name in state.capacity.closed:  # unschedulable nodes
-            _exclude(empty, (name, ()))
+            _exclude(empty, (name, WHOLE_NODE))
         for device in state.capacity.withheld.items():  # quarantined GPUs
             _exclude(empty, device)
         places = find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas)
@@ -97,33 +102,40 @@ def is_whole_node(state: State, node: str, gpus: Sequence[int]) -> bool:
 
 
 def listed_nodes(state: State, task: Task, item: Item, now_ms: int) -> list[str]:
-    """Return the nodes on an item's own list (`Item.avoided`) that it must avoid now.
+    """Return the listed nodes that an item must avoid now, oldest first.
 
-    If the task could never fit without all of these nodes, leave out the oldest entries until it could. The exception
-    is a recovering gang for which a batch system could supply a spare node: it keeps the whole list for
-    `BATCH_WAIT_MS`.
+    The list must not keep the item waiting forever. If the task could never fit without these nodes, leave out the
+    oldest entries until it could.
     """
-    avoided = item.avoided
-    recovery = item.recovery
-    if avoided is None:
+    if item.avoided is None:
         return []
-    nodes = [node for node, until_ms in avoided.entries if until_ms > now_ms]
-    # An item that has waited too long for another node may return to the node that it blames for its failures.
+    nodes = [node for node, until_ms in item.avoided.entries if until_ms > now_ms]
+
+    blamed_node = item.avoided.suspect
     is_waiting = item.live is None
-    if avoided.suspect in nodes and is_waiting and suspect_wait_end_ms(item) <= now_ms:
-        nodes.remove(avoided.suspect)
-    may_wait_for_spare = recovery is not None and now_ms < recovery.since_at_ms + BATCH_WAIT_MS
-    if nodes and may_wait_for_spare and has_spare_node(state.capacity, task):
-        return nodes
+    if blamed_node in nodes and is_waiting and suspect_wait_end_ms(item) <= now_ms:
+        nodes.remove(blamed_node)  # No replacement became free in time, so give the node another chance.
+
+    if nodes and _may_wait_for_batch_node(state, task, item, now_ms):
+        return nodes  # The cluster can grow, so the task need not fit on the present nodes.
     while nodes and not can_run_without(state, task, nodes):
         del nodes[0]
     return nodes
 
 
+def _may_wait_for_batch_node(state: State, task: Task, item: Item, now_ms: int) -> bool:
+    """Return whether an item has a recent recovery hold, and a batch system such as Slurm could add a node for it."""
+    if item.recovery is None:
+        return False
+    give_up_at_ms = item.recovery.since_at_ms + BATCH_WAIT_MS
+    return now_ms < give_up_at_ms and has_spare_node(state.capacity, task)
+
+
 def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
     """Return whether a task's smallest gang would fit on an idle cluster without `nodes`.
 
-    Unschedulable nodes and quarantined GPUs do not count, but a node that is only kept for a recovering gang does.
+    The gang cannot use unschedulable nodes (`closed`) or quarantined GPUs (`withheld`) either. A node that is closed
+    only for a recovery hold counts as usable, because the hold will end.
     """
     empty = state.capacity.emptied()
     closed = [node for node, reason in state.capacity.closed.items() if reason != HELD_REASON]
@@ -137,47 +149,58 @@ def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
 
 @contextmanager
 def exclude_suspect(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Iterator[bool]:
-    """Make the hardware that an item avoids unschedulable inside the `with` block.
+    """Make the hardware that an item avoids unschedulable inside the `with` block, and yield whether there is any.
 
-    This covers `listed_nodes` and `suspect_to_avoid`. Yield True if the item avoids any hardware.
+    That hardware consists of the item's listed nodes and its suspect device.
     """
     items = live.tasks[task.name].items
     listed: list[str] = []
     if number < len(items):  # A task has no items before it starts.
         listed = listed_nodes(state, task, items[number], now_ms)
-    # There can be a suspect only if some node has recorded failures.
-    if not listed and not (state.failures.nodes and suspect_to_avoid(state, live, task, number, now_ms)):
-        yield False
+
+    cluster_has_failures = bool(state.failures.nodes)  # Without failures, there is no suspect to look for.
+    if not listed and not (cluster_has_failures and suspect_to_avoid(state, live, task, number, now_ms)):
+        yield False  # This usual case saves the cost of a trial.
         return
-    with state.capacity.trial():
+
+    with state.capacity.trial():  # undoes the changes on exit
         close_nodes(state, listed, LISTED_REASON)
-        # Ask again, because the item may be unable to avoid both.
-        suspect = suspect_to_avoid(state, live, task, number, now_ms) if state.failures.nodes else None
+        # The listed nodes go first: the item avoids the suspect too only if it can run without both.
+        suspect = suspect_to_avoid(state, live, task, number, now_ms) if cluster_has_failures else None
         if suspect is not None:
             _exclude(state.capacity, suspect)
         yield bool(listed) or suspect is not None
 
 
 def avoidance_ends(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Iterator[tuple[int, str]]:
-    """Yield (time, node) for each expected event that could let an item use hardware that it avoids now.
+    """Yield (time, node) for each expected event that could let an item use a node that it avoids now.
 
-    A node in `Item.avoided` is avoided until its entry expires. If the item blames that node, it also stops avoiding it
-    after waiting too long for another. A suspect is avoided until its failures are old, or an attempt succeeds on it.
+    These times, which are not sorted, help to forecast when the item will start.
     """
     item = live.tasks[task.name].items[number]
     if item.avoided is not None:
         listed = listed_nodes(state, task, item, now_ms)
-        yield from ((until_ms, node) for node, until_ms in item.avoided.entries if node in listed)
-        if item.avoided.suspect in listed:
-            yield suspect_wait_end_ms(item), item.avoided.suspect
+        for node, expires_at_ms in item.avoided.entries:
+            if node in listed:
+                yield expires_at_ms, node
+        blamed_node = item.avoided.suspect
+        if blamed_node in listed:  # The item returns to this node when it gives up waiting for another.
+            yield suspect_wait_end_ms(item), blamed_node
+
     suspect = suspect_to_avoid(state, live, task, number, now_ms)
     if suspect is not None:
-        node = suspect[0]
-        _, suspected_until_ms = state.failures.suspect(node, state.policy)
-        yield suspected_until_ms, node
-        for attempt, running, _ in state.active_attempts():
-            if any(place.node == node for place in running.places):
-                yield end_at_ms(state, attempt, now_ms), node
+        suspect_node, _ = suspect
+        for cleared_at_ms in _suspicion_end_times(state, suspect_node, now_ms):
+            yield cleared_at_ms, suspect_node
+
+
+def _suspicion_end_times(state: State, node: str, now_ms: int) -> Iterator[int]:
+    """Yield the times when `node` may stop being a suspect: its failures expire, or an attempt on it may succeed."""
+    _, failures_expire_at_ms = state.failures.suspect(node, state.policy)
+    yield failures_expire_at_ms
+    for attempt_id, attempt, _ in state.active_attempts():
+        if any(place.node == node for place in attempt.places):
+            yield end_at_ms(state, attempt_id, now_ms)
 
 
 def suspect_text(device: Device) -> str:
@@ -199,46 +222,52 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     shape = proposal.lane.kind.shape
     live = state.workflows[attempt.workflow]
     devices = failed_devices(state, live, attempt.task, attempt.item)
-    if not devices:
+    if not devices or not _may_move(state, proposal):
         return proposal
+
     models = _models_for_move(state, proposal)
-    if models is None:
-        return proposal
-    # Stay on the resources that a preemption has freed for this request.
-    own_reservation = state.reservations.get(shape)
-    if own_reservation is not None and own_reservation.victims:
-        return proposal
     domains = affinity_domains(state, live, live.dag.tasks[attempt.task])
-    key = attempt.workflow, attempt.task, attempt.item
-    devices.sort(key=lambda device: state.failures.failed_at_ms(key, device[0]))
+    item_key = attempt.workflow, attempt.task, attempt.item
+    devices.sort(key=lambda device: state.failures.failed_at_ms(item_key, device[0]))
+
     for avoided in _avoidance_choices(devices):
         if not any(_is_on(place, device) for place in proposal.places for device in avoided):
             return proposal  # It already avoids this hardware.
         with state.capacity.trial():
             for device in avoided:
                 _exclude(state.capacity, device)
-            places = find_unreserved_places(state, reservations, shape, len(proposal.places), domains, models or None)
+            places = find_unreserved_places(state, reservations, shape, len(proposal.places), domains, models)
         if places is not None:
             return Proposal(attempt, places, proposal.lane)
     return proposal
 
 
-def _models_for_move(state: State, proposal: Proposal) -> tuple[str, ...] | None:
-    """Return the GPU models that a proposed gang may move to, `()` if it has no GPUs, or None if it must not move.
+def _may_move(state: State, proposal: Proposal) -> bool:
+    """Return whether a proposed gang can move to other nodes without wasting a preemption or exceeding a quota."""
+    shape = proposal.lane.kind.shape
+    own_reservation = state.reservations.get(shape)
+    if own_reservation is not None and own_reservation.victims:
+        return False  # Other gangs were preempted to free these nodes.
 
-    A gang on one model keeps that model. A gang on mixed models moves only if it has roles, and may then use no more of
-    each model than it does now.
+    # A different mix of GPU models would use different quotas. Only placement by role can limit the use of each model.
+    mixes_models = len(state.models_of(proposal.places, shape.ask)) > 1
+    return not mixes_models or type(shape.ask) is RoleRequest
+
+
+def _models_for_move(state: State, proposal: Proposal) -> tuple[str, ...] | None:
+    """Return the GPU models on which a proposed gang needs no further quota, or None (any node) if it uses no GPUs.
+
+    A gang on H100s stays on H100s. A gang on 8 H100s and 2 A100s gets those amounts as its limits.
     """
     ask = proposal.lane.kind.shape.ask
-    models = state.models_of(proposal.places, ask)
+    models = state.models_of(proposal.places, ask)  # one per replica, or a single entry if all are equal
     if len(models) <= 1:
-        return models
-    if type(ask) is not RoleRequest:
-        return None
-    gpu_millis_by_model = Counter[str]()
-    for model, request in zip(models, by_rank(ask, len(models)), strict=True):
-        gpu_millis_by_model[model] += request.held_gpu_millis
-    return ModelLimits(gpu_millis_by_model)
+        return models or None
+
+    gpu_millis_by_model = Counter[str]()  # in thousandths of a GPU
+    for model, replica_request in zip(models, by_rank(ask, len(models)), strict=True):
+        gpu_millis_by_model[model] += replica_request.held_gpu_millis
+    return ModelLimits(gpu_millis_by_model) or None
 
 
 def _avoidance_choices(devices: list[Device]) -> list[list[Device]]:
@@ -246,7 +275,7 @@ def _avoidance_choices(devices: list[Device]) -> list[list[Device]]:
 
     After failures on n1, n2 and n3, the choices are: all three nodes, only their failed GPUs, n2 and n3, and only n3.
     """
-    nodes: list[Device] = [(node, ()) for node, _ in devices]
+    nodes: list[Device] = [(node, WHOLE_NODE) for node, _ in devices]
     choices = [nodes]
     only_gpus: list[Device] = [(node, gpus) for node, gpus in devices if gpus]
     if only_gpus:

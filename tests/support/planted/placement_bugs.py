@@ -60,7 +60,7 @@ BUGS = [
         "a task is not placed in the domain of the task that it follows",
         "test_topology_with_restricts_gang_to_domain_of_other_task",
         "core/_scheduler/fit/placement.py",
-        "        enough &= np.array([name in domains for name in level.names], bool)\n",
+        "        is_eligible &= np.array([name in domains for name in level.names], bool)\n",
         "        pass\n",
         "tests/core/test_scheduler.py::test_topology_with_restricts_gang_to_domain_of_other_task",
     ),

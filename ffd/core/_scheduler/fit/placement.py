@@ -18,6 +18,15 @@ gets 4 replicas, and the other 2 go to n6, which fits them more tightly than n5.
 
 Ranks are assigned in topology order, so adjacent ranks are close together in the network. Placement allocates nothing
 and modifies only the caches in `fit_index`. See `role_placement` for gangs whose roles have unequal resources.
+
+The functions share these arguments:
+
+    space      the cluster's nodes and their free capacity
+    ask        the resources of each replica, or a `RoleRequest` if the gang's roles need different resources
+    replicas   the size to try, which can be below `gang.replicas` for an elastic gang
+    domains    the allowed topology domains, such as the rack of a task that the gang must run near; empty allows all
+    models     the GPU models for which the gang has quota; None allows all
+    vectors    how many replicas fit on each node, and each node's score, by node index
 """
 
 from __future__ import annotations
@@ -57,31 +66,39 @@ def find_places(
 ) -> tuple[Place, ...] | None:
     """Return a placement for each replica in rank order, or None if the gang does not fit now.
 
-    A nonempty `domains` restricts the gang to those topology domains, such as the rack of a task that it must run near.
-    `models` restricts the gang to the GPU models for which it has quota, and None allows all models.
-
-    `space` is the cluster's capacity. `ask` is the request of each replica, or a `RoleRequest` if the gang's roles need
-    different resources. `replicas` is the size to try, which can be below `gang.replicas` for an elastic gang.
+    For a task that accepts `[H100, A100]`, try the nodes with H100s and then those with A100s. Each quick search
+    ignores other differences between nodes, and is repeated with more care only if it has chosen unequal nodes.
     """
-    by_role = type(ask) is RoleRequest
-    if not by_role and gang.roles and replicas == gang.replicas:
-        # Roles with equal requests are placed separately too, if no set of equal GPUs could hold them all.
-        by_role = is_placed_by_role(space, ask, gang, domains, models)
-    if by_role:
+    if _needs_role_placement(space, ask, gang, replicas, domains, models):
         with PlacingRoles(space):
             return RolePlacement(space, ask, gang, domains, models).find()
+
     fit_index = fit_index_of(space)
-    preferences = fit_index.groups.accepted(ask, models) if ask.gpu_types else (models,)
-    for accepted_models in preferences:
-        places = _place(fit_index.vectors(ask, accepted_models), gang, replicas, domains)
+    # A task that names no GPU model has a single set: all nodes that `models` allows.
+    node_sets = fit_index.groups.accepted(ask, models) if ask.gpu_types else (models,)
+    for node_set in node_sets:
+        places = _place(fit_index.vectors(ask, node_set), gang, replicas, domains)
         if places is None:
             continue
-        if replicas == 1 or fit_index.groups.is_uniform or _is_uniform(space, ask, places):
+        cannot_mix_hardware = replicas == 1 or fit_index.groups.is_uniform
+        if cannot_mix_hardware or _is_uniform(space, ask, places):
             return places
-        places = _improve_mixed_placement(space, ask, gang, replicas, domains, models, places, accepted_models)
+        places = _improve_mixed_placement(space, ask, gang, replicas, domains, models, places, node_set)
         if places is not None:
             return places
     return None
+
+
+def _needs_role_placement(
+    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
+) -> bool:
+    """Return whether a gang's roles must be placed one by one, instead of as interchangeable replicas."""
+    if type(ask) is RoleRequest:
+        return True
+    if not gang.roles or replicas != gang.replicas:  # Placement by role always places the whole gang.
+        return False
+    # The roles request the same resources. If no GPU model could hold them all, each role may get its own model.
+    return is_placed_by_role(space, ask, gang, domains, models)
 
 
 def _improve_mixed_placement(
@@ -92,30 +109,28 @@ def _improve_mixed_placement(
     domains: frozenset[str],
     models: Models,
     mixed_places: tuple[Place, ...],
-    mixed_choice: Choice,
+    searched_node_set: Choice,
 ) -> tuple[Place, ...] | None:
     """Place a gang again on more uniform nodes, because `mixed_places` mixes GPU models or RDMA networks.
 
-    Try the sets of nodes that the gang may use, best first, and return the first placement that fits, or None.
-    `mixed_choice` is the set in which `mixed_places` was found, so that set needs no second search.
-    `ask` is each replica's request. `domains` and `models` can restrict the topology domains and GPU models.
+    Try the most uniform sets of nodes that could ever hold the gang, best first. Return None if none has room now, so
+    that the gang waits. `searched_node_set` is the set in which `mixed_places` was found.
     """
     fit_index = fit_index_of(space)
-    for choice in model_choices(space, ask, gang, replicas, domains, models):
-        if choice == mixed_choice:
-            return mixed_places
-        places = _place(fit_index.vectors(ask, choice), gang, replicas, domains)
+    for node_set in model_choices(space, ask, gang, replicas, domains, models):
+        if node_set == searched_node_set:
+            return mixed_places  # The mix is acceptable, and a second search would find the same places.
+        places = _place(fit_index.vectors(ask, node_set), gang, replicas, domains)
         if places is not None:
             return places
     return None
 
 
 def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...]) -> bool:
-    """Return whether the nodes in `places` are alike enough to run one gang, whose replicas each request `ask`.
+    """Return whether the nodes in `places` are alike enough to run one gang.
 
-    They need equal GPUs if the gang uses GPUs, and a common RDMA network if it uses RDMA. A single node always
-    qualifies. Nodes of one *kind* report the same hardware, but their GPUs count as equal only if the runtime
-    has identified them (`is_known`).
+    They need equal GPUs if the gang uses GPUs, and a common RDMA network if it uses RDMA. Nodes that report the same
+    hardware form a *kind*. GPUs of an unknown model may differ even within a kind.
     """
     fit_index = fit_index_of(space)
     groups = fit_index.groups
@@ -123,9 +138,12 @@ def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...
     node_kinds = list({kind_of[space.nodes[place.node].index] for place in places})
     if len(node_kinds) == 1 and groups.is_known[node_kinds[0]]:
         return True
+
     has_equal_gpus = not ask.has_gpus or groups.are_equal(node_kinds)
     if has_equal_gpus and (not ask.rdma or groups.share_network(node_kinds)):
         return True
+
+    # Even unknown hardware is uniform if the whole gang is on one node.
     return all(place.node == places[0].node for place in places)
 
 
@@ -143,33 +161,30 @@ def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int])
 def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:
     """Place replicas that all have the same request, or return None if they do not fit.
 
-    `vectors` says how many replicas fit on each node. Try the gang's topology constraint first. If that fails and the
-    constraint is only a preference, use any nodes.
-
-    A nonempty `domains` names the racks or other topology domains that satisfy the constraint.
+    Try the gang's topology constraint first. If that fails and the constraint is only a preference, use any nodes.
     """
     if vectors.total < replicas:
         return None
     if replicas == 1 and (not domains or gang.topology in (ANY, COMPACT)):
+        # A single replica that may run in any domain simply takes the node with the best score.
         return tuple(vectors.places(vectors.best(), 1))
+
     counts = _place_in_topology(vectors, gang, replicas, domains)
     if counts is None and not gang.topology_required:
         counts = on_fewest_nodes(vectors, None, replicas)  # None allows all nodes.
     if counts is None:
         return None
+
     places: list[Place] = []
-    for index, count in in_rank_order(vectors, counts):
-        places.extend(vectors.places(index, count))
+    for node_index, replica_count in in_rank_order(vectors, counts):
+        places.extend(vectors.places(node_index, replica_count))
     return tuple(places)
 
 
 def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> Counts | None:
-    """Choose nodes that satisfy the gang's topology constraint, such as `same-rack`, or return None.
+    """Return (node index, number of replicas) pairs that satisfy the gang's topology, or None if there is no room.
 
-    A preferred constraint is treated as required here. The caller can then try again without the constraint.
-
-    The result lists (node index, number of replicas). `vectors` says how many replicas fit on each node. A nonempty
-    `domains` names the racks, nodes or other domains to choose from. `ANY` and `COMPACT` ignore it.
+    `ANY` and `COMPACT` (as close together as possible) do not confine a gang to one domain, so they ignore `domains`.
     """
     topology = gang.topology
     if topology == ANY:
@@ -178,13 +193,23 @@ def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: 
         return compact(vectors, replicas)
     if topology == SAME_NODE:
         return one_node(vectors, None, replicas, domains)
-    level = vectors.cluster.topology.level(topology)
-    available = vectors.domain_fit_counts(level)
-    enough = available >= replicas
+    return _place_in_one_domain(vectors, topology, replicas, domains)
+
+
+def _place_in_one_domain(vectors: FitVectors, topology: str, replicas: int, domains: frozenset[str]) -> Counts | None:
+    """Choose nodes within one domain, such as one rack if `topology` is `same-rack`. Return None if none has room.
+
+    Take the tightest fit, which leaves room for larger gangs. Of three racks with room for 3, 5 and 8 replicas, a gang
+    of 4 gets the second.
+    """
+    level = vectors.cluster.topology.level(topology)  # for example, all racks
+    room_by_domain = vectors.domain_fit_counts(level)
+    is_eligible = room_by_domain >= replicas
     if domains:
-        enough &= np.array([name in domains for name in level.names], bool)
-    if not enough.any():
+        is_eligible &= np.array([name in domains for name in level.names], bool)
+    if not is_eligible.any():
         return None
-    # Among the domains with enough room, take the domain with the least.
-    tightest = int(np.where(enough, available, np.iinfo(np.int64).max).argmin())
-    return on_fewest_nodes(vectors, level.members(tightest), replicas)
+
+    never_smallest = np.iinfo(np.int64).max
+    tightest_domain = int(np.where(is_eligible, room_by_domain, never_smallest).argmin())
+    return on_fewest_nodes(vectors, level.members(tightest_domain), replicas)
