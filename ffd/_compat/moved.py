@@ -1364,6 +1364,9 @@ RENAMED: dict[str, dict[str, str]] = {
         "Holders": "Allocations",
     },
     "ffd.core._state.apply": {
+        "Origin": "ffd.core.model:Origin",
+        "REMOVED": "ffd.core.model:REMOVED",
+        "Result": "ffd.core.model:Result",
         "Instant": "TimestampMs",
         "dag_of": "ffd.core._workflow.dag:dag_of",
         "skips_of": "ffd.core._state.apply_numbers:skips_of",

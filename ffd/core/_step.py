@@ -174,58 +174,67 @@ def step(
     work = StepContext(state, now_ms)
     state.keeps_rows = keeps_rows
     state.ready_queue.has_input_backlog = _has_backlog
-    if now_ms < state.now_ms:  # The clock was set back, so no time passes in the state until it has caught up.
-        # The rate limits on searches for work to preempt refill with time, so they would stay exhausted until then.
-        state.ready_queue.front_search_rate.refill()
-        state.ready_queue.check_search_rate.refill()
-    state.now_ms = max(state.now_ms, now_ms)
-    state.tenancy.advance(state.now_ms)
+    _advance_clock(state, now_ms)
 
-    # Handle each input, and all the events that follow from it.
-    for index, message in enumerate(inputs):
-        work.input_index = index
-        # Each input gets its own budget for evaluating expressions.
-        work.meter = Meter()
-        HANDLE[type(message)](work, message)
-        _dispatch_events(work)
-    work.input_index = -1  # What follows belongs to no input.
+    _handle_inputs(work, inputs)
+    _continue_deferred_work(work)
 
-    if state.deferred_work or state.deferred_frees:
-        _continue_deferred_work(work)
-
-    # Schedule the pending tasks.
     if _on_scheduling is not None:
         _on_scheduling()
-    if state.recovering or state.ready_queue.recovery_holds:
-        review_recoveries(work)
-    review_if_due(state)
-    is_done = True
+    _update_recovery_holds(work)
+    review_if_due(state)  # the periodic check for pending gangs that starve or could preempt
+    is_scheduling_done = True
     if _may_schedule:
-        is_done = _schedule(work)
+        is_scheduling_done = _schedule(work)
     _set_schedule_timer(work)
     if _on_scheduling is not None:
         _on_scheduling()
+
     # Start the queue timers of the items that `max_parallel` has let into the queue during this step.
     if state.slot_grants:
         queue_timeouts.mark_queued_items(work)
         _dispatch_events(work)
 
     # Ask for another step if work remains, and collect the changes.
-    if not is_done or state.deferred_work or state.deferred_frees:
+    if not is_scheduling_done or state.deferred_work or state.deferred_frees:
         work.effect(effects.Again())
     note_usage(work)
     rows, listings = state.take_rows() if keeps_rows else state.drop_rows()
     return Decision(work.events, work.effects, work.answers, rows, listings)
 
 
+def _advance_clock(state: State, now_ms: int) -> None:
+    """Move the state's time forward to `now_ms`. If the clock was set back, time stands still until it catches up."""
+    if now_ms < state.now_ms:
+        # The rate limits on searches for work to preempt refill with time, so they would stay exhausted until then.
+        state.ready_queue.front_search_rate.refill()
+        state.ready_queue.check_search_rate.refill()
+    state.now_ms = max(state.now_ms, now_ms)
+    state.tenancy.advance(state.now_ms)
+
+
+def _handle_inputs(work: StepContext, inputs: Sequence[commands.AnyCommand | reports.AnyReport]) -> None:
+    """Handle each input, and all the events that follow from it, before the next input."""
+    for index, message in enumerate(inputs):
+        work.input_index = index
+        work.meter = Meter()  # Each input gets its own budget for evaluating expressions.
+        HANDLE[type(message)](work, message)
+        _dispatch_events(work)
+    work.input_index = -1  # The rest of the step belongs to no input.
+
+
 def _continue_deferred_work(work: StepContext) -> None:
-    """Continue the work that large workflows have postponed. `work.budget` limits the tasks and items per step."""
+    """Continue the work that large workflows have postponed. `work.budget` limits the tasks and items per step.
+
+    One pass is normally enough. But a cache hit can end a task at once, and the next task may then need a cache lookup
+    too. Further passes follow such a chain within this step.
+    """
     state = work.state
     while state.deferred_work or state.deferred_frees:
         completion.resume_deferred_work(work)
         _dispatch_events(work)
         if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
-            break  # the loop repeats only when cache hits lead to further cache lookups
+            break
 
 
 def _dispatch_events(work: StepContext) -> None:
@@ -255,45 +264,84 @@ def _schedule(work: StepContext) -> bool:
     One scheduling cycle is normally enough. Another cycle is needed if a task fails as soon as it is scheduled, because
     that frees its resources again. Once the cycles together have reached the work limit, the next step runs the rest.
 
-    Each scheduling decision is verified before it is applied. An invalid decision indicates a bug. It is discarded, and
-    no further cycle runs in this step, because the scheduler could repeat the same decision forever.
+    Setting `queue.is_dirty` asks for another cycle, in this step or the next.
     """
     state = work.state
-    all_verified = True
+    queue = state.ready_queue
     work_count = 0
-    while all_verified and state.wants_cycle():
+    while state.wants_cycle():
         if work_count >= state.limits.cycle_work_count:
             return False
-        # Mark the queue and the free capacity as seen. A later change to either makes `wants_cycle` true again.
-        state.ready_queue.is_dirty = False
-        state.ready_queue.seen_version = state.capacity.version
-        # `state.now_ms` never decreases, so overdue reservations stay overdue if the clock moves backward.
-        cycle = Cycle(state, state.now_ms)
-        while (proposal := cycle.next()) is not None:
-            if verify(state, proposal):
-                _apply_proposal(work, proposal)
-                if proposal.changes_holds:
-                    update_after(work, proposal)
-            else:
-                cycle.refuse(proposal)
-                all_verified = False
-        _dispatch_events(work)
-        if state.recovering or state.ready_queue.recovery_holds:
-            review_recoveries(work)
-        state.ready_queue.drop_empty()
-        # A resource request (shape) whose `kinds_count` is 0 has no pending items left to use its reservation.
-        if cycle.needs_rerun or any(not shape.kinds_count for shape in state.reservations):
-            state.ready_queue.is_dirty = True  # dropping an unneeded reservation may allow a new one
-        # `preemption_checks` keeps the groups of pending gangs (lanes) that still need a search for work to preempt.
+
+        cycle = _start_cycle(state)
+        all_valid = _apply_valid_proposals(work, cycle)
+        _finish_cycle(work, cycle)
         if not cycle.is_done:
-            state.ready_queue.is_dirty = True  # the next step continues where this cycle stopped
-            state.ready_queue.preemption_checks.update(cycle.postponed_lanes())
+            queue.is_dirty = True  # The next step continues where this cycle stopped.
             return False
-        state.ready_queue.preemption_checks = cycle.postponed_lanes()
+        if not all_valid:
+            queue.is_dirty = True
+            return True  # Stop for this step, or the scheduler could repeat its invalid decision forever.
         work_count += cycle._work_done()
-    if not all_verified or state.ready_queue.preemption_checks:
-        state.ready_queue.is_dirty = True  # the next step handles the remaining items
+
+    if queue.preemption_checks:  # Some searches for work to preempt were postponed.
+        queue.is_dirty = True
     return True
+
+
+def _start_cycle(state: State) -> Cycle:
+    """Begin a scheduling cycle, which is one pass over the queue."""
+    # Mark the queue and the free capacity as seen. A later change to either makes `wants_cycle` true again.
+    state.ready_queue.is_dirty = False
+    state.ready_queue.seen_version = state.capacity.version
+    # `state.now_ms` never decreases, so overdue reservations stay overdue if the clock moves backward.
+    return Cycle(state, state.now_ms)
+
+
+def _apply_valid_proposals(work: StepContext, cycle: Cycle) -> bool:
+    """Verify and carry out each decision (proposal) of a cycle. Return whether all of them were valid.
+
+    An invalid proposal indicates a bug in the scheduler, and is discarded.
+    """
+    all_valid = True
+    while (proposal := cycle.next()) is not None:
+        if verify(work.state, proposal):
+            _apply_proposal(work, proposal)
+            if proposal.changes_holds:  # The gang may use nodes of recovery holds, so plan those holds again.
+                update_after(work, proposal)
+        else:
+            cycle.refuse(proposal)
+            all_valid = False
+    return all_valid
+
+
+def _finish_cycle(work: StepContext, cycle: Cycle) -> None:
+    """Process the events that a cycle caused, and record in the queue what is left for the next cycle."""
+    state = work.state
+    queue = state.ready_queue
+    _dispatch_events(work)
+    _update_recovery_holds(work)
+    queue.drop_empty()
+
+    if cycle.needs_rerun or _has_unneeded_reservation(state):
+        queue.is_dirty = True  # Ask for another cycle, because more gangs may now start or reserve nodes.
+
+    # Remember the groups of pending gangs (lanes) that still need a search for work to preempt.
+    if cycle.is_done:
+        queue.preemption_checks = cycle.postponed_lanes()
+    else:
+        queue.preemption_checks.update(cycle.postponed_lanes())  # Also keep those that the cycle did not reach.
+
+
+def _has_unneeded_reservation(state: State) -> bool:
+    """Return whether nodes are reserved for a resource request (shape) that has no pending items left."""
+    return any(not shape.kinds_count for shape in state.reservations)
+
+
+def _update_recovery_holds(work: StepContext) -> None:
+    """End or replan the recovery holds, if there are any."""
+    if work.state.recovering or work.state.ready_queue.recovery_holds:
+        review_recoveries(work)
 
 
 def _set_schedule_timer(work: StepContext) -> None:
@@ -314,13 +362,15 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     if proposal.reservation is not None:
         _preempt_victims(work, proposal, proposal.reservation)
         return
-    fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
+
+    fulfil(state, proposal.lane, proposal.places)  # Remove the reservation that this gang uses up, if any.
     attempt = proposal.attempt
     places = proposal.places
     is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
-    # Both are the time spent pending: for the record of the longest wait, and for `timeout.queue`, respectively.
+    # The longer a multi-node gang has waited, the more it will cost to preempt.
     waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
-    queued_ms = queue_timeouts.queued_ms(work, attempt)
+    queued_ms = queue_timeouts.queued_ms(work, attempt)  # how much of `timeout.queue` is used up
+
     # After a restore from a backup, skip the numbers that lost attempts may have used.
     if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
         attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)

@@ -4,7 +4,9 @@ This is event sourcing: replaying the event log rebuilds the state. Each event t
 state transitions and updates the indexes. These methods also run during a replay, so they must not make any decisions.
 
 `ffd.core.events` describes each event. Putting a row into one of the `_dirty_*` dictionaries marks it to be written in
-the next commit. `live` is a workflow in memory, and `item.live` is an item's active attempt, or None.
+the next commit. `live` is a workflow in memory, and `item.live` is an item's active attempt, or None. A `vertex`
+is a task in the workflow's graph: `spec` is its definition, `ask` is its resource request, and `held` returns what a
+gang of a given size and GPU models counts against quotas.
 """
 
 from __future__ import annotations
@@ -22,7 +24,15 @@ from ffd.core._quota.tenant_rules import max_run_ms
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW
 from ffd.core._resources import amounts_on
 from ffd.core._role_request import resources_of_rank
-from ffd.core._state import apply_checkpoints, apply_graph, apply_recovery, apply_requeue, apply_restart, apply_retry
+from ffd.core._state import (
+    apply_cache,
+    apply_checkpoints,
+    apply_graph,
+    apply_recovery,
+    apply_requeue,
+    apply_restart,
+    apply_retry,
+)
 from ffd.core._state.apply_numbers import (
     attempts_skipped,
     leave_lost_checkpoints,
@@ -33,20 +43,10 @@ from ffd.core._state.apply_numbers import (
 from ffd.core._state.apply_recovery import set_recovery
 from ffd.core._state.apply_tenants import TenantState
 from ffd.core._state.indexes import ItemLookup
-from ffd.core._workflow.dag import Dag
+from ffd.core._workflow.dag import Dag, Vertex
 from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspension
-from ffd.core.model import (
-    REMOVED,
-    TERMINAL,
-    Approval,
-    Attempt,
-    AttemptId,
-    Origin,
-    Result,
-    Task,
-    Workflow,
-    _is_restart,
-)
+from ffd.core.model import TERMINAL, Approval, Attempt, AttemptId, Item, Task, Workflow, _is_restart
+from ffd.core.spec import Resources
 from ffd.core.spec import Task as TaskSpec
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -57,6 +57,7 @@ ITEM_ENDED: Final = {state: f"ItemEnded.{state}" for state in TERMINAL}  # preco
 TASK_ENDED: Final = {state: f"TaskEnded.{state}" for state in TERMINAL}
 NO_OUTPUTS: Final[dict[str, Any]] = {}  # shared by attempts without outputs; never modified in place
 NO_EXITS: Final[dict[int, int]] = {}  # shared by single-replica attempts, which do not track exit codes by rank
+NOT_QUEUED: Final = -1  # `Item.queued_at_ms` of an item that has left the queue
 
 
 class State(TenantState):
@@ -69,7 +70,7 @@ class State(TenantState):
         APPLY[type(event)](self, event, at_ms)
 
     def _spec_added(self, e: ev.SpecAdded, at_ms: TimestampMs) -> None:
-        """Register a workflow definition by its digest. Reuse its graph and encoding if they are precomputed."""
+        """Register a workflow definition by its digest. Reuse its graph and encoding if the submission has them."""
         prebuilt = self.prebuilt
         self.dags[e.digest] = Dag(e.spec) if prebuilt is None else prebuilt.dag
         self.dag_users.setdefault(e.digest, 0)
@@ -103,12 +104,12 @@ class State(TenantState):
             scheduled_at=e.scheduled_at,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
-        label = f"{e.project}/{e.name}"
-        # Reinsert the name, so that `numbers` stays ordered by last use.
-        self.numbers.pop(label, None)
-        self.numbers[label] = e.number
+        full_name = f"{e.project}/{e.name}"
+        # `numbers` holds each name's last run number. Reinsert the name to keep it ordered by last use.
+        self.numbers.pop(full_name, None)
+        self.numbers[full_name] = e.number
         self._dirty_meta["next_workflow"] = _encode(self.next_workflow)
-        self._dirty_meta[f"number/{label}"] = _encode(e.number)
+        self._dirty_meta[f"number/{full_name}"] = _encode(e.number)
         self._add_workflow(row)
         self._touch(row.id)
 
@@ -132,6 +133,7 @@ class State(TenantState):
         self._transition_workflow(e.workflow, "WorkflowStarted").row.started_at_ms = at_ms
 
     def _workflow_suspended(self, e: ev.WorkflowSuspended, at_ms: TimestampMs) -> None:
+        """Suspend a workflow. `suspensions` lists alternating start and end times, between which queue timers pause."""
         row = self._transition_workflow(e.workflow, "WorkflowSuspended").row
         if e.stops_clocks:
             row.suspensions = (*row.suspensions, at_ms)
@@ -140,7 +142,7 @@ class State(TenantState):
     def _workflow_resumed(self, e: ev.WorkflowResumed, at_ms: TimestampMs) -> None:
         """End a workflow's suspension, and queue its ready items again."""
         live = self._transition_workflow(e.workflow, "WorkflowResumed")
-        # If the start of the suspension is unknown, count the whole run as suspended. That resets the queue timers.
+        # Older releases stored no suspension time. Count the whole run as suspended, which resets the queue timers.
         if e.restarts_clocks:
             live.row.suspensions = (live.row.started_at_ms,)
         end_suspension(live.row, at_ms)
@@ -155,7 +157,7 @@ class State(TenantState):
         live.row.cause = e.cause
         if live.dag.has_bounds:  # Items of aborted tasks stop waiting for their turn under `max_parallel`.
             live.drop_backlogs(filter(live.is_aborted, live.dag.names))
-        if live.row.state != previous_state:
+        if live.row.state != previous_state:  # Cancelling a suspended workflow makes it run again.
             end_suspension(live.row, at_ms)
             self._requeue(live)  # the suspension has ended, so the `finally` tasks can run
 
@@ -168,6 +170,7 @@ class State(TenantState):
             live.row.verdict = e.state  # the state in which the workflow will end
 
     def _workflow_ended(self, e: ev.WorkflowEnded, at_ms: TimestampMs) -> None:
+        """Record a workflow's result and a summary of its tasks, and stop counting it against its tenant's quota."""
         live = self._transition_workflow(e.workflow, f"WorkflowEnded.{e.state}")
         live.row.ended_at_ms = at_ms
         live.row.cause = e.cause
@@ -181,12 +184,13 @@ class State(TenantState):
     def _ttl_changed(self, e: ev.TtlChanged, at_ms: TimestampMs) -> None:
         row = self._touch(e.workflow).row
         row.ttl_ms = e.ttl_ms
-        row.removed_at_ms = 0
+        row.removed_at_ms = 0  # A new retention period cancels an earlier `ffd rm`.
 
     def _removal_requested(self, e: ev.RemovalRequested, at_ms: TimestampMs) -> None:
         self._touch(e.workflow).row.removed_at_ms = at_ms
 
     def _priority_changed(self, e: ev.PriorityChanged, at_ms: TimestampMs) -> None:
+        """Set a workflow's priority, reorder its pending items, and make the scheduler reconsider what to preempt."""
         live = self._touch(e.workflow)
         live.row.priority = e.priority
         self.allocations.gpu_version += 1  # the workflow's attempts may have become preemptible
@@ -231,16 +235,16 @@ class State(TenantState):
         count = e.item_count
         live, task = self._transition_task(e.workflow, e.task, "TaskOpened")
         row = task.row
+        row.opened_at_ms = at_ms
         if task.items:
-            row.opened_at_ms = at_ms
             apply_retry.defer_item_retries(self, live, e.task)
             return
+
         row.foreach = e.foreach
         row.item_count = count
-        row.opened_at_ms = at_ms
-        leave_lost_checkpoints(self, e.workflow, task)
+        leave_lost_checkpoints(self, e.workflow, task)  # After a restore from a backup, use a new checkpoint directory.
         task.make_items(count)
-        task.left = count
+        task.left = count  # the number of unfinished items
         # The waiting task was already counted as one item.
         self._count_live_items(live.row, max(1, count) - 1)
         self._queue(live, e.task, range(count))
@@ -277,43 +281,65 @@ class State(TenantState):
         return found
 
     def _item_admitted(self, e: ev.ItemAdmitted, at_ms: TimestampMs) -> None:
-        """Create an item's next attempt, allocate its resources, and charge them to its tenant."""
-        attempt = e.attempt
-        places = e.places
-        name = attempt.task
-        live, task, item = self._transition_item(attempt, "ItemAdmitted", at_ms)
-        # Attempt numbers jump after a restore from a backup.
-        if attempt.attempt > item.number + 1 and attempt.workflow < self.restored_below:
-            attempts_skipped(self, attempt, task, item)
-        item.number = attempt.attempt
-        item.queued_at_ms = -1  # no longer queued
-        vertex = task.vertex_of(attempt.item)
-        request = self.resources_of(attempt, live) if self.lane_overrides else vertex.ask
-        models = self.models_of(places, request)
-        exited = {} if len(places) > 1 else NO_EXITS  # Only gangs record an exit code per replica.
-        item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
-        item.live.queued_ms = e.queued_ms
+        """Take an item out of the queue, create its next attempt, and allocate the attempt's resources."""
+        attempt_id = e.attempt
+        live, task, item = self._transition_item(attempt_id, "ItemAdmitted", at_ms)
+        # Attempt numbers jump in a workflow that was restored from a backup.
+        if attempt_id.attempt > item.number + 1 and attempt_id.workflow < self.restored_below:
+            attempts_skipped(self, attempt_id, task, item)
+        item.number = attempt_id.attempt
         item.restarted_from = None
+
+        vertex = task.vertex_of(attempt_id.item)
+        request = vertex.ask
+        if self.lane_overrides:  # A dry run is trying out other resource requests.
+            request = self.resources_of(attempt_id, live)
+        attempt = self._new_attempt(e, live, item, request, at_ms)
+        item.live = attempt
+        self.allocations.add(attempt_id, live)
+
+        self._end_queue_wait(e, live, item)
+        self._allocate_resources(live, vertex, attempt, request)
+
+    def _new_attempt(
+        self, e: ev.ItemAdmitted, live: LiveWorkflow, item: Item, request: Resources, at_ms: TimestampMs
+    ) -> Attempt:
+        """Build the attempt for an admitted item. It resumes from the item's last checkpoint, if there is one."""
+        places = e.places
+        models = self.models_of(places, request)  # GPU models
+        exited = {} if len(places) > 1 else NO_EXITS  # Only gangs record an exit code per replica.
+        attempt = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
+        attempt.queued_ms = e.queued_ms
         if item.last_progress is not None and item.last_progress.has_saved:
-            item.live.saves = apply_recovery.NO_SAVES  # Unlike None, this says that the item saves checkpoints.
-        if e.waited_ms > item.longest_wait_ms:
-            item.longest_wait_ms = e.waited_ms
+            attempt.saves = apply_recovery.NO_SAVES  # The program saves checkpoints, but this attempt has none yet.
         # Apply the project's maximum run time. After `ffd restart`, only the remaining time is available.
         if self.tenancy.rules_count:
             limit_ms = max_run_ms(live.tenant)
-            item.live.max_run_ms = min(limit_ms, item.run_left_ms or limit_ms)
-        self.allocations.add(attempt, live)
-        self._require_full_gang(live, name, attempt.item)
+            attempt.max_run_ms = min(limit_ms, item.run_left_ms or limit_ms)
+        return attempt
+
+    def _end_queue_wait(self, e: ev.ItemAdmitted, live: LiveWorkflow, item: Item) -> None:
+        """Clear what applied to an admitted item only while it was pending, and record that its tenant had a turn."""
+        attempt_id = e.attempt
+        item.queued_at_ms = NOT_QUEUED
+        if e.waited_ms > item.longest_wait_ms:
+            item.longest_wait_ms = e.waited_ms  # A gang that waited long is more costly to preempt.
+        self._require_full_gang(live, attempt_id.task, attempt_id.item)  # A retry waits for all replicas again.
         if item.recovery is not None:
-            set_recovery(self, attempt, None)
-        self.ready_queue.record_admission(live.tenant, live.tenant.path if self.is_fair else "")
+            set_recovery(self, attempt_id, None)  # Release the recovery hold.
+        queue_name = live.tenant.path if self.is_fair else ""  # Without fair sharing, all projects share one queue.
+        self.ready_queue.record_admission(live.tenant, queue_name)
+
+    def _allocate_resources(self, live: LiveWorkflow, vertex: Vertex, attempt: Attempt, request: Resources) -> None:
+        """Take an attempt's `request` from the free capacity of its nodes, and charge it to its tenant's quota."""
+        places = attempt.places
         self.capacity.allocate(places, request)
-        self.capacity.mix.observe(request, len(places))
-        if self.lane_overrides:  # A dry run may have changed the request.
-            held = amounts_on(request, len(places), models)
+        self.capacity.mix.observe(request, len(places))  # Update the statistics of typical requests.
+        if self.lane_overrides:  # In a dry run, `request` may differ from the vertex's own.
+            quota_usage = amounts_on(request, len(places), attempt.models)
         else:
-            held = vertex.held(len(places), models)
-        self.tenancy.charge(live.tenant, held)
+            quota_usage = vertex.held(len(places), attempt.models)
+        self.tenancy.charge(live.tenant, quota_usage)
 
     def _attempt_launching(self, e: ev.AttemptLaunching, at_ms: TimestampMs) -> None:
         self._transition_item(e.attempt, "AttemptLaunching", at_ms)
@@ -352,10 +378,14 @@ class State(TenantState):
         _, _, item = self._transition_item(e.attempt, "AttemptRunning", at_ms)
         assert item.live is not None
         item.live.running_at_ms = at_ms
-        item.live.started = ()
+        item.live.started = ()  # All replicas have started, so the list of their ranks is no longer needed.
 
     def _replica_ended(self, e: ev.ReplicaEnded, at_ms: TimestampMs) -> None:
-        """Record the exit code of one replica of a gang. A root cause in the event replaces the attempt's cause."""
+        """Record the exit code of one replica of a gang.
+
+        The event has a `root_cause` if this replica's failure explains the attempt's end better than the known cause.
+        It has only `failed_at_ms` for the gang's first failure, whose cause `AttemptStopping` records.
+        """
         running = self._live_attempt(e.attempt)
         assert running.exited is not NO_EXITS, e.attempt.label()
         running.exited[e.rank] = e.exit_code
@@ -378,72 +408,80 @@ class State(TenantState):
                 break
 
     def _attempt_ended(self, e: ev.AttemptEnded, at_ms: TimestampMs) -> None:
-        """Account for an attempt's time, release its resources, and copy its result to its item.
-
-        The outcome also updates the task's duration estimate and the failure history of the nodes.
-        """
+        """Account for an attempt's time, release its resources, learn from its outcome, and store its result."""
         attempt_id = e.attempt
         found = self.find(attempt_id)
-        # Read when the item entered its current state, before the transition overwrites that time.
-        stopped_at_ms = found[2].since_at_ms if found is not None else 0
-        live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
-        name = attempt_id.task
+        assert found is not None, attempt_id.label()
+        live, task, item = found
+        stopped_at_ms = item.since_at_ms  # Read this before the transition overwrites it.
+        self._transition_item(attempt_id, "AttemptEnded", at_ms)
         attempt = item.live
-        vertex = task.vertex_of(attempt_id.item)
         assert attempt is not None
+        vertex = task.vertex_of(attempt_id.item)
+        spec = vertex.spec
         if e.outputs:
             attempt.outputs = {**attempt.outputs, **e.outputs}
-        places = attempt.places
-        failure = e.cause if e.outcome == "failed" else None
-        times = totals_of(item)
-        item.times = after_attempt(times, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
-        if attempt_id in self.allocations.with_gpus:
-            row = live.row
-            waited_ms = times.last_wait_ms
-            self.usage.charge(row.project, row.by, vertex.spec, attempt, failure, stopped_at_ms, at_ms, waited_ms)
+        self._account_for_time(e, live, spec, item, stopped_at_ms, at_ms)
+
         self.allocations.remove(attempt_id)
-        self.capacity.release(places, vertex.ask)
-        self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))
-        self._release_slot(live, name, attempt_id.item)
-        is_success = e.outcome == "succeeded"
-        # `teaches` is False if the attempt may have resumed from a checkpoint, and so did only part of the work.
-        # Such a run time is still recorded for a task without a run timeout.
-        if is_success and attempt.running_at_ms and (e.teaches or not vertex.spec.timeouts.run_ms):
-            self._record_duration(live, vertex.spec, at_ms - attempt.running_at_ms)
-        # A success matters to the failure history only if there are failures that it could clear.
-        if not is_success or self.failures.nodes:
-            self._dirty_meta.update(self.failures.observe(attempt_id, attempt, e.outcome, e.cause, at_ms))
-        item.ran_ms = 0
-        if attempt.running_at_ms:
-            item.ran_ms = max(at_ms - attempt.running_at_ms, 1)
-        item.cause = e.cause
-        item.run_left_ms = 0
-        if e.cause and _is_restart(e.cause):
-            item.run_left_ms = apply_restart.run_time_left_ms(attempt, at_ms)
-        if e.cause is not None and e.cause.kind == "oom" and vertex.spec.request_fields:
-            item.oom_count += 1
-        item.outputs = attempt.outputs if is_success else None
-        item.warnings = e.warnings
-        item.use = e.use
+        self.capacity.release(attempt.places, vertex.ask)
+        self.tenancy.discharge(live.tenant, vertex.held(len(attempt.places), attempt.models))
+        self._release_slot(live, attempt_id.task, attempt_id.item)  # its `max_parallel` slot
+
+        self._learn_from_outcome(e, live, spec, attempt, at_ms)
+        _copy_result_to_item(e, spec, attempt, item, at_ms)
         item.live = None
         if e.outcome == "failed":
-            self.failed_attempts[attempt_id] = attempt
+            self.failed_attempts[attempt_id] = attempt  # This step's handlers need it to decide about a retry.
+
+    def _account_for_time(
+        self, e: ev.AttemptEnded, live: LiveWorkflow, spec: TaskSpec, item: Item, stopped_at_ms: int, at_ms: TimestampMs
+    ) -> None:
+        """Add an ending attempt's useful and lost time to its item's totals and, if it had GPUs, to `ffd usage`.
+
+        `stopped_at_ms` is when the item last changed state. If ffd stopped the attempt, that is when the stop began.
+        """
+        attempt = item.live
+        assert attempt is not None
+        failure = e.cause if e.outcome == "failed" else None
+        totals = totals_of(item)
+        item.times = after_attempt(totals, spec, attempt, failure, stopped_at_ms, at_ms)
+        if e.attempt in self.allocations.with_gpus:
+            row = live.row
+            self.usage.charge(row.project, row.by, spec, attempt, failure, stopped_at_ms, at_ms, totals.last_wait_ms)
+
+    def _learn_from_outcome(
+        self, e: ev.AttemptEnded, live: LiveWorkflow, spec: TaskSpec, attempt: Attempt, at_ms: TimestampMs
+    ) -> None:
+        """Update the task's duration estimate and the nodes' failure history with an attempt that has ended.
+
+        An attempt that resumed from a checkpoint makes its task look too short. Its run time therefore counts only if
+        the task has no run timeout from which to estimate the duration.
+        """
+        is_success = e.outcome == "succeeded"
+        did_all_work = e.teaches
+        if is_success and attempt.running_at_ms and (did_all_work or not spec.timeouts.run_ms):
+            self._record_duration(live, spec, at_ms - attempt.running_at_ms)
+        # A success matters to the failure history only if there are failures that it could clear.
+        if not is_success or self.failures.nodes:
+            self._dirty_meta.update(self.failures.observe(e.attempt, attempt, e.outcome, e.cause, at_ms))
 
     def _record_duration(self, live: LiveWorkflow, task: TaskSpec, ran_ms: int) -> None:
         """Add a run time to the task's duration estimate.
 
-        The queue order and the backfill reservations depend on the estimate, so a significant change updates them too.
+        All runs with the same project and name (`live.series`) share the estimate. The queue order and the backfill
+        reservations depend on it, so a significant change updates them too.
         """
         update = self.duration_estimates.observe(live.series, task, ran_ms)
-        if update is None:
+        if update is None:  # The run was too short to record.
             return
         slot, estimate = update  # `slot` numbers the row that stores the estimate.
         _sequence, name, sample_count, _mean = estimate
         if self.keeps_rows:
             self._dirty_meta[f"learnt/{slot}"] = _encode(estimate)
-            if task.timeouts.run_ms:
+            if task.timeouts.run_ms:  # The estimate is a fraction of the timeout, so also store the plain run time.
                 self._dirty_meta[f"run-time/{slot}"] = _encode((name, self.duration_estimates.run_times[name]))
-        task_key = name.rpartition("/")[2]
+        task_key = name.rpartition("/")[2]  # the estimate's name without the series
         is_significant = self.duration_estimates.refresh_queue_mean(live.series, task_key)
         if is_significant:
             self._reorder_queue(live, task.name)
@@ -491,11 +529,11 @@ class State(TenantState):
         attempt = e.attempt
         state = e.state
         cause = e.cause
-        if state == "skipped":
+        if state == "skipped":  # A skipped item has no result, even if it ran before.
             apply_checkpoints.discard_result(self, attempt)
         live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
         item.cause = cause
-        item.queued_at_ms = -1  # no longer queued
+        item.queued_at_ms = NOT_QUEUED
         if state == "succeeded":
             item.failure_artifacts = ()
         if item.attention:  # Of the warnings about training, only a NaN still matters once the item has ended.
@@ -506,9 +544,10 @@ class State(TenantState):
             item.origin = e.result.origin
             item.outputs = e.result.outputs
             item.warnings = e.result.warnings
+
         self._count_ended_item(task, state)
         self._release_slot(live, attempt.task, attempt.item)  # an item that ends while queued still holds its slot
-        self._require_full_gang(live, attempt.task, attempt.item)
+        self._require_full_gang(live, attempt.task, attempt.item)  # A retry waits for all replicas again.
         self.ready_queue.mark_dirty()  # the item may have been first in its lane
         if state == "failed" and cause and task.row.cause is None:
             task.row.cause = replace(cause, item=attempt.item, attempt=attempt.attempt)  # keep only the first failure
@@ -519,25 +558,23 @@ class State(TenantState):
         self._live_attempt(e.attempt)
         self.workflows[e.attempt.workflow].tasks[e.attempt.task].items[e.attempt.item].has_inputs = True
 
-    def _result_kept(self, e: ev.ResultKept, at_ms: TimestampMs) -> None:
-        """Add an item's outputs to the result cache, after evicting the results that the event lists."""
-        found = self.find(e.attempt)
-        assert found is not None, e.attempt.label()
-        live, task, item = found
-        attempt = e.attempt
-        self._drop_results(e.dropped)
-        number = attempt.item if task.vertex.spec.is_fanout else -1  # -1 means that there is no item index.
-        origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)
-        result = Result(origin, item.outputs or {}, item.warnings)
-        self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result, e.team, e.project, e.expires_at_ms)
 
-    def _results_dropped(self, e: ev.ResultsDropped, at_ms: TimestampMs) -> None:
-        self._drop_results(e.keys)
+def _copy_result_to_item(e: ev.AttemptEnded, spec: TaskSpec, attempt: Attempt, item: Item, at_ms: TimestampMs) -> None:
+    """Keep on the item what users and the next attempt need to know about an attempt that has ended."""
+    is_success = e.outcome == "succeeded"
+    item.outputs = attempt.outputs if is_success else None
+    item.cause = e.cause
+    item.warnings = e.warnings
+    item.use = e.use
+    item.ran_ms = 0
+    if attempt.running_at_ms:
+        item.ran_ms = max(at_ms - attempt.running_at_ms, 1)  # 0 would mean that it never ran.
 
-    def _drop_results(self, keys: tuple[str, ...]) -> None:
-        for key in keys:
-            self.result_cache.drop(key)
-            self._dirty_meta[f"result/{key}"] = REMOVED
+    item.run_left_ms = 0
+    if e.cause and _is_restart(e.cause):  # `ffd restart` must not reset the project's maximum run time.
+        item.run_left_ms = apply_restart.run_time_left_ms(attempt, at_ms)
+    if e.cause is not None and e.cause.kind == "oom" and spec.request_fields:
+        item.oom_count += 1  # Only a resource request with expressions can read `run.oom_count`.
 
 
 APPLY: dict[type, Callable[[State, Any, int], None]] = {
@@ -591,8 +628,8 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.RequestsComputed: State._requests_computed,
     ev.ItemQueued: State._item_queued,
     ev.ItemEnded: State._item_ended,
-    ev.ResultKept: State._result_kept,
-    ev.ResultsDropped: State._results_dropped,
+    ev.ResultKept: apply_cache.result_kept,
+    ev.ResultsDropped: apply_cache.results_dropped,
     ev.InputsRead: State._inputs_read,
     ev.NodesChanged: State._nodes_changed,
     ev.NodeCordoned: State._node_cordoned,

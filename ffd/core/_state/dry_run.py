@@ -41,8 +41,9 @@ class DryRun:
         """Make each index record its changes for rollback (`trial`), and save the rest of the state for `__exit__`."""
         state = self.state
         queue = state.ready_queue
+        # The scheduler skips its periodic review of pending gangs while the change counters stay the same. A dry run
+        # advances them without a real change, so if no review is needed now, none must be needed afterwards.
         if queue.is_reviewed(state.allocations.version):
-            # A dry run advances the change counters, but is no reason for a review.
             self._stack.callback(self._mark_reviewed)
         for trial in (
             state.allocations.trial(),
@@ -64,22 +65,23 @@ class DryRun:
     def _save_attributes(self) -> None:
         """Freeze the request statistics, and make `__exit__` restore the attributes that no index rolls back."""
         state = self.state
-        capacity = state.capacity
-        mix = state.capacity.mix
-        nodes = state.nodes
-        reservations = dict(state.reservations)
-        capacity.mix = mix.frozen()  # Hypothetical gangs must not change the statistics of typical requests.
-        recovering = dict(state.recovering)
+        saved_capacity = state.capacity
+        saved_mix = state.capacity.mix
+        saved_nodes = state.nodes
+        saved_reservations = dict(state.reservations)
+        saved_recovering = dict(state.recovering)
+        state.capacity.mix = saved_mix.frozen()  # Hypothetical gangs must not count as typical requests.
 
-        def undo() -> None:
-            state.capacity = capacity
-            state.nodes = nodes
-            state.reservations = reservations
-            state.lane_overrides = {}
-            capacity.mix = mix
-            state.recovering = recovering
+        def restore_attributes() -> None:
+            """Put back the cluster, request statistics, reservations and recovery holds from before the dry run."""
+            state.capacity = saved_capacity
+            state.capacity.mix = saved_mix
+            state.nodes = saved_nodes
+            state.reservations = saved_reservations
+            state.recovering = saved_recovering
+            state.lane_overrides = {}  # Forget the hypothetical requests that `move` gave to items.
 
-        self._undo.append(undo)
+        self._undo.append(restore_attributes)
 
     def _mark_reviewed(self) -> None:
         """Tell the scheduler's periodic review (`_scheduler.review`) that nothing has changed since it last ran."""
@@ -93,20 +95,21 @@ class DryRun:
         live, _, item = found
         queue_key = (attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item)
         row_key = (attempt.workflow, attempt.task, attempt.item)
-        saved = {field: getattr(item, field) for field in item.__struct_fields__}
+        saved_fields = {field: getattr(item, field) for field in item.__struct_fields__}
         accepted_fewer_replicas = queue_key in state.ready_queue.small
-        was_dirty = row_key in state._dirty_items
+        had_unsaved_changes = row_key in state._dirty_items
 
-        def undo() -> None:
-            for field, value in saved.items():
+        def undo_admission() -> None:
+            """Make the item pending again, exactly as it was before the hypothetical admission."""
+            for field, value in saved_fields.items():
                 setattr(item, field, value)
             state.allocations.remove(attempt)
-            if accepted_fewer_replicas:
+            if accepted_fewer_replicas:  # The admission withdrew the elastic gang's permission to start small.
                 state.ready_queue.small.add(queue_key)
-            if not was_dirty:
+            if not had_unsaved_changes:  # The admission marked the item's row for the next commit.
                 state._dirty_items.pop(row_key, None)
 
-        self._undo.append(undo)
+        self._undo.append(undo_admission)
         item.times = copy(item.times)  # The admission adds to these totals in place.
         state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)
 
@@ -114,15 +117,18 @@ class DryRun:
         """Requeue pending task instances (items) with the hypothetical definition `task`, e.g. one with fewer GPUs.
 
         `numbers` holds the item indices in ascending order. `is_small` lets an elastic gang start with fewer replicas.
-        Return the sub-queue (lane) that now holds the items. Their reservations are dropped.
+        Return the sub-queue (lane) that now holds the items. Their reservations were made for the real
+        request, so they are dropped.
         """
         state = self.state
         order = live.dag.vertices[task.name].order
+        # An item with a recovery hold owns a lane that no other item shares.
         owner = state.lane_owner(live, task.name, numbers[0]) if numbers else None
         lane = state.lane_for(live, task, is_small, owner, joins=True)
         for number in numbers:
             state.lane_overrides[live.row.id, order, number] = lane
         state._push_to(live, task.name, numbers, lane)
+
         for shape, reservation in list(state.reservations.items()):
             if item_key(reservation.entry) in state.lane_overrides:
                 del state.reservations[shape]
@@ -131,14 +137,17 @@ class DryRun:
     def set_priority(self, live: LiveWorkflow, priority: int) -> None:
         """Change a workflow's priority for the duration of the dry run, and requeue its pending items accordingly."""
         state = self.state
-        saved = live.row.priority
+        saved_priority = live.row.priority
 
-        def undo() -> None:
-            live.row.priority = saved
+        def restore_priority() -> None:
+            live.row.priority = saved_priority
 
-        self._undo.append(undo)
+        self._undo.append(restore_priority)
         live.row.priority = priority
-        state.allocations.track_priority(live)  # The bound only ever falls, so it stays valid after the dry run.
+        # This needs no undo. It can only reduce a lower bound on the priorities of running work, which stays valid.
+        state.allocations.track_priority(live)
+
+        # Items that still wait for a `max_parallel` slot are not in the queue.
         for name, task in live.tasks.items():
             if task.row.state == "open":
                 ready = [n for n, item in enumerate(task.items) if item.state == "ready" and live.holds_slot(name, n)]

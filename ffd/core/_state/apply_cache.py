@@ -1,0 +1,32 @@
+"""Apply the events that add and evict cached results, for `_state.apply`."""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core._state.persistence import PersistentState
+from ffd.core.model import REMOVED, Origin, Result
+
+
+def result_kept(state: PersistentState, e: ev.ResultKept, at_ms: int) -> None:
+    """Add an item's outputs to the result cache, after evicting the results that the event lists."""
+    attempt = e.attempt
+    found = state.find(attempt)
+    assert found is not None, attempt.label()
+    live, task, item = found
+    _evict(state, e.dropped)
+
+    item_index = attempt.item if task.vertex.spec.is_fanout else -1  # Only the items of a fan-out have an index.
+    origin = Origin(attempt.workflow, live.handle, attempt.task, item_index, attempt.attempt, at_ms)
+    result = Result(origin, item.outputs or {}, item.warnings)
+    state._dirty_meta[f"result/{e.key}"] = state.result_cache.keep(e.key, result, e.team, e.project, e.expires_at_ms)
+
+
+def results_dropped(state: PersistentState, e: ev.ResultsDropped, at_ms: int) -> None:
+    _evict(state, e.keys)
+
+
+def _evict(state: PersistentState, keys: tuple[str, ...]) -> None:
+    """Remove results from the cache, and make the next commit delete their rows."""
+    for key in keys:
+        state.result_cache.drop(key)
+        state._dirty_meta[f"result/{key}"] = REMOVED
