@@ -13,13 +13,17 @@ of 4 nodes and a gang that accepts 4 to 8 nodes. The gang of `a` is running on a
 
 This module only selects the victims. `core._step` stops them.
 
-Terms: a gang's *guarantee*, or *claim*, says how firmly nominal quotas cover it (see `_quota.guarantee`). To *reclaim*
-is to preempt a gang with a weaker guarantee. A `Victim` tuple starts with the rule that allows its preemption, which is
-`LENT` for reclaim, and ends with its attempt. A `Solution` is (victims, placement of the pending gang). `runs_count` is
-how often the pending gang has run before.
+Terms:
 
-A gang has one guarantee, from `NONE` to `FULL`, under each ancestor of its tenant. Two gangs are compared under their
-common ancestor. `shape` is a gang's resource request, and a *lane* is one project's queue of similar gangs.
+* A gang's *guarantee*, from `NONE` to `FULL`, says how firmly nominal quotas cover it (see `_quota.guarantee`). It has
+  one under each ancestor of its tenant. Gangs of `lab/a` and `lab/b` are compared by their guarantees under `lab`.
+* A pending gang's *claims* map each ancestor to the guarantee that the gang would have once it had started.
+* To *reclaim* is to preempt a gang with a weaker guarantee. The rule that allows this is called `LENT`.
+* A `Solution` is (victims, placement of the pending gang).
+* A `simulation` is a dry run for one pending gang, in which running attempts can be ended to see whether it would fit.
+* `shape` is a gang's size and resource request (`ask`). A *lane* is one project's queue of similar gangs.
+* `domains` are the racks or zones that the gang must run in. An empty set allows all.
+* `runs_count` is how often the pending gang has run before.
 """
 
 from __future__ import annotations
@@ -60,6 +64,8 @@ from ffd.core._scheduler.victim_rules import (
     FAIR_SHARE,
     LENT,
     RECOVERY,
+    VICTIM_ATTEMPT,
+    VICTIM_RULE,
     Victim,
     best_claims,
     quota_models,
@@ -73,6 +79,7 @@ from ffd.core.spec import Resources
 MAX_FAIR_SHARE_RUNS = 3  # A gang that has been started this many times no longer preempts by fair share.
 _MAX_MODEL_COMBINATIONS = 16  # that are searched separately for a gang with unequal roles
 _MAX_SEARCHES = 4  # per gang and GPU model, if the victims' tenants could reclaim in return (see `_search`)
+_ANY_MODEL = ""  # in place of a GPU model: counts against no quota for a single model
 
 
 def choose_victims(
@@ -83,30 +90,32 @@ def choose_victims(
     block: QuotaBlock | None,
     now_ms: int,
 ) -> Reservation | None:
-    """Choose preemption victims for a gang, and return a reservation with the victims and the gang's placement.
+    """Choose the cheapest victims for the pending gang `candidate`, and return a reservation of the room they free.
 
-    `live` is the gang's workflow. `block` is the quota that blocks the gang, or None if it lacks capacity. A nonempty
-    `domains` restricts the gang to those topology domains, such as racks.
+    `live` is the gang's workflow. `block` is the quota that blocks the gang, or None if it lacks capacity.
 
     Return None if preemption is unnecessary, is not allowed, or would not let the gang start.
     """
     shape = candidate.lane.kind.shape
+    worth_ending = _attempts_worth_ending(state, shape, live.tenant)
+    own_project_only = _is_blocked_within_project(block)
+    keeping_nodes = stopping_to_recover(state)  # These attempts are stopping, but their retries keep the nodes.
+
+    # Quotas can differ between GPU models, so each choice of models has its own victims.
     solutions: list[Solution] = []
-    candidates = _release_candidates(state, shape, live.tenant)
-    is_local = _is_blocked_within_project(block)
-    staying = stopping_to_recover(state)  # These attempts free nothing, because their retries keep the nodes.
     for models in _model_groups(state, shape, live.tenant, domains):
-        with SimulatedEviction(state, shape, live.tenant, domains, models, staying) as simulation:
+        with SimulatedEviction(state, shape, live.tenant, domains, models, keeping_nodes) as simulation:
             if simulation.fits() is not None:
                 return None  # The attempts that are already stopping will free enough resources.
-            victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
+            victims = simulation.entitlement.victims(live.row.priority, worth_ending, now_ms, is_local=own_project_only)
             solution = _search_unguaranteed_first(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])
             if solution is not None:
                 solutions.append(solution)
+
     if not solutions:
         return None
     cheapest = min(solutions, key=cost_of)
-    return _reservation_for(state, candidate, cheapest, staying, now_ms, needs_quota=block is not None)
+    return _reservation_for(state, candidate, cheapest, keeping_nodes, now_ms, needs_quota=block is not None)
 
 
 def _is_blocked_within_project(block: QuotaBlock | None) -> bool:
@@ -114,14 +123,18 @@ def _is_blocked_within_project(block: QuotaBlock | None) -> bool:
 
     A quota for one GPU model does not count, because the gang could switch to another model.
     """
-    return block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
+    if block is None:
+        return False
+    is_shared_with_other_projects = block.is_pool
+    is_for_one_model = block.resource.startswith(MODEL_PREFIX)
+    return not is_shared_with_other_projects and not is_for_one_model
 
 
 def _reservation_for(
     state: State,
     candidate: Candidate,
     solution: Solution,
-    staying: Container[AttemptId],
+    keeping_nodes: Container[AttemptId],
     now_ms: int,
     *,
     needs_quota: bool,
@@ -129,21 +142,23 @@ def _reservation_for(
     """Build the reservation that keeps a solution's placement for the pending gang while its victims stop.
 
     The gang waits for its victims and for the attempts that are already stopping on its nodes, or on any node if it
-    `needs_quota`. It does not wait for the attempts in `staying`, whose retries keep their nodes. The planned start is
-    the end of the longest grace period.
+    `needs_quota`. It does not wait for the attempts in `keeping_nodes`, which pass their nodes to their own retries.
+    The planned start is the end of the longest grace period.
     """
-    chosen, places = solution
-    rule_by_victim = {attempt: rule for rule, _, _, _, attempt in chosen}
+    victims, places = solution
+    rule_by_victim = {victim[VICTIM_ATTEMPT]: victim[VICTIM_RULE] for victim in victims}
     victim_ids = tuple(sorted(rule_by_victim))
+
     stopping = _stopping_attempts(state, places, needs_quota=needs_quota)
-    counts_on = (*victim_ids, *(attempt for attempt in stopping if attempt not in staying))
-    start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
+    awaited = (*victim_ids, *(attempt for attempt in stopping if attempt not in keeping_nodes))
+    start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in awaited)
+
     return Reservation(
         entry=candidate.entry,
         ask=candidate.lane.kind.shape.ask,
         start_at_ms=start_at_ms,
         places=places,
-        counts_on=counts_on,
+        counts_on=awaited,
         made_at_count=state.ready_queue.admitted_count,
         victims=victim_ids,
         lane=candidate.lane,
@@ -154,15 +169,15 @@ def _reservation_for(
 def _search_unguaranteed_first(
     simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int
 ) -> Solution | None:
-    """Return a solution among `victims`, preferring one that stops only borrowers without a guarantee, or None.
+    """Return a solution among `victims`, or None. Prefer to reclaim from gangs that no quota covers at all.
 
-    If some borrowers have a guarantee, search the other borrowers first. Search all `victims` if that finds nothing.
-    The order avoids a second preemption. A victim with a partial guarantee would restart by reclaiming from a gang
-    without a guarantee, so two gangs would lose their work.
+    This avoids a second preemption. A victim with a weak guarantee, such as a GPU gang that only a CPU quota covers,
+    would restart by reclaiming from a gang that has none. Two gangs would then lose their work.
     """
-    borrowers = [victim for victim in victims if victim[0] == LENT]
-    unguaranteed = [victim for victim in borrowers if _guarantee_of(simulation, victim) == NONE]
-    if len(unguaranteed) < len(borrowers):
+    reclaimable = [victim for victim in victims if victim[VICTIM_RULE] == LENT]
+    unguaranteed = [victim for victim in reclaimable if _guarantee_of(simulation, victim) == NONE]
+    has_weakly_guaranteed = len(unguaranteed) < len(reclaimable)
+    if has_weakly_guaranteed:
         solution = _search(simulation, unguaranteed, runs_count=runs_count)
         if solution is not None:
             return solution
@@ -171,10 +186,15 @@ def _search_unguaranteed_first(
 
 def _guarantee_of(simulation: SimulatedEviction, victim: Victim) -> int:
     """Return a victim's guarantee under the ancestor that it has in common with the preempting gang."""
-    _, _, _, _, attempt = victim
-    live, _, _, usage = simulation.allocation_of(attempt)
-    ancestor = common_ancestor(simulation.tenant, live.tenant)
-    return guarantee_below(ancestor, live.tenant, usage)
+    victim_tenant, usage = _tenant_and_usage(simulation, victim[VICTIM_ATTEMPT])
+    ancestor = common_ancestor(simulation.tenant, victim_tenant)
+    return guarantee_below(ancestor, victim_tenant, usage)
+
+
+def _tenant_and_usage(simulation: SimulatedEviction, attempt: AttemptId) -> tuple[Tenant, Amounts]:
+    """Return the tenant that owns a running attempt, and the total resources that the attempt uses."""
+    workflow, _places, _request, usage = simulation.allocation_of(attempt)
+    return workflow.tenant, usage
 
 
 def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int) -> Solution | None:
@@ -190,6 +210,7 @@ def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count:
         solution = VictimSearch(simulation, victims).run()
         if solution is None or _is_acceptable(simulation, solution, runs_count=runs_count):
             return solution
+
         culprit = _first_unsafe_victim(simulation, solution)
         if culprit is None:
             return None
@@ -199,12 +220,12 @@ def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count:
 
 def _without_large_victims(simulation: SimulatedEviction, victims: list[Victim], culprit: AttemptId) -> list[Victim]:
     """Return `victims` without the attempts that have the same tenant as `culprit` and at least as many GPUs."""
-    culprit_workflow, _, _, culprit_usage = simulation.allocation_of(culprit)
+    culprit_tenant, culprit_usage = _tenant_and_usage(simulation, culprit)
     remaining: list[Victim] = []
     for victim in victims:
-        _, _, _, _, attempt = victim
-        workflow, _, _, usage = simulation.allocation_of(attempt)
-        if workflow.tenant is not culprit_workflow.tenant or usage.get("gpus", 0) < culprit_usage.get("gpus", 0):
+        tenant, usage = _tenant_and_usage(simulation, victim[VICTIM_ATTEMPT])
+        is_too_large = tenant is culprit_tenant and usage.get("gpus", 0) >= culprit_usage.get("gpus", 0)
+        if not is_too_large:
             remaining.append(victim)
     return remaining
 
@@ -221,8 +242,10 @@ def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> A
     models = state.models_of(places, ask)
     if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
         return None
+
     with simulation.trial():
-        for _, _, _, _, attempt in victims:
+        for victim in victims:
+            attempt = victim[VICTIM_ATTEMPT]
             simulation.end(attempt)
             if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
                 return attempt
@@ -238,7 +261,8 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     models = quota_models(state, shape, tenant)
     if not models:
         return [None]
-    if type(shape.ask) is RoleRequest:
+    has_unequal_roles = type(shape.ask) is RoleRequest
+    if has_unequal_roles:
         return _model_groups_for_roles(state, shape, domains, models)
     return _model_groups_for_equal_replicas(state, shape, tenant, domains, models)
 
@@ -248,15 +272,18 @@ def _model_groups_for_roles(
 ) -> list[Models]:
     """List the GPU models of each victim search, for a gang whose roles have different requests.
 
-    There is one search for each way to give every role one model, up to a limit. If a role may mix models, a last
-    search covers all `models`.
+    There is one search for each way to give every role one model, such as "8 H100 for the trainers and 2 A100 for the
+    evaluators". If a role may mix models, a last search covers all `models`.
     """
-    scopes = Scopes(state.capacity, shape.ask, shape.gang, domains, None, ANY_MIXING, is_future=True)
-    assignments, may_role_mix_models = scopes.model_limits()
-    combinations: list[Models] = list(assignments[:_MAX_MODEL_COMBINATIONS])
+    # `is_future` includes the busy nodes, which preemption could free.
+    role_options = Scopes(
+        state.capacity, shape.ask, shape.gang, domains, models=None, mixing=ANY_MIXING, is_future=True
+    )
+    one_model_per_role, may_role_mix_models = role_options.model_limits()
+    searches: list[Models] = list(one_model_per_role[:_MAX_MODEL_COMBINATIONS])
     if may_role_mix_models:
-        combinations.append(models)
-    return combinations
+        searches.append(models)
+    return searches
 
 
 def _model_groups_for_equal_replicas(
@@ -267,77 +294,84 @@ def _model_groups_for_equal_replicas(
     There is one search for each of the `models` that the gang could use, given the nodes and its tenant's limits. If
     the gang may mix models, a last search covers all `models`.
     """
-    size = shape.sizes()[-1]  # the fewest replicas that the gang accepts
-    groups = fit_index_of(state.capacity).groups
-    gpus = amounts(shape.ask, size)["gpus"]
+    min_replicas = shape.sizes()[-1]
+    node_groups = fit_index_of(state.capacity).groups
+    gpus = amounts(shape.ask, min_replicas)["gpus"]
     within_limits = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
+
     if shape.gang.roles and is_placed_by_role(state.capacity, shape.ask, shape.gang, domains, within_limits):
+        # No one type of GPU can hold the whole gang, so its roles may run on different models.
         return [*((model,) for model in within_limits), models]
-    # Each choice is a set of nodes on which the whole gang could run.
-    choices = model_choices(state.capacity, shape.ask, shape.gang, size, domains, within_limits)
-    models_by_choice = [groups.models_in(choice) for choice in choices]
-    # Skip the models that are in no choice, for example because they have too few GPUs.
-    separate: list[Models] = [(model,) for model in models if any(model in each for each in models_by_choice)]
-    may_mix_models = size > 1 and any(len(each) > 1 for each in models_by_choice)
+
+    # Find the sets of nodes that could hold the whole gang. A model that is in none of them needs no search.
+    node_sets = model_choices(state.capacity, shape.ask, shape.gang, min_replicas, domains, within_limits)
+    model_sets = [node_groups.models_in(nodes) for nodes in node_sets]
+    searches: list[Models] = [(model,) for model in models if any(model in model_set for model_set in model_sets)]
+    may_mix_models = min_replicas > 1 and any(len(model_set) > 1 for model_set in model_sets)
     if may_mix_models:
-        return [*separate, models]
-    return separate
+        searches.append(models)
+    return searches
 
 
 def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_count: int) -> bool:
-    """Check that the preemption stays within the limit on victims and cannot start a loop (invariant L7).
+    """Check that a solution has victims, but not too many, and cannot start a preemption loop (invariant L7)."""
+    victims, _ = solution
+    if not victims:
+        return False
 
-    `runs_count` is how often the preempting gang has run before. These rules prevent loops:
+    max_victims = simulation.state.policy.victims_count  # Quota reclaim is exempt from this limit.
+    non_reclaim_count = sum(victim[VICTIM_RULE] != LENT for victim in victims)
+    if non_reclaim_count > max_victims:
+        return False
+    if runs_count >= MAX_FAIR_SHARE_RUNS and any(victim[VICTIM_RULE] == FAIR_SHARE for victim in victims):
+        return False  # Otherwise gangs could keep stopping each other as their tenants' shares change.
+    return not _could_be_preempted_in_turn(simulation, solution, runs_count=runs_count)
 
-    * No pending gang may be entitled to reclaim from the gang once it has started.
-    * No victim may be able to preempt in return (see `_could_victim_preempt_back`).
-    * The gang stops preempting by fair share after `MAX_FAIR_SHARE_RUNS` runs.
-    """
+
+def _could_be_preempted_in_turn(simulation: SimulatedEviction, solution: Solution, *, runs_count: int) -> bool:
+    """Simulate a solution, and return whether a pending gang or a victim could then preempt the gang that started."""
     state = simulation.state
     tenant = simulation.tenant
     ask = simulation.shape.ask
     victims, places = solution
-    limited_count = sum(victim[0] != LENT for victim in victims)  # The limit does not apply to quota reclaim.
-    if not victims or limited_count > state.policy.victims_count:
-        return False
-    if runs_count >= MAX_FAIR_SHARE_RUNS and any(victim[0] == FAIR_SHARE for victim in victims):
-        return False
     models = state.models_of(places, ask)
+
     with simulation.trial():
-        for _, _, _, _, attempt in victims:
-            simulation.end(attempt)
+        for victim in victims:
+            simulation.end(victim[VICTIM_ATTEMPT])
         if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
-            return False
+            return True
+
         usage = amounts_on(ask, len(places), models)
         preemptor_claims = claims_of(tenant, usage)
         state.tenancy.charge(tenant, usage)  # Simulate the gang's start.
         for victim in victims:
             if _could_victim_preempt_back(simulation, victim, preemptor_claims, runs_count=runs_count):
-                return False
-        return True
+                return True
+        return False
 
 
 def _could_victim_preempt_back(
     simulation: SimulatedEviction, victim: Victim, preemptor_claims: Claims, *, runs_count: int
 ) -> bool:
-    """Return whether a victim, once queued again, would have a stronger guarantee than the gang that preempted it.
+    """Return whether a victim, once queued again, could start a loop by having a stronger claim than its preemptor.
 
-    Such a victim could reclaim from the gang, or from a third gang that then preempts it. This risk is accepted, and
-    the result is False, if a gang that has never run preempts by priority or by reclaim.
-
-    In `simulation`, the victims must have ended and the gang must have started.
+    In `simulation`, the victims must have ended and the preemptor must have started.
     """
-    rule, _, _, _, attempt = victim
-    could_loop = rule in (FAIR_SHARE, RECOVERY) or runs_count > 0
-    if not could_loop:
-        return False
-    workflow, _, _, usage = simulation.allocation_of(attempt)
-    victim_claims = claims_of(workflow.tenant, usage)
+    rule = victim[VICTIM_RULE]
+    is_reclaim_or_priority = rule not in (FAIR_SHARE, RECOVERY)
+    if is_reclaim_or_priority and runs_count == 0:
+        return False  # A gang has only one first run, so this preemption cannot repeat.
+
+    victim_tenant, usage = _tenant_and_usage(simulation, victim[VICTIM_ATTEMPT])
+    victim_claims = claims_of(victim_tenant, usage)
     if rule == LENT:
-        ancestors = [common_ancestor(simulation.tenant, workflow.tenant)]
-    else:
-        ancestors = list(victim_claims)
-    return any(victim_claims.get(ancestor, NONE) > preemptor_claims.get(ancestor, NONE) for ancestor in ancestors)
+        # A tenant may take back its quota unless the victim could reclaim it straight away.
+        common = common_ancestor(simulation.tenant, victim_tenant)
+        return victim_claims.get(common, NONE) > preemptor_claims.get(common, NONE)
+
+    # The other rules must also avoid a detour: the victim reclaims from a third gang, which then stops the preemptor.
+    return any(claim > preemptor_claims.get(ancestor, NONE) for ancestor, claim in victim_claims.items())
 
 
 def _stopping_attempts(state: State, places: tuple[Place, ...], *, needs_quota: bool) -> Iterator[AttemptId]:
@@ -345,26 +379,39 @@ def _stopping_attempts(state: State, places: tuple[Place, ...], *, needs_quota: 
 
     If the gang is waiting for quota, yield all stopping attempts. Otherwise yield only those on the nodes in `places`.
     """
-    nodes = {place.node for place in places}  # membership tests only
+    needed_nodes = {place.node for place in places}  # membership tests only
     for attempt in state.allocations.stopping:
-        if needs_quota or any(place.node in nodes for place in allocation_of(state, attempt)[0]):
+        if needs_quota:
+            yield attempt
+            continue
+        its_places, _request = allocation_of(state, attempt)
+        if any(place.node in needed_nodes for place in its_places):
             yield attempt
 
 
-def _release_candidates(state: State, shape: Shape, tenant: Tenant) -> ReleaseCandidates:
+def _attempts_worth_ending(state: State, shape: Shape, tenant: Tenant) -> ReleaseCandidates:
     """Return a filter for the running attempts whose end could help a pending gang start.
 
-    Every attempt qualifies if the gang is short of a quota for a resource other than GPUs.
+    For a GPU gang, the filter normally skips most attempts without GPUs. If the gang lacks quota for another resource,
+    such as CPUs, any attempt could free that quota.
     """
+    return ReleaseCandidates(state, shape.ask, is_any=_lacks_non_gpu_quota(tenant, shape.asked))
+
+
+def _lacks_non_gpu_quota(tenant: Tenant, requested: Amounts) -> bool:
+    """Return whether a request would take `tenant` or an ancestor over its limit for a resource other than GPUs."""
     for level in tenant.chain():
         for resource, quota in level.row.quotas.items():
-            if resource not in shape.asked or resource.startswith("gpus") or quota.bound is None:
+            if resource not in requested or resource.startswith("gpus"):
                 continue
-            # `reserve` is idle quota that is not lent out. `bound` is the nominal quota plus the borrowing limit.
-            needed = level.usage.get(resource, 0) + level.reserve.get(resource, 0) + shape.asked[resource]
-            if needed > quota.bound:
-                return ReleaseCandidates(state, shape.ask, is_any=True)
-    return ReleaseCandidates(state, shape.ask, is_any=False)
+            limit_with_borrowing = quota.bound
+            if limit_with_borrowing is None:
+                continue
+            used = level.usage.get(resource, 0)
+            idle_but_not_lendable = level.reserve.get(resource, 0)
+            if used + idle_but_not_lendable + requested[resource] > limit_with_borrowing:
+                return True
+    return False
 
 
 # ------------------------------------------------------------------------------------------------------ When to preempt
@@ -385,15 +432,24 @@ def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
 
 def may_preempt_other_projects(state: State, shape: Shape, tenant: Tenant) -> bool:
     """Check cheaply whether a gang may be entitled to preempt by reclaim or by fair share."""
-    allocations = state.allocations
-    if state.policy.fair_share_preemption and any(path != tenant.path for path in allocations.tenants()):
+    # Fair share needs only some other project with running work.
+    if state.policy.fair_share_preemption and any(path != tenant.path for path in state.allocations.tenants()):
         return True
-    if not tenant.has_quota:
+
+    # Reclaim needs a quota that covers the gang, and running work with a weaker guarantee.
+    if not tenant.has_quota or not _may_find_weaker_guarantee(state, shape, tenant):
         return False
-    is_lent = any(_has_borrower(state, ancestor) for ancestor in tenant.chain()[1:])
-    # Even if nobody borrows, tasks without GPUs may hold CPUs or memory that the gang could reclaim.
-    may_have_victims = is_lent or not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)
-    return may_have_victims and bool(best_claims(state, shape, tenant))
+    return bool(best_claims(state, shape, tenant))  # There are no claims if no quota covers the gang.
+
+
+def _may_find_weaker_guarantee(state: State, shape: Shape, tenant: Tenant) -> bool:
+    """Check cheaply whether there may be running work from which a pending gang of `tenant` could reclaim."""
+    ancestors = tenant.chain()[1:]
+    if any(_has_borrower(state, ancestor) for ancestor in ancestors):
+        return True
+    # Even if nobody borrows, work with a weaker guarantee may hold CPUs or memory. That matters only to a gang that
+    # is waiting for those resources.
+    return not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)
 
 
 def _has_borrower(state: State, parent: Tenant) -> bool:
@@ -402,6 +458,7 @@ def _has_borrower(state: State, parent: Tenant) -> bool:
         return True  # Work submitted to `parent` itself is outside all of its children's quotas.
     if not parent.lent:
         return False  # No child uses more than its nominal quota.
+
     _clear_outdated_borrower_cache(state)
     queue = state.ready_queue
     if parent not in queue.borrowers:
@@ -438,9 +495,14 @@ def _has_borrowing_child(state: State, parent: Tenant) -> bool:
 
 
 def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
-    """Return whether tasks without GPUs may hold other resources that a GPU gang needs. Cache the result in `shape`."""
-    if len(state.allocations) == len(state.allocations.with_gpus):
+    """Return whether tasks without GPUs may hold the CPUs, memory or other resources that a GPU gang needs.
+
+    The result is cached in `shape` until the allocations or the capacity change.
+    """
+    all_attempts_have_gpus = len(state.allocations) == len(state.allocations.with_gpus)
+    if all_attempts_have_gpus:
         return False
+
     versions = state.allocations.version, state.capacity.version
     if shape.bottleneck_at != versions:
         shape.has_bottleneck = has_non_gpu_bottleneck(state.capacity, shape.ask)
@@ -457,6 +519,7 @@ def lends(level: Tenant, asked: Amounts) -> bool:
     if parent is None:
         return False
     for resource in level.row.quotas:
+        # A request for GPUs may also use the quota of any single model, such as `gpus/h100`.
         is_requested = resource in asked or ("gpus" in asked and resource.startswith("gpus"))
         if is_requested and parent.lent.get(resource):
             return True
@@ -464,19 +527,23 @@ def lends(level: Tenant, asked: Amounts) -> bool:
 
 
 def patience_deadline_ms(state: State, lane: Lane, entry: Entry, now_ms: int) -> int:
-    """Return the end of a gang's `patience_ms`. A gang that is expected to start by then does not preempt.
+    """Return until when the pending gang `entry` is willing to wait for resources instead of preempting.
 
-    The period counts from when the gang was queued or became entitled to preempt, whichever is later. It is not renewed
-    when the expected start slips. A recovering gang does not wait, because its other nodes would be idle meanwhile.
+    It waits for `patience_ms`, from when it was queued or became entitled to preempt, whichever is later. With 5
+    minutes of patience, a gang that was queued at 10:00 and entitled at 10:02 waits if it expects to start by 10:07.
     """
     is_recovering = lane.kind.shape.owner is not None
     if is_recovering:
-        return now_ms
-    live = state.workflows[entry[ENTRY_WORKFLOW]]
-    queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
-    entitled_ms = now_ms if lane.entitled_at_ms == NEVER else lane.entitled_at_ms
-    since_ms = max(queued_ms or 0, entitled_ms)
-    return min(now_ms, since_ms) + state.policy.patience_ms
+        return now_ms  # The nodes that it has kept since its failure would be idle while it waited.
+
+    workflow = state.workflows[entry[ENTRY_WORKFLOW]]
+    task_name = workflow.dag.names[entry[ENTRY_TASK]]
+    queued_at_ms = workflow.waits_since_ms(task_name, entry[ENTRY_ITEM]) or 0
+    entitled_at_ms = lane.entitled_at_ms
+    if entitled_at_ms == NEVER:  # not recorded yet
+        entitled_at_ms = now_ms
+    waiting_since_ms = min(max(queued_at_ms, entitled_at_ms), now_ms)  # never in the future
+    return waiting_since_ms + state.policy.patience_ms
 
 
 def defer_preemption_until_ms(
@@ -488,20 +555,20 @@ def defer_preemption_until_ms(
     now_ms: int,
     deadline_ms: int | None = None,
 ) -> int:
-    """Decide whether a gang with no expected start time should wait for running attempts instead of preempting.
+    """Return until when a gang should put off preempting, or 0 if it has no reason to wait.
 
-    The gang should wait if the attempts expected to end by the deadline would free enough quota and capacity. In that
-    case, return the time at which the first of them should end. Otherwise return 0. The default deadline is
-    `patience_ms` from now.
+    Waiting pays if the attempts expected to end by the deadline would free enough quota and capacity. The result is
+    then the first of their end times, at which the caller should decide again.
 
-    A nonempty `domains` restricts the gang to those topology domains, such as racks. `block` is not used.
+    The default deadline is `patience_ms` from now. `block` is unused, and remains for backward compatibility.
     """
-    candidates = _release_candidates(state, shape, tenant)
+    candidates = _attempts_worth_ending(state, shape, tenant)
     if deadline_ms is None:
         deadline_ms = now_ms + state.policy.patience_ms
     end_times = _expected_ends(state, candidates, now_ms, deadline_ms)
     if not end_times:
         return 0
+
     with SimulatedEviction(state, shape, tenant, domains) as simulation:
         if simulation.fits_without(end_times) is None:
             return 0
@@ -514,7 +581,8 @@ def _expected_ends(state: State, candidates: ReleaseCandidates, now_ms: int, dea
     ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
     end_times: dict[AttemptId, int] = {}
     for at_ms, _, attempt in takewhile(lambda end: end[0] <= deadline_ms, ends):
-        if attempt in allocations and attempt not in allocations.stopping and candidates.includes(attempt):
+        is_running = attempt in allocations and attempt not in allocations.stopping
+        if is_running and candidates.includes(attempt):
             end_times.setdefault(attempt, at_ms)
     return end_times
 
@@ -562,11 +630,12 @@ def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
     more only if the extra usage would not entitle another tenant's pending gang to preempt it in turn.
     """
     larger_sizes = range(promised + 1, shape.gang.replicas + 1)
-    models = quota_models(state, shape, tenant) or ("",)  # "" stands for any GPU model.
+    models = quota_models(state, shape, tenant) or (_ANY_MODEL,)
 
     def is_unsafe(size: int) -> bool:
         return not all(is_safe_from_reclaim(state, tenant, shape.ask, size, (model,)) for model in models)
 
+    # All safe sizes come before all unsafe ones, so a binary search finds the first unsafe size.
     safe_sizes_count = bisect_left(larger_sizes, True, key=is_unsafe)
     return promised + safe_sizes_count
 
@@ -576,12 +645,16 @@ def is_safe_from_reclaim(
 ) -> bool:
     """Return whether a tenant could start these replicas without any pending gang being entitled to reclaim from them.
 
-    `ask` is the resource request of the replicas, and `models` holds their GPU models, as in `amounts_on`.
+    Look for such a rival at each level of the tenant tree. For `lab/a`, look in its own sub-projects, then in the other
+    projects of `lab`, and then outside `lab`.
+
+    `ask` is the replicas' resource request. `models` has each replica's GPU model, or one model for all of them.
     """
     if not state.tenancy.has_quotas:
         return True
+
     claims = claims_of(tenant, amounts_on(ask, replicas, models))
-    own_side = tenant
+    own_side = tenant  # the subtree that the walk has come up from
     for ancestor in tenant.chain():
         guarantee = claims.get(ancestor, NONE)
         if guarantee < FULL and _has_stronger_rival(state, ancestor, own_side, ask, guarantee):
@@ -593,14 +666,15 @@ def is_safe_from_reclaim(
 def _has_stronger_rival(state: State, ancestor: Tenant, own_side: Tenant, ask: Resources, guarantee: int) -> bool:
     """Return whether a pending gang under another child of `ancestor` could reclaim from a gang under `own_side`.
 
-    `own_side` is the child to leave out. Its gang has the resource request `ask`, and `guarantee` under `ancestor`.
+    The gang at risk has the resource request `ask`, and `guarantee` under `ancestor`.
     """
-    for branch in state.ready_queue.branches.get(ancestor.path, {}).values():
-        request = branch.kind.shape.ask
-        if request.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, request):
-            continue  # Stopping a gang without GPUs would not help these gangs.
-        for rival in branch.children.values():
-            if rival.tenant is not own_side and _has_stronger_claim(state, rival, ancestor, guarantee):
+    # The queue groups the pending gangs below a tenant by their request, and then by child tenant.
+    for similar_gangs in state.ready_queue.branches.get(ancestor.path, {}).values():
+        rival_ask = similar_gangs.kind.shape.ask
+        if rival_ask.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, rival_ask):
+            continue  # These rivals lack only GPUs, and the gang at risk has none.
+        for rivals in similar_gangs.children.values():
+            if rivals.tenant is not own_side and _has_stronger_claim(state, rivals, ancestor, guarantee):
                 return True
     return False
 
@@ -612,9 +686,10 @@ def _has_stronger_claim(state: State, branch: Branch, ancestor: Tenant, guarante
     counts at its minimum size, which it will eventually accept.
     """
     shape = branch.kind.shape
-    lane = branch.lane
+    lane = branch.lane  # the tenant's own pending gangs, without those of its descendants
     if lane is not None and branch.tenant.has_quota:
-        claims = best_claims(state, shape, branch.tenant, shape.gang.min_replicas or shape.gang.replicas)
+        min_replicas = shape.gang.min_replicas or shape.gang.replicas
+        claims = best_claims(state, shape, branch.tenant, min_replicas)
         # A lane has no head if all of its entries are outdated, for example after a cancellation.
         if claims.get(ancestor, NONE) > guarantee and lane.head(state, None) is not None:
             return True

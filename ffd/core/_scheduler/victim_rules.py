@@ -12,8 +12,12 @@ There are four rules. Victims under an earlier rule are preferred.
 No rule applies to an attempt that has run for less than `min_runtime_ms`, or to the tasks with `preemptible: false`
 that fit in their project's nominal quota.
 
-A pending gang's *claims* are the guarantees that it would have once it had started. There is one for each ancestor of
-its project, which applies against the other work below that ancestor.
+A gang's *guarantee*, from `NONE` to `FULL`, says how firmly nominal quotas cover it. It has one under each ancestor of
+its project. Gangs of `lab/a` and `lab/b` are compared by their guarantees under `lab`, their common ancestor. A pending
+gang's *claims* map each ancestor to the guarantee that it would have once it had started.
+
+`shape` is a gang's size and resource request. An `AllocationEntry` is a running attempt's (admission sequence number,
+ID, workflow).
 """
 
 from __future__ import annotations
@@ -50,6 +54,10 @@ RULE_NAMES: Final = {
 _RECOVERY_SIZE_RATIO: Final = 4
 # (rule, cost, priority, admission sequence, attempt). The smallest tuple is preempted first.
 Victim = tuple[int, int, int, int, AttemptId]
+VICTIM_RULE: Final = 0
+VICTIM_COST: Final = 1
+VICTIM_PRIORITY: Final = 2
+VICTIM_ATTEMPT: Final = 4
 
 
 class Entitlement:
@@ -64,14 +72,15 @@ class Entitlement:
         self._state = state
         self._tenant = tenant
         self._asked = shape.asked
-        usages = possible_usages(state.tenancy, shape.ask, shape.sizes()[-1], models or ())  # at its smallest size
-        by_model = [claims_of(tenant, usage) for usage in usages]
-        # The GPU model is not chosen yet, so use the weakest guarantee among the possible models.
-        self._claims = {level: min(claims.get(level, NONE) for claims in by_model) for level in by_model[0]}
+        self._claims = _weakest_claims(state, shape, tenant, models)
         self._ancestors: dict[Tenant, Tenant] = {}  # project -> common ancestor with the pending gang's project
-        mode = _recovery_mode(state, shape)
-        self._needs_full_guarantee = mode == "quota"
-        self._may_use_recovery_rule = mode == "all" or (mode == "quota" and FULL in self._claims.values())
+
+        # In the mode "quota", only a gang that nominal quota fully covers may preempt to replace a failed node.
+        self._recovery_mode = _recovery_mode(state, shape)
+        if self._recovery_mode == "quota":
+            self._may_use_recovery_rule = FULL in self._claims.values()
+        else:
+            self._may_use_recovery_rule = self._recovery_mode == "all"
 
     def rule_against(self, project: Tenant, usage: Amounts) -> int | None:
         """Return the rule under which a running gang of `project` may be preempted, or None. Priority is ignored.
@@ -79,17 +88,20 @@ class Entitlement:
         `usage` holds the resources that the running gang uses.
         """
         ancestor = self._common_ancestor(project)
-        guarantee = guarantee_below(ancestor, project, usage)
-        if guarantee < self._claims.get(ancestor, NONE):
+        victim_guarantee = guarantee_below(ancestor, project, usage)
+        own_claim = self._claims.get(ancestor, NONE)
+        if victim_guarantee < own_claim:
             return LENT
-        if self._state.policy.fair_share_preemption and not guarantee and self._evens_shares(ancestor, project, usage):
+
+        may_use_fair_share = self._state.policy.fair_share_preemption and victim_guarantee == NONE
+        if may_use_fair_share and self._evens_shares(ancestor, project, usage):
             return FAIR_SHARE
-        # A recovering gang may replace a much smaller one. With `recovery_preemption = "quota"`, it needs a full
-        # guarantee to do so outside its own project.
-        if self._may_use_recovery_rule and usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]:
-            claim = self._claims.get(ancestor, NONE)
-            is_entitled = claim == FULL or ancestor is self._tenant or not self._needs_full_guarantee
-            if is_entitled and guarantee <= claim:
+
+        if self._may_use_recovery_rule and victim_guarantee <= own_claim:
+            is_much_smaller = usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]
+            is_outside_own_project = ancestor is not self._tenant
+            needs_full_claim = self._recovery_mode == "quota" and is_outside_own_project
+            if is_much_smaller and (own_claim == FULL or not needs_full_claim):
                 return RECOVERY
         return None
 
@@ -104,21 +116,22 @@ class Entitlement:
     def _evens_shares(self, ancestor: Tenant, project: Tenant, usage: Amounts) -> bool:
         """Return whether preempting a gang of `project` that uses `usage` would make two tenants' shares more even.
 
-        The two tenants are the children of `ancestor` that contain the pending gang and the victim. After the
-        preemption, the victim's tenant must still have at least the share of the other tenant. The victim can then
-        never preempt the gang in return.
+        The two tenants are the children of `ancestor` that contain the pending gang and the victim. Shares of 10% and
+        70% may become 40% and 40%. They may not become 50% and 30%, or the victim might preempt in return.
         """
         if ancestor is project or ancestor is self._tenant:
-            return False
+            return False  # One project contains the other, and only siblings compete for shares.
+
         tenancy = self._state.tenancy
         own_side = _child_of(ancestor, self._tenant)
         victim_side = _child_of(ancestor, project)
-        # The last argument adds (1) or subtracts (-1) the given amounts before the share is computed.
-        own_share_after = share_with_billionths(tenancy, own_side, self._asked, 1)
-        victim_share_after = share_with_billionths(tenancy, victim_side, usage, -1)
+        own_share_after = share_with_billionths(tenancy, own_side, change=self._asked, sign=1)
+        victim_share_after = share_with_billionths(tenancy, victim_side, change=usage, sign=-1)
         if own_share_after > victim_share_after:
             return False
-        victim_share_now = share_with_billionths(tenancy, victim_side, {}, 1)
+
+        # A share counts only the most used resource, so the victim's might not drop. A tie is then not enough.
+        victim_share_now = share_with_billionths(tenancy, victim_side, change={}, sign=1)
         return own_share_after < victim_share_now
 
     def victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int, *, is_local: bool) -> list[Victim]:
@@ -134,10 +147,12 @@ class Entitlement:
             victims += self._recovery_victims(priority, candidates, victims, now_ms)
         if is_local:
             return victims
+
         for path in state.allocations.tenants():
             project = state.tenancy.tenant(path)
             if project is not self._tenant and self._may_have_victims(project, candidates):
-                victims += _unprotected_victims(state, self._with_rules(project, candidates.for_tenant(path)), now_ms)
+                preemptible = self._pair_with_rules(project, candidates.for_tenant(path))
+                victims += _unprotected_victims(state, preemptible, now_ms)
         return victims
 
     def _lower_priority_victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int) -> list[Victim]:
@@ -158,16 +173,19 @@ class Entitlement:
         return _unprotected_victims(state, lower, now_ms)
 
     def _recovery_victims(
-        self, priority: int, candidates: ReleaseCandidates, known: list[Victim], now_ms: int
+        self, priority: int, candidates: ReleaseCandidates, already_listed: list[Victim], now_ms: int
     ) -> list[Victim]:
-        """List a recovering gang's victims in its own project that have at most `priority` and are not in `known`."""
-        known_ids = {victim_id for _, _, _, _, victim_id in known}  # membership tests only
+        """List the attempts in the gang's own project that it may preempt to replace a failed node.
+
+        Leave out those with a priority above the gang's `priority`, and those `already_listed` under another rule.
+        """
+        listed_ids = {victim[VICTIM_ATTEMPT] for victim in already_listed}  # membership tests only
         peers: list[AllocationEntry] = []
         for allocation in candidates.for_tenant(self._tenant.path):
             _, attempt, live = allocation
-            if live.row.priority <= priority and attempt not in known_ids:
+            if live.row.priority <= priority and attempt not in listed_ids:
                 peers.append(allocation)
-        return _unprotected_victims(self._state, self._with_rules(self._tenant, peers), now_ms)
+        return _unprotected_victims(self._state, self._pair_with_rules(self._tenant, peers), now_ms)
 
     def _may_have_victims(self, project: Tenant, candidates: ReleaseCandidates) -> bool:
         """Check cheaply whether it is worth examining the attempts of another project one by one.
@@ -176,33 +194,56 @@ class Entitlement:
         """
         ancestor = self._common_ancestor(project)
         if self._may_use_recovery_rule:
+            return True  # This rule can stop even work that is within its nominal quota.
+        may_reclaim = self._claims.get(ancestor, NONE) != NONE
+        if not may_reclaim and not self._state.policy.fair_share_preemption:
+            return False
+
+        # Reclaim and fair share spare fully guaranteed work. There is a quick test for that, but only for GPU gangs.
+        if not candidates.is_gpu_only:
             return True
-        if not self._claims.get(ancestor) and not self._state.policy.fair_share_preemption:
-            return False  # Neither LENT nor FAIR_SHARE can apply.
-        if not candidates.is_gpu_only or guarantee_below(ancestor, project, {"gpus": 1}) < FULL:
+        any_gpu_gang: Amounts = {"gpus": 1}  # The amount does not affect a running gang's guarantee.
+        if guarantee_below(ancestor, project, any_gpu_gang) < FULL:
             return True
-        # Quota fully guarantees the project's GPUs, so it has victims only if it borrows some resource.
+        # The project's GPUs are covered, but borrowing another resource would still weaken its gangs' guarantees.
         return any(level.above_nominal(resource) for level in project.chain() for resource in level.row.quotas)
 
-    def _with_rules(self, project: Tenant, allocations: Iterable[AllocationEntry]) -> list[tuple[int, AllocationEntry]]:
+    def _pair_with_rules(
+        self, project: Tenant, allocations: Iterable[AllocationEntry]
+    ) -> list[tuple[int, AllocationEntry]]:
         """Pair each allocation with the rule under which it may be preempted. Omit it if no rule applies."""
-        rules: dict[object, int | None] = {}  # Attempts of the same size fall under the same rule.
-        found = []
+        rule_by_size: dict[object, int | None] = {}  # a cache: attempts of the same size fall under the same rule
+        pairs: list[tuple[int, AllocationEntry]] = []
         for allocation in allocations:
-            _, attempt, live = allocation
-            running = live.tasks[attempt.task].items[attempt.item].live
+            _, attempt, workflow = allocation
+            task = workflow.tasks[attempt.task]
+            running = task.items[attempt.item].live
             if running is None:
                 continue
-            request = live.tasks[attempt.task].vertex_of(attempt.item).ask
-            size = request, len(running.places), running.models
-            if size not in rules:
-                rules[size] = self.rule_against(project, amounts_on(*size))
-            rule = rules[size]
+
+            request = task.vertex_of(attempt.item).ask
+            replicas = len(running.places)
+            size = request, replicas, running.models
+            if size not in rule_by_size:
+                rule_by_size[size] = self.rule_against(project, amounts_on(request, replicas, running.models))
+            rule = rule_by_size[size]
+
             if rule == RECOVERY and attempt in self._state.ready_queue.rescued:
                 continue  # This rule spares an attempt that was starving before it started.
             if rule is not None:
-                found.append((rule, allocation))
-        return found
+                pairs.append((rule, allocation))
+        return pairs
+
+
+def _weakest_claims(state: State, shape: Shape, tenant: Tenant, models: Models) -> Claims:
+    """Return the claims that a pending gang can count on at its smallest size, whichever GPU `models` it gets."""
+    min_replicas = shape.sizes()[-1]
+    usage_per_model = possible_usages(state.tenancy, shape.ask, min_replicas, models or ())
+    claims_per_model = [claims_of(tenant, usage) for usage in usage_per_model]
+    weakest: Claims = {}
+    for ancestor in claims_per_model[0]:  # Under any other ancestor, the weakest claim is `NONE`.
+        weakest[ancestor] = min(claims.get(ancestor, NONE) for claims in claims_per_model)
+    return weakest
 
 
 def _recovery_mode(state: State, shape: Shape) -> str:
@@ -224,36 +265,44 @@ def _child_of(ancestor: Tenant, project: Tenant) -> Tenant:
 
 
 def _unprotected_victims(state: State, allocations: list[tuple[int, AllocationEntry]], now_ms: int) -> list[Victim]:
-    """Turn one project's (rule, allocation) pairs into victims, leaving out the attempts that are protected.
-
-    The cost is the work that the attempt would lose, plus the wait that a multi-node gang would have to repeat.
-    `_raise_costs_by_priority` then adjusts it.
-
-    Slurm job scripts are protected, as are the attempts that `preemptible: false` or `min_runtime_ms` covers.
-    """
+    """Turn one project's (rule, allocation) pairs into victims with costs, leaving out the protected attempts."""
     victims: list[Victim] = []
-    protected_by_quota: dict[AttemptId, None] | None = None
-    for rule, (sequence, attempt, live) in allocations:
-        item = live.tasks[attempt.task].items[attempt.item]
-        if item.state == "admitted":
-            state.ready_queue.mark_dirty()  # A newly admitted attempt cannot be preempted until the next cycle.
+    protected_by_quota: dict[AttemptId, None] | None = None  # computed when first needed
+    for rule, (sequence, attempt, workflow) in allocations:
+        item = workflow.tasks[attempt.task].items[attempt.item]
+        if item.state == "admitted":  # It cannot be preempted until the next scheduling cycle, so ask for one.
+            state.ready_queue.mark_dirty()
         running = item.live
         if running is None or item.state not in ("launching", "running"):
             continue
-        if live.dag.tasks[attempt.task].kind == "sbatch":  # Only Slurm preempts such a job.
+
+        task = workflow.dag.tasks[attempt.task]
+        if task.kind == "sbatch":  # Only Slurm preempts such a job.
             continue
-        if not live.dag.tasks[attempt.task].preemptible:
+        if not task.preemptible:  # This setting counts only within the project's nominal quota.
             if protected_by_quota is None:
-                protected_by_quota = _non_preemptible(state, live.row.project)
+                protected_by_quota = _protected_by_quota(state, workflow.row.project)
             if attempt in protected_by_quota:
                 continue
-        if not state.policy.min_runtime_ms or now_ms >= _protected_until_ms(state, running):
-            cost = work_lost(live, attempt, running, now_ms)
-            if item.longest_wait_ms:  # Otherwise a large gang that has just started would be the cheapest victim.
-                cost += item.longest_wait_ms * _size_of(live, attempt, running)
-            victims.append((rule, cost, live.row.priority, sequence, attempt))
+        if state.policy.min_runtime_ms and now_ms < _protected_until_ms(state, running):
+            continue
+
+        cost = _preemption_cost(workflow, attempt, running, item.longest_wait_ms, now_ms)
+        victims.append((rule, cost, workflow.row.priority, sequence, attempt))
     _raise_costs_by_priority(victims)
     return victims
+
+
+def _preemption_cost(workflow: LiveWorkflow, attempt: AttemptId, running: Attempt, wait_ms: int, now_ms: int) -> int:
+    """Return the cost of preempting an attempt: the time that it would lose, multiplied by its size.
+
+    Besides its unsaved work, a multi-node gang loses `wait_ms`, because it must wait for nodes again. Without that
+    part, a large gang that has just started would be the cheapest victim.
+    """
+    cost = work_lost(workflow, attempt, running, now_ms)
+    if wait_ms:
+        cost += wait_ms * _cost_weight(workflow, attempt, running)
+    return cost
 
 
 def _raise_costs_by_priority(victims: list[Victim]) -> None:
@@ -262,37 +311,45 @@ def _raise_costs_by_priority(victims: list[Victim]) -> None:
     Otherwise a high-priority attempt could be preempted first. It would then preempt a low-priority attempt in order to
     restart, and both would lose their work.
     """
-    if len({priority for _, _, priority, _, _ in victims}) <= 1:
+    priorities = {victim[VICTIM_PRIORITY] for victim in victims}
+    if len(priorities) <= 1:
         return
+
     max_cost = 0
-    by_priority_and_cost = sorted(victims, key=itemgetter(2, 1))
+    by_priority_and_cost = sorted(victims, key=itemgetter(VICTIM_PRIORITY, VICTIM_COST))
     for index, (rule, cost, priority, sequence, attempt) in enumerate(by_priority_and_cost):
         max_cost = max(max_cost, cost)
         victims[index] = (rule, max_cost, priority, sequence, attempt)
 
 
-def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:
+def _protected_by_quota(state: State, project: str) -> dict[AttemptId, None]:
     """Return the project's attempts that `preemptible: false` protects.
 
     The setting protects only as many attempts as fit in the project's nominal quota. Older attempts are counted first.
     """
     tenant = state.tenancy.tenant(project)
+    protected: dict[AttemptId, None] = {}  # an ordered set
+    protected_usage: Amounts = {}
+    for _admitted_at_ms, attempt, usage in sorted(_attempts_asking_for_protection(state, tenant)):
+        if covers(tenant, protected_usage, usage):
+            protected[attempt] = None
+            add_amounts(protected_usage, usage, sign=1)
+    return protected
+
+
+def _attempts_asking_for_protection(state: State, project: Tenant) -> list[tuple[int, AttemptId, Amounts]]:
+    """List (admission time, attempt, usage) for a project's running attempts that have `preemptible: false`."""
+    # A project can have a child tenant for each user. Unlike sub-projects, these hold the project's own work.
+    user_paths = [child for child in project.children if project_of(child) == project.path]
     attempts: list[tuple[int, AttemptId, Amounts]] = []
-    children = [child for child in tenant.children if project_of(child) == project]  # per-user tenants
-    for path in (project, *children):
-        for _, attempt, live in state.allocations.of(path):
-            task = live.spec_of(attempt.task, attempt.item)
-            running = live.tasks[attempt.task].items[attempt.item].live
+    for path in (project.path, *user_paths):
+        for _, attempt, workflow in state.allocations.of(path):
+            task = workflow.spec_of(attempt.task, attempt.item)
+            running = workflow.tasks[attempt.task].items[attempt.item].live
             if running is not None and not task.preemptible:
                 usage = amounts_on(ask_of(task), len(running.places), running.models)
                 attempts.append((running.admitted_at_ms, attempt, usage))
-    covered: dict[AttemptId, None] = {}
-    used: Amounts = {}
-    for _, attempt, usage in sorted(attempts):
-        if covers(tenant, used, usage):
-            covered[attempt] = None
-            add_amounts(used, usage, 1)
-    return covered
+    return attempts
 
 
 def _protected_until_ms(state: State, running: Attempt) -> int:
@@ -310,21 +367,25 @@ def next_unprotected_ms(state: State, now_ms: int) -> int:
 def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: int) -> int:
     """Estimate the work that an attempt would lose if it were preempted now.
 
-    The result is the milliseconds since its start or last checkpoint, multiplied by its size (see `_size_of`).
+    The result is the milliseconds since its start or last checkpoint, multiplied by its `_cost_weight`.
     """
     unsaved_since_ms = max(running.running_at_ms or now_ms, running.saved_at_ms)
     lost_ms = max(0, now_ms - unsaved_since_ms)
-    return lost_ms * _size_of(live, attempt, running)
+    return lost_ms * _cost_weight(live, attempt, running)
 
 
-def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
-    """Return an attempt's size in thousandths of a GPU, or in CPUs if it has no GPUs. The size is at least 1."""
+def _cost_weight(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
+    """Return the weight of an attempt's lost time: 1,000 for each GPU or, if it has no GPUs, 1 for each CPU.
+
+    GPU work thus costs far more to preempt than CPU work. The result is at least 1.
+    """
     request = live.tasks[attempt.task].vertex_of(attempt.item).ask
-    if type(request) is RoleRequest:
+    if type(request) is RoleRequest:  # The replicas differ, so add them up.
         totals = amounts(request, len(running.places))
         return totals.get("gpus") or totals.get("cpus", 0) // 1_000 or 1
+
     if request.mig_count:  # slices of a GPU (MIG)
-        gpu_millis = amounts(request, 1)["gpus"]
+        gpu_millis = amounts(request, replicas=1)["gpus"]
     else:
         gpu_millis = request.gpu_count * request.gpu_millis
     replica_size = gpu_millis or request.cpu_millis // 1_000 or 1
@@ -333,14 +394,18 @@ def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
 
 def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
     """Return the GPU models that a gang could use, or nothing if its quotas treat all models alike."""
-    if shape.ask.gpu_count and any(resource.startswith(MODEL_PREFIX) for resource in tenant.quota_resources):
-        requests = parts_of(shape.ask, 1)  # one request per gang role; the replica count does not matter
-        by_part = [state.tenancy.models_for(request) for request, _ in requests if request.gpu_count]
-        if len(by_part) == 1:
-            return by_part[0]
-        models = [model for part in by_part for model in part]
-        return tuple(dict.fromkeys(models))
-    return ()
+    if not shape.ask.gpu_count:
+        return ()
+    has_quota_per_model = any(resource.startswith(MODEL_PREFIX) for resource in tenant.quota_resources)
+    if not has_quota_per_model:
+        return ()
+
+    role_requests = parts_of(shape.ask, replicas=1)  # (request, replica count) pairs; the counts do not matter here
+    models_by_role = [state.tenancy.models_for(request) for request, _ in role_requests if request.gpu_count]
+    if len(models_by_role) == 1:
+        return models_by_role[0]
+    models = [model for role_models in models_by_role for model in role_models]
+    return tuple(dict.fromkeys(models))  # without duplicates
 
 
 def best_claims(state: State, shape: Shape, tenant: Tenant, replicas: int = 0) -> Claims:
@@ -351,6 +416,6 @@ def best_claims(state: State, shape: Shape, tenant: Tenant, replicas: int = 0) -
     replicas = replicas or shape.sizes()[-1]
     best: Claims = {}
     for usage in possible_usages(state.tenancy, shape.ask, replicas, quota_models(state, shape, tenant)):
-        for level, strength in claims_of(tenant, usage).items():
-            best[level] = max(strength, best.get(level, NONE))
+        for ancestor, claim in claims_of(tenant, usage).items():
+            best[ancestor] = max(claim, best.get(ancestor, NONE))
     return best
