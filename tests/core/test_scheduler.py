@@ -12,7 +12,7 @@ from ffd.core import effects as ef
 from ffd.core import reports as rp
 from ffd.core._cluster.capacity import ClusterCapacity, mismatch_reason
 from ffd.core._limits import Limits
-from ffd.core._scheduler import cycle
+from ffd.core._scheduler import gang_admission
 from ffd.core._scheduler.cycle import ADMISSION_UNITS, Cycle
 from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.proposal import Proposal, verify
@@ -176,8 +176,8 @@ def test_blocked_shape_does_not_block_other_shapes() -> None:
 @NEEDS_PYTHON
 def test_blocked_shape_is_skipped_until_capacity_is_released(monkeypatch: pytest.MonkeyPatch) -> None:
     searches: list[int] = []
-    real = cycle.find_places
-    monkeypatch.setattr(cycle, "find_places", lambda *args: searches.append(1) or real(*args))
+    real = gang_admission.find_places
+    monkeypatch.setattr(gang_admission, "find_places", lambda *args: searches.append(1) or real(*args))
     cluster = Cluster(nodes(1, slot_count=1), {"a": Behaviour(run_ms=5_000)}, is_checked=False)
     cluster.send(submit(spec(task("a"))))
     cluster.send(submit(spec(task("g", replicas=5, foreach=tuple(range(100))))))

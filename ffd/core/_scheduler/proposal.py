@@ -51,22 +51,27 @@ def verify(state: State, proposal: Proposal) -> bool:
     target = state.find(attempt)
     if target is None:
         return False
-    live, task, item = target
-    if item.state != "ready" or item.number + 1 != attempt.attempt:
-        return False  # The item is no longer waiting to start this attempt.
-    if live.row.state != "running" or live.is_aborted(attempt.task):
+    workflow, task, item = target
+
+    is_next_attempt = attempt.attempt == item.number + 1
+    if item.state != "ready" or not is_next_attempt:
         return False
-    if not live.tenant.is_open:
+    if workflow.row.state != "running" or workflow.is_aborted(attempt.task):
+        return False
+    if not workflow.tenant.is_open:
         return False  # The tenant or one of its ancestors is disabled.
+
     if proposal.victims:
         return all(_can_be_stopped(state, victim) for victim in proposal.victims)
-    vertex = task.vertex_of(attempt.item)  # the task's definition in the DAG, as it applies to this item
-    request = vertex.ask
-    if live.tenant.has_quota:
-        usage = vertex.held(len(proposal.places), state.models_of(proposal.places, request))
-        if check_quota(live.tenant, usage) is not None:
+
+    definition = task.vertex_of(attempt.item)  # the task's definition, as it applies to this item
+    replica_request = definition.ask
+    if workflow.tenant.has_quota:
+        gpu_models = state.models_of(proposal.places, replica_request)
+        gang_usage = definition.held(len(proposal.places), gpu_models)
+        if check_quota(workflow.tenant, gang_usage) is not None:
             return False
-    return not state.capacity.placement_error(proposal.places, request)
+    return not state.capacity.placement_error(proposal.places, replica_request)
 
 
 def _can_be_stopped(state: State, victim: AttemptId) -> bool:

@@ -24,7 +24,7 @@ def is_multi_node(state: State, shape: Shape) -> bool:
     min_replicas = shape.sizes()[-1]  # The sizes are in descending order.
     if min_replicas == 1:
         return False
-    if type(shape.ask) is RoleRequest:
+    if type(shape.ask) is RoleRequest:  # The replicas need different resources, so counting them is not enough.
         return not fits_on_one_node(state.capacity, shape.ask, min_replicas)
     return min_replicas > fit_index_of(state.capacity)._max_replicas_per_node(shape.ask)
 
@@ -37,7 +37,8 @@ def has_separate_slots(state: State) -> bool:
 def competing_reservations(state: State, shape: Shape) -> list[Shape]:
     """Return the reservations that a gang with the request `shape` competes with for a slot, oldest first.
 
-    Each reservation is returned as its key in `state.reservations`, which is its gang's request.
+    With separate slots, multi-node gangs compete only with each other, and so do single-node gangs. Each reservation
+    is returned as its key in `state.reservations`, which is its gang's request.
     """
     if not state.reservations or not has_separate_slots(state):
         return list(state.reservations)

@@ -53,9 +53,9 @@ BUGS = [
     Bug(
         "only part of a gang is admitted",
         "S8",
-        "core/_scheduler/cycle.py",
-        "return Proposal(_next_attempt_id(workflow, name, candidate), places, lane)\n        if block",
-        "return Proposal(_next_attempt_id(workflow, name, candidate), places[:2], lane)\n        if block",
+        "core/_scheduler/gang_admission.py",
+        "return Proposal(next_attempt_id(workflow, task_name, candidate), places, lane)",
+        "return Proposal(next_attempt_id(workflow, task_name, candidate), places[:2], lane)",
         golden("rule_5_gang"),
     ),
     Bug(
@@ -421,9 +421,9 @@ BUGS = [
     Bug(
         "quota freed by preemption is not reserved",
         "test_quota_released_in_stages_stays_reserved",
-        "core/_scheduler/cycle.py",
-        "                if block is None and places is not None:\n                    return Proposal(",
-        "                if places is not None:\n                    return Proposal(",
+        "core/_scheduler/gang_admission.py",
+        "        if reserved_quota is not None:\n",
+        "        if False:\n",
         core("preemption_planning", "test_quota_released_in_stages_stays_reserved"),
     ),
     Bug(
@@ -446,7 +446,7 @@ BUGS = [
         "a failed victim search is not retried when another tenant borrows",
         "test_victim_search_is_retried_when_tenant_starts_borrowing",
         "core/_scheduler/cycle.py",
-        "        if self._search_budget.failed.may_stop(workflow, lane.kind.shape.ask, len(proposal.places)):\n",
+        "        if is_possible_victim:\n",
         "        if False:\n",
         core("preemption_planning", "test_victim_search_is_retried_when_tenant_starts_borrowing"),
     ),
@@ -513,8 +513,8 @@ BUGS = [
         "a cached placement is used twice",
         "cannot be applied",
         "core/_scheduler/cycle.py",
-        "            self._placement_cache.clear()\n            if proposal.lane",
-        "            if proposal.lane",
+        "        self._admitter.forget_placements()\n        if self._has_held_back",
+        "        if self._has_held_back",
         core("plan", "test_every_proposal_can_be_applied"),
     ),
     Bug(
