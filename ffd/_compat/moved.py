@@ -1398,6 +1398,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "Rehearsal": "DryRun",
     },
     "ffd.core._state.indexes": {
+        "Request": "ffd.core.spec:Request",
         "RoleRequest": "ffd.core._role_request:RoleRequest",
         "by_rank": "ffd.core._role_request:by_rank",
         "Current": "AttemptLookup",

@@ -2,6 +2,9 @@
 
 `State.apply` and `State.load` maintain the index, and the scheduler reads it. The index does not record which nodes and
 GPUs an attempt uses. See `Attempt.places` for those.
+
+To plan reservations, the scheduler keeps sorted lists of when the attempts are expected to end. This module only tracks
+which of those end times are outdated. The scheduler recomputes them when it next needs them.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ class EndTimeIndex:
         self.outdated: dict[AttemptId, None] | None = None
 
     def invalidate(self, attempt: AttemptId) -> None:
-        """Mark an attempt's end time as outdated. If too many are outdated, discard the whole list instead."""
+        """Mark an attempt's end time as outdated. If so many are that a rebuild is cheaper, discard the list."""
         if self.outdated is not None:  # None means that all end times are already outdated.
             self.outdated[attempt] = None
             if len(self.outdated) > REBUILD_THRESHOLD + len(self.entries):
@@ -42,6 +45,18 @@ class EndTimeIndex:
     def invalidate_all(self) -> None:
         self.entries = []
         self.outdated = None
+
+    def copy(self) -> EndTimeIndex:
+        """Return an independent copy, to pass to `restore` later."""
+        saved = EndTimeIndex()
+        saved.entries = list(self.entries)
+        if self.outdated is not None:
+            saved.outdated = dict(self.outdated)
+        return saved
+
+    def restore(self, saved: EndTimeIndex) -> None:
+        self.entries = saved.entries
+        self.outdated = saved.outdated
 
 
 class Allocations:
@@ -60,10 +75,10 @@ class Allocations:
     """
 
     __slots__ = (
+        "_by_attempt",
         "_by_tenant",
-        "_count",
         "_gpus_by_tenant",
-        "_live",
+        "_last_sequence",
         "_min_priority",
         "ends",
         "gpu_ends",
@@ -74,27 +89,29 @@ class Allocations:
     )
 
     def __init__(self) -> None:
-        self._live: dict[AttemptId, AllocationEntry] = {}
+        self._by_attempt: dict[AttemptId, AllocationEntry] = {}
         self._by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
         self._gpus_by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
         self._min_priority: dict[str, int] = {}  # tenant -> lower bound on the priorities of its attempts
-        self._count = 0  # the sequence number of the latest allocation
-        self.ends = EndTimeIndex()  # the estimated end times of all attempts
-        self.gpu_ends = EndTimeIndex()  # the same, only for attempts with GPUs
+        self._last_sequence = 0
+
+        self.ends = EndTimeIndex()
+        self.gpu_ends = EndTimeIndex()
         self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
         self.stopping: dict[AttemptId, None] = {}
-        # These counters increase on changes, so that the scheduler can tell when its cached results are outdated.
         self.version = 0
         self.gpu_version = 0
 
     def add(self, attempt: AttemptId, live: LiveWorkflow) -> None:
         """Record that an attempt of the workflow `live` has received resources, and invalidate the affected caches."""
-        self._count += 1
-        self._live[attempt] = entry = (self._count, attempt, live)
+        self._last_sequence += 1
+        entry = (self._last_sequence, attempt, live)
+        self._by_attempt[attempt] = entry
         self._by_tenant.setdefault(live.tenant.path, {})[attempt] = entry
         self.ends.invalidate(attempt)
         self.track_priority(live)
         self.version += 1
+
         request = live.spec_of(attempt.task, attempt.item).resources
         if request.gpu_count or request.mig_count:
             self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = entry
@@ -118,10 +135,10 @@ class Allocations:
 
         A cached lower bound usually avoids scanning the attempts.
         """
-        held = self._by_tenant.get(tenant)
-        if not held or self._min_priority[tenant] >= priority:
+        allocations = self._by_tenant.get(tenant)
+        if not allocations or self._min_priority[tenant] >= priority:
             return False
-        return any(live.row.priority < priority for _, _, live in held.values())
+        return any(live.row.priority < priority for _, _, live in allocations.values())
 
     def changed(self, attempt: AttemptId) -> None:
         """Invalidate the scheduler's caches after an attempt has changed placement or become preemptible."""
@@ -130,12 +147,16 @@ class Allocations:
             self.gpu_version += 1
 
     def remove(self, attempt: AttemptId) -> None:
-        """Remove an attempt. Raise `KeyError` if it has no allocation, which indicates a bug."""
-        _sequence, _, live = self._live.pop(attempt)
+        """Remove an attempt. Raise `KeyError` if it has no allocation, which indicates a bug.
+
+        Its estimated end time stays in the sorted lists, whose readers skip the attempts that have ended.
+        """
+        _sequence, _, live = self._by_attempt.pop(attempt)
         tenant = live.tenant.path
         if self.stopping:
             self.stopping.pop(attempt, None)
         self.version += 1
+
         _drop(self._by_tenant, tenant, attempt)
         if tenant not in self._by_tenant:
             del self._min_priority[tenant]
@@ -162,30 +183,36 @@ class Allocations:
         ends.outdated = {}
         if outdated is None:  # All end times are outdated.
             by_tenant = self._gpus_by_tenant if ends is self.gpu_ends else self._by_tenant
-            outdated = {attempt: None for held in by_tenant.values() for attempt in held}
-        return [(self._live[attempt][0], attempt) for attempt in outdated if attempt in self._live]
+            outdated = {attempt: None for allocations in by_tenant.values() for attempt in allocations}
+
+        to_estimate: list[tuple[int, AttemptId]] = []
+        for attempt in outdated:
+            if attempt in self._by_attempt:  # otherwise it has ended since it was marked
+                sequence, _attempt, _workflow = self._by_attempt[attempt]
+                to_estimate.append((sequence, attempt))
+        return to_estimate
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Return a context manager for dry runs. On exit, it restores the estimated end times and the sequence counter.
+        """Undo the `with` block's changes to the estimated end times and the sequence counter.
 
-        It does not restore the allocations themselves, so the caller must remove any attempts that it adds.
+        This keeps a dry run, such as `ffd why`, from affecting real decisions. The allocations themselves are not
+        restored, so the caller must remove any attempts that it adds.
         """
-        count = self._count
-        saved = [(ends, list(ends.entries), ends.outdated) for ends in (self.ends, self.gpu_ends)]
-        for ends, _, outdated in saved:
-            ends.outdated = None if outdated is None else dict(outdated)
+        last_sequence = self._last_sequence
+        saved_ends = self.ends.copy()
+        saved_gpu_ends = self.gpu_ends.copy()
         try:
             yield
         finally:
-            self._count = count
-            for ends, entries, outdated in saved:
-                ends.entries = entries
-                ends.outdated = outdated
+            self._last_sequence = last_sequence
+            self.ends.restore(saved_ends)
+            self.gpu_ends.restore(saved_gpu_ends)
 
     def clear(self) -> None:
+        """Forget all allocations. The version counters and the end times stay as they are."""
         for index in (
-            self._live,
+            self._by_attempt,
             self._by_tenant,
             self._gpus_by_tenant,
             self._min_priority,
@@ -195,16 +222,16 @@ class Allocations:
             index.clear()
 
     def __contains__(self, attempt: AttemptId) -> bool:
-        return attempt in self._live
+        return attempt in self._by_attempt
 
     def __len__(self) -> int:
-        return len(self._live)
+        return len(self._by_attempt)
 
     def __iter__(self) -> Iterator[AttemptId]:
-        return iter(self._live)
+        return iter(self._by_attempt)
 
     def items(self) -> Iterator[tuple[AttemptId, LiveWorkflow]]:
-        return ((attempt, live) for _, attempt, live in self._live.values())
+        return ((attempt, live) for _, attempt, live in self._by_attempt.values())
 
     def tenants(self) -> Iterator[str]:
         """Iterate over the paths of the tenants that have allocations."""

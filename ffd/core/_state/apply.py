@@ -42,6 +42,7 @@ from ffd.core._state.apply_numbers import (
 )
 from ffd.core._state.apply_recovery import set_recovery
 from ffd.core._state.apply_tenants import TenantState
+from ffd.core._state.estimate_changes import invalidate_end_times, reorder_queue
 from ffd.core._state.indexes import ItemLookup
 from ffd.core._workflow.dag import Dag, Vertex
 from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspension
@@ -484,8 +485,8 @@ class State(TenantState):
         task_key = name.rpartition("/")[2]  # the estimate's name without the series
         is_significant = self.duration_estimates.refresh_queue_mean(live.series, task_key)
         if is_significant:
-            self._reorder_queue(live, task.name)
-            self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
+            reorder_queue(self, live, task.name)
+            invalidate_end_times(self, live, task.name, is_first=sample_count == 1)
 
     def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: TimestampMs) -> None:
         """Make an item wait for its retry. The failure counts toward a retry limit unless `e.is_free` is set."""

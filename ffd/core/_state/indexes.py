@@ -3,9 +3,18 @@
 `_state.persistence` extends `IndexedState` with loading and saving, and `_state.apply` adds event application. Handlers
 and the scheduler read the indexes to make their decisions.
 
-In this module, `live` is a workflow in memory, `order` is a task's index in its workflow, and `number` is an item's
-index in its task. A *lane* is one project's queue of similar pending items. An item under a `max_parallel` limit needs
-a *slot*, one of the places that the limit allows, before it enters a lane.
+In this module, `live` is a workflow in memory, `name` is a task's name, `order` is a task's index in its workflow, and
+`number` is an item's index in its task. A *lane* is one project's queue of similar pending items. An item under a
+`max_parallel` limit needs a *slot*, one of the places that the limit allows, before it enters a lane.
+
+An item that becomes ready goes through these methods, and may have to wait at each of the first three:
+
+    _queue        waits for a cache lookup, or for its own resource request to be computed
+    enter_queue   waits for a slot
+    _push_batch   waits for a later step, if its fan-out is too large for one step
+    _push         enters its lane, where the scheduler sees it
+
+`items_by_task` lists task names with item indices, as in `[("train", [0, 1]), ("test", [0])]`.
 """
 
 from __future__ import annotations
@@ -49,12 +58,14 @@ from ffd.core._workflow.live import LiveTask, LiveWorkflow, SchedulableItems
 from ffd.core._workflow.path_claims import PathClaims
 from ffd.core._workflow.prebuilt import PrebuiltWorkflow
 from ffd.core.model import TERMINAL, Attempt, AttemptId, Item, Node, Place, Workflow
-from ffd.core.spec import Request, Resources
+from ffd.core.spec import Resources
 from ffd.core.spec import Task as TaskSpec
 
 ItemLookup = tuple[LiveWorkflow, LiveTask, Item]
 AttemptLookup = tuple[LiveWorkflow, LiveTask, Item, Attempt]  # an active attempt with its workflow, task and item
 
+ANY_WORKFLOW: Final = 0  # in place of a workflow ID, for a lane that workflows share
+ALL_PROJECTS: Final = ""  # in place of a project, for a lane that projects share because fair share is off
 LANE_PRUNE_THRESHOLD: Final = 8  # a workflow keeps references to empty lanes until it has this many lanes
 
 
@@ -68,6 +79,7 @@ class IndexedState(EligibilitySource):
         self.limits = limits or Limits()
         self.policy = policy or Policy()
         self.is_fair = self.policy.order == "fair"  # without fair share, all projects share one queue
+
         self.workflows: dict[int, LiveWorkflow] = {}
         self.series: dict[str, dict[int, LiveWorkflow]] = {}  # workflows grouped by "project/name"
         self.deferred_work: dict[int, DeferredWork] = {}  # keyed by workflow ID, in round-robin order
@@ -75,12 +87,14 @@ class IndexedState(EligibilitySource):
         self.prebuilt: PrebuiltWorkflow | None = None  # precomputed data for the submission in progress
         self.dags: dict[str, Dag] = {}  # keyed by the digest of the workflow definition
         self.dag_users: dict[str, int] = {}  # digest -> number of workflows in memory that use it
+
         self.capacity = ClusterCapacity(self.policy)
         self.nodes: tuple[Node, ...] = ()
         self.has_node_rows = True  # False if the nodes were loaded from storage format 1
         self.updated_count = 0  # nodes added, removed or changed since the last full inventory event
         self.health = Health()
         self.failures = FailureHistory()
+
         self.tenancy = TenantTree(self.policy.usage_half_life_ms, self.policy.gpu_weights)
         self.usage = UsageLedger()
         self.ready_queue = ReadyQueue(self.tenancy)
@@ -91,16 +105,19 @@ class IndexedState(EligibilitySource):
         self.path_claims = PathClaims()
         # During a dry run, maps (workflow, task order, item) to the item's hypothetical lane.
         self.lane_overrides: dict[tuple[int, int, int], Lane] = {}
+
         # (workflow, task, items) for the items that got a `max_parallel` slot in this step.
         self.slot_grants: list[tuple[int, str, Sequence[int]]] = []
         self.failed_attempts: dict[AttemptId, Attempt] = {}  # the attempts that failed in this step, for its handlers
         self.recovering: dict[QueueKey, None] = {}  # the items that have a recovery hold
         self.now_ms = 0  # the latest timestamp of any step; used for estimates but never for ordering
+
         # Idempotency keys. Here, a *scope* is a key's full name, and a *slot* is the number of the row that stores it.
         self.keys: dict[str, tuple[str, int]] = {}  # idempotency: scope -> (payload digest, workflow)
         self.key_ring: dict[int, str] = {}  # the rows that hold idempotency keys: slot -> scope
         self.team_keys: dict[str, OrderedDict[str, tuple[int, int]]] = {}  # scope -> (sequence, slot), oldest first
         self.key_count = 0  # the sequence number of the next key
+
         self.numbers: dict[str, int] = {}  # "project/name" -> last run number, least recently used first
         self.unload_count = 0  # the number of `NamesUnloaded` events; `numbers` has every name only while this is 0
         self.store_identity: tuple[str, int] | None = None  # the fields of the `StoreIdentified` event
@@ -109,9 +126,11 @@ class IndexedState(EligibilitySource):
         # The latest restore: workflows with IDs below `restored_below` number their attempts above `attempt_floor`.
         self.restored_below = self.attempt_floor = 0
         self.survivors: dict[tuple[int, str], tuple[int, ...]] = {}  # the items of `NumbersSkipped.survivors` by task
+
         self.item_count = 0  # items and waiting tasks in memory, limited by `limits.live_tasks_count`
         self.team_items = TeamUsage()  # `item_count` by team
         self.team_workflows = TeamUsage()
+
         self.stale_count = 0  # number of reports dropped because their attempt was stale; not stored
         self.keeps_rows = True  # if False, the caller stores nothing and frequent row changes are not tracked
         self._last_lookup_id: AttemptId | None = None  # the key of the cached `find` result
@@ -122,7 +141,8 @@ class IndexedState(EligibilitySource):
     def find(self, attempt: AttemptId) -> ItemLookup | None:
         """Return the workflow, task and item of an attempt, or None if they are not in memory.
 
-        The last result is cached, because consecutive events often refer to the same attempt.
+        The attempt need not be active, and the item is safe to modify. The last result is cached, because consecutive
+        events often refer to the same attempt.
         """
         if attempt is self._last_lookup_id:
             return self._last_lookup
@@ -130,11 +150,10 @@ class IndexedState(EligibilitySource):
         task = live.tasks.get(attempt.task) if live is not None else None
         if live is None or task is None:
             return None
-        number = attempt.item
-        items = task.items
-        if not 0 <= number < len(items):
+        if not 0 <= attempt.item < len(task.items):
             return None
-        self._last_lookup = (live, task, task.mutable_item(number))
+
+        self._last_lookup = (live, task, task.mutable_item(attempt.item))
         self._last_lookup_id = attempt
         return self._last_lookup
 
@@ -146,6 +165,7 @@ class IndexedState(EligibilitySource):
         """Look up an active attempt by ID, and return its (workflow, task, item, attempt) objects.
 
         Return None if the attempt has ended or is unknown. Handlers use this to detect stale reports (invariant S11).
+        `item.number` is the number of the item's latest attempt, and `item.live` is that attempt until it ends.
         """
         found = self.find(attempt)
         if found is None:
@@ -165,33 +185,45 @@ class IndexedState(EligibilitySource):
         return len(self.allocations)
 
     def is_eligible(self, entry: Entry, lane: Lane) -> bool:
-        """Return whether a ready queue entry can still be scheduled from the sub-queue `lane`.
+        """Return whether the scheduler may still start the item that `entry` in `lane` stands for.
 
-        Entries can become stale while they are queued. This happens, for example, when the task has already started, or
-        when its workflow is suspended, aborted or given a different priority.
-
-        An entry is also stale if its item has changed lanes. An item with a recovery hold belongs in a lane with an
-        `owner`. An elastic gang that accepts fewer replicas belongs in a lane with `is_small`.
+        Entries stay in their lanes when they become stale, for example because the item has started or its workflow
+        was suspended. The queue calls this method to skip them.
         """
         live = self.workflows.get(entry[ENTRY_WORKFLOW])
         if live is None or live.row.state != "running" or not live.tenant.is_open:
             return False
-        order = entry[ENTRY_TASK]
+
         number = entry[ENTRY_ITEM]
-        name = live.dag.names[order]
+        name = live.dag.names[entry[ENTRY_TASK]]
         items = live.tasks[name].items
         if number >= len(items) or items[number].state != "ready" or live.is_aborted(name):
             return False
-        if items[number].number != entry[ENTRY_ATTEMPT]:  # the item has run since then and has a newer entry
+
+        item = items[number]
+        if item.number != entry[ENTRY_ATTEMPT]:  # the item has had another attempt, and has a newer entry
             return False
-        if self.is_fair and live.row.priority != -entry[ENTRY_RANK]:
+        if self.is_fair and live.row.priority != -entry[ENTRY_RANK]:  # the priority has changed
             return False
+        return self._belongs_in_lane(item, entry, lane)
+
+    def _belongs_in_lane(self, item: Item, entry: Entry, lane: Lane) -> bool:
+        """Return whether `lane`, which holds the item's `entry`, is still the right lane for the item.
+
+        An item changes lanes when a dry run tries another request for it, when it gains or loses a recovery hold, and
+        when its elastic gang begins to accept fewer replicas.
+        """
         if self.lane_overrides and item_key(entry) in self.lane_overrides:
             return self.lane_overrides[item_key(entry)] is lane
-        if (items[number].recovery is None) != (lane.kind.shape.owner is None):
+
+        shape = lane.kind.shape
+        has_recovery_hold = item.recovery is not None
+        is_recovery_lane = shape.owner is not None
+        if has_recovery_hold != is_recovery_lane:
             return False
-        is_elastic = lane.kind.shape.gang.min_replicas
-        return not is_elastic or self._accepts_smaller_gang(live.row.id, order, number) == lane.kind.shape.is_small
+        if not shape.gang.min_replicas:  # not elastic
+            return True
+        return shape.is_small == self._accepts_smaller_gang(entry[ENTRY_WORKFLOW], entry[ENTRY_TASK], entry[ENTRY_ITEM])
 
     def _accepts_smaller_gang(self, workflow: int, order: int, number: int) -> bool:
         return (workflow, order, number) in self.ready_queue.small
@@ -210,8 +242,9 @@ class IndexedState(EligibilitySource):
     def runs_from(self, workflow: int) -> int:
         """Return the index of the workflow's first task that may be scheduled, or `NOWHERE` if none may.
 
-        No task may if the workflow is not running or its tenant is disabled. Once the workflow is bound to fail or be
-        cancelled (it has a `verdict`), at most its `finally` tasks and failure handlers may.
+        The queue uses this to drop the entries of all earlier tasks without checking each entry. Normally the result is
+        0. No task may start if the workflow is not running or its tenant is disabled. Once the workflow is bound to
+        fail or be cancelled (it has a `verdict`), at most its `finally` tasks and failure handlers may.
         """
         live = self.workflows.get(workflow)
         if live is None or live.row.state != "running" or not live.tenant.is_open:
@@ -220,7 +253,11 @@ class IndexedState(EligibilitySource):
 
     @property
     def max_reservations(self) -> int:
-        """The current number of reservation slots in each set (see `_scheduler.reservation_slots`)."""
+        """How many waiting gangs may have a reservation at once, or 0 if reservations are turned off.
+
+        While only one project has pending work, more are allowed, because they cannot override fair share. With several
+        projects, multi-node gangs and other gangs each get this number (see `_scheduler.reservation_slots`).
+        """
         if self.policy.reservations_count and len(self.ready_queue.projects) <= 1:
             return max(self.policy.reservations_count, self.policy.project_reservations_count)
         return self.policy.reservations_count
@@ -235,7 +272,7 @@ class IndexedState(EligibilitySource):
         # These gangs have put off preempting, because they were expected to start by `until_ms`.
         if any(until_ms <= now_ms for until_ms in self.ready_queue.preemption_deferred.values()):
             return True
-        # A gang that has already preempted work only waits for its victims to stop.
+        # These gangs have reserved nodes. Ignore any that has already preempted, and only waits for its victims.
         return any(
             reservation.start_at_ms <= now_ms and not reservation.victims for reservation in self.reservations.values()
         )
@@ -255,30 +292,33 @@ class IndexedState(EligibilitySource):
     def _add_workflow(
         self, row: Workflow, tasks: dict[str, LiveTask] | None = None, dag: Dag | None = None
     ) -> LiveWorkflow:
-        """Add a workflow to memory and to the indexes. Pass `tasks` and `dag` if they have already been built.
+        """Add a workflow to memory and to the indexes. Pass `tasks` and `dag` if they have already been built."""
+        tenant_path = row.user_tenant or row.project
+        self._make_room_for_tenant(tenant_path)
 
-        If the workflow's tenant would exceed the limit on tenants, drop the idle tenants first.
-        """
-        tenancy = self.tenancy
-        path = row.user_tenant or row.project
-        if path not in tenancy.nodes and len(tenancy.nodes) + tenancy.new_count(path) > self.limits.tenants_count:
-            tenancy.drop_idle()
-            self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
         if dag is None:
-            # `mended` is an updated definition from a retry or restart. `expansions` adds the sub-workflow copies.
-            dag = run_dag(dag_of(row.mended) if row.mended else self.dags[row.spec], row.expansions)
-        prebuilt = self.prebuilt
-        if prebuilt is not None and prebuilt.dag is dag:
-            tasks = prebuilt.tasks
-        live = LiveWorkflow(row, dag, tenancy.tenant(path), tasks)
-        if row.state not in TERMINAL:
-            tenancy.charge(live.tenant, ONE_WORKFLOW)
+            updated_spec = row.mended  # set if a retry or restart has replaced the submitted definition
+            definition = dag_of(updated_spec) if updated_spec else self.dags[row.spec]
+            dag = run_dag(definition, row.expansions)  # adds the sub-workflow copies that were made at run time
+        if self.prebuilt is not None and self.prebuilt.dag is dag:  # the submission came with its tasks built
+            tasks = self.prebuilt.tasks
+        live = LiveWorkflow(row, dag, self.tenancy.tenant(tenant_path), tasks)
+
+        if row.state not in TERMINAL:  # only unfinished workflows count toward the tenant's quota
+            self.tenancy.charge(live.tenant, ONE_WORKFLOW)
         self.workflows[row.id] = live
         self.series.setdefault(live.series, {})[row.id] = live
         self.dag_users[row.spec] = self.dag_users.get(row.spec, 0) + 1
         self.team_workflows.add(team_of(row.project), 1)
         self._count_live_items(row, len(live.tasks))
         return live
+
+    def _make_room_for_tenant(self, path: str) -> None:
+        """Drop the idle tenants if creating the tenant `path` and its ancestors would exceed the limit on tenants."""
+        tenants = self.tenancy.nodes
+        if path not in tenants and len(tenants) + self.tenancy.new_count(path) > self.limits.tenants_count:
+            self.tenancy.drop_idle()
+            self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
 
     def _count_live_items(self, row: Workflow, change: int) -> None:
         """Add `change` to the number of items in memory, both in total and for the workflow's team."""
@@ -287,7 +327,10 @@ class IndexedState(EligibilitySource):
             self.team_items.add(team_of(row.project), change)
 
     def _count_ended_task(self, live: LiveWorkflow, task: LiveTask, by: int = 1) -> None:
-        """Count a task as ended, both in its workflow and in the tasks that depend on it. `by=-1` undoes that."""
+        """Count a task as ended, both in its workflow and in the tasks that depend on it. `by=-1` undoes that.
+
+        For example, if `test` needs `train` to succeed and `train` fails, that dependency is finished but stays unmet.
+        """
         vertex = task.vertex
         outcome = task.outcome
         if vertex.is_final:  # a `finally` task
@@ -298,7 +341,7 @@ class IndexedState(EligibilitySource):
             child = live.tasks[name]
             child.unfinished_needs -= by
             if outcome in accepted_outcomes:
-                child.unmet -= by  # the dependencies that have not ended with an accepted outcome
+                child.unmet -= by
 
     @staticmethod
     def _count_ended_item(task: LiveTask, state: str, by: int = 1) -> None:
@@ -326,18 +369,23 @@ class IndexedState(EligibilitySource):
     ) -> int:
         """Remember that the idempotency key `scope` belongs to `workflow`, and return the number of the key's row.
 
-        The key replaces any key in the row `slot`. If `slot` is -1, the rows are used in rotation. `sequence` orders
-        the keys by age, and `payload_digest` identifies the request that used the key.
+        Args:
+            sequence: The key's position among all keys, oldest first.
+            payload_digest: A hash of the request, which reveals if another request reuses the key.
+            slot: The row that `key_slot_for` chose. Events that name no row have -1, and use the rows in rotation.
         """
         if slot < 0:
             slot = sequence % self.limits.idempotency_keys_count
         team = team_of(scope)
-        if scope in self.keys:  # loaded from an outdated row
-            self._drop_idempotency_key(self.team_keys[team][scope][1])
-        if slot in self.key_ring:
+
+        if scope in self.keys:  # an outdated row with the same key was loaded first
+            _sequence, outdated_slot = self.team_keys[team][scope]
+            self._drop_idempotency_key(outdated_slot)
+        if slot in self.key_ring:  # evict the key that occupies the row
             self._drop_idempotency_key(slot)
-        elif len(self.keys) >= self.limits.idempotency_keys_count:  # the limit was lowered
+        elif len(self.keys) >= self.limits.idempotency_keys_count:  # the row is free, but the limit has been lowered
             self._drop_idempotency_key(key_slot_to_evict(self.team_keys, team))
+
         self.key_ring[slot] = scope
         self.keys[scope] = (payload_digest, workflow)
         self.team_keys.setdefault(team, OrderedDict())[scope] = (sequence, slot)
@@ -345,6 +393,7 @@ class IndexedState(EligibilitySource):
         return slot
 
     def _drop_idempotency_key(self, slot: int) -> None:
+        """Forget the idempotency key that is stored in row number `slot`."""
         scope = self.key_ring.pop(slot)
         team = team_of(scope)
         del self.keys[scope], self.team_keys[team][scope]
@@ -352,7 +401,10 @@ class IndexedState(EligibilitySource):
             del self.team_keys[team]
 
     def resources_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
-        """Return the resources that an attempt requests. In a dry run, this may be a hypothetical request."""
+        """Return what an attempt requests for each replica (its `ask`).
+
+        A dry run tries another request by moving the item to another lane. That lane's request then applies.
+        """
         if self.lane_overrides:
             lane = self.lane_overrides.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
             if lane is not None:
@@ -361,43 +413,46 @@ class IndexedState(EligibilitySource):
 
     def _set_nodes(self, nodes: tuple[Node, ...]) -> None:
         self.nodes = nodes
-        changed = self.capacity.replace(nodes)
+        reset_nodes = self.capacity.replace(nodes)
         self.tenancy.set_nodes(nodes)
-        self._reapply_allocations(changed)
+        self._reapply_allocations(reset_nodes)
 
     def _update_nodes(self, nodes: tuple[Node, ...], removed: tuple[str, ...]) -> None:
         """Add or update `nodes` and delete the `removed` nodes, in both the cluster capacity and the tenant tree."""
-        version = self.capacity.inventory_version
-        known = self.capacity.nodes
-        old_nodes = [known[name].node for name in (*removed, *(node.name for node in nodes)) if name in known]
-        changed = self.capacity.update(nodes, removed)
-        self.nodes = tuple([entry.node for entry in self.capacity.order])
-        if self.capacity.inventory_version != version:  # otherwise only the usage outside ffd has changed
-            self.tenancy.update_nodes(old_nodes, nodes)
-        self._reapply_allocations(changed)
+        old_version = self.capacity.inventory_version
+        inventory = self.capacity.nodes
+        affected_names = (*removed, *(node.name for node in nodes))
+        old_nodes = [inventory[name].node for name in affected_names if name in inventory]
 
-    def _reapply_allocations(self, changed: frozenset[str]) -> None:
-        """Mark the resources of active attempts as in use on the `changed` nodes, whose capacity was just reset."""
-        self.ready_queue.recheck_preemption()
-        if not changed:
+        reset_nodes = self.capacity.update(nodes, removed)
+        self.nodes = tuple([entry.node for entry in self.capacity.order])
+        if self.capacity.inventory_version != old_version:  # otherwise only the usage outside ffd has changed
+            self.tenancy.update_nodes(old_nodes, nodes)
+        self._reapply_allocations(reset_nodes)
+
+    def _reapply_allocations(self, reset_nodes: frozenset[str]) -> None:
+        """Allocate the active attempts' resources again on `reset_nodes`, which an inventory change has marked free."""
+        self.ready_queue.recheck_preemption()  # any inventory change can affect who may preempt
+        if not reset_nodes:
             return
         for attempt_id, attempt, live in self.active_attempts():
-            self.capacity.allocate(*on_nodes(self.resources_of(attempt_id, live), attempt.places, changed))
+            places, request = on_nodes(self.resources_of(attempt_id, live), attempt.places, reset_nodes)
+            self.capacity.allocate(places, request)
 
     def _sync_node_health(self, node: str) -> None:
-        """Allow or forbid scheduling on a node, depending on whether it is cordoned or quarantined.
+        """Tell the scheduler about a node's health: its quarantined GPUs, its planned drain, and whether it is closed.
 
-        When a node becomes unschedulable, the scheduler runs again to replan the reservations that used the node. Gangs
-        that were waiting behind those reservations may then be able to start.
+        A cordoned or quarantined node is closed to new work.
         """
-        mark = self.health.mark(node)
-        self.capacity.withhold(node, mark.quarantined_gpus)
-        self.capacity.schedule_drain(node, mark.planned_drain.at_ms if mark.planned_drain else 0)
-        reason = closed_text(mark)
-        if reason:
+        health = self.health.mark(node)
+        self.capacity.withhold(node, health.quarantined_gpus)
+        self.capacity.schedule_drain(node, health.planned_drain.at_ms if health.planned_drain else 0)
+
+        reason_to_close = closed_text(health)
+        if reason_to_close:
             if node not in self.capacity.closed:
-                self.ready_queue.mark_dirty()
-            self.capacity.close(node, reason)
+                self.ready_queue.mark_dirty()  # replan the reservations on this node, which may unblock other gangs
+            self.capacity.close(node, reason_to_close)
         else:
             self.capacity.open(node)
             self.ready_queue.recheck_preemption()
@@ -405,7 +460,8 @@ class IndexedState(EligibilitySource):
     def models_of(self, places: tuple[Place, ...], ask: Resources) -> tuple[str, ...]:
         """Return the GPU model of each replica in `places`, or a single entry if all replicas use the same model.
 
-        Return `()` if `ask` has no GPUs. Replicas without GPUs do not count, and have the model "" in a list.
+        For example, the result is ("h100",) for any gang on H100s, and () if the request `ask` has no GPUs. It is
+        ("h100", "a100", "") for two replicas on different models and a third whose role needs no GPUs.
         """
         if not ask.gpu_count:
             return ()
@@ -413,14 +469,16 @@ class IndexedState(EligibilitySource):
         return compact_models(models, ask)
 
     def models_after_move(self, attempt: Attempt, rank: int, place: Place, ask: Resources) -> tuple[str, ...]:
-        """Return the attempt's GPU models after moving one replica to `place`.
+        """Return the attempt's GPU models, in the form of `models_of`, after replica `rank` moves to `place`.
 
-        The replica keeps its previous model if the new node is not in the inventory.
+        Nothing changes if the request `ask` gives that replica no GPUs, or if the new node is not in the inventory.
         """
         target = self.capacity.nodes.get(place.node)
         if not resources_of_rank(ask, rank).gpu_count or target is None:
             return attempt.models
-        models = list(attempt.models if len(attempt.models) > 1 else attempt.models * len(attempt.places))
+        models = list(attempt.models)
+        if len(models) == 1:  # a single entry stands for all replicas
+            models = models * len(attempt.places)
         models[rank] = target.node.gpu_type
         return compact_models(tuple(models), ask)
 
@@ -445,33 +503,44 @@ class IndexedState(EligibilitySource):
         """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
 
         Tasks share a lane if they have the same project, equal resource requests and similar durations. A task that
-        must be placed near another task shares a lane only within its own workflow. `is_small` selects the lane for
-        elastic gangs that already accept fewer replicas. `owner` is the result of `lane_owner`. Set `joins` if the task
-        is about to enter the lane, so that the lane's expected duration covers it.
+        must be placed near another task (`topology_with`) shares a lane only within its own workflow.
+
+        Args:
+            is_small: Whether the item is an elastic gang that already accepts fewer replicas.
+            owner: The item's key if it has a recovery hold, which gives it a lane of its own.
+            joins: Whether the item is about to enter the lane. A lane's expected duration must cover its longest item.
         """
-        policy = self.policy
-        duration_ms = 0
-        # Backfilled work must end on time, so prefer the enforced timeout to an estimate.
-        if policy.backfill and policy.reservations_count:
-            duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
-            if self.tenancy.rules_count:  # The project may have a maximum run time.
-                duration_ms = capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
-        follows = live.row.id if task.gang.topology_with else 0  # With 0, workflows can share the lane.
-        project = live.tenant.path if self.is_fair else ""
-        lane = self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project, owner)
+        duration_ms = self._backfill_duration_ms(live, task)
+        only_workflow = live.row.id if task.gang.topology_with else ANY_WORKFLOW
+        project = live.tenant.path if self.is_fair else ALL_PROJECTS
+        lane = self.ready_queue.lane(task.resources, task.gang, only_workflow, is_small, duration_ms, project, owner)
         if joins and duration_ms > lane.kind.duration_ms:
             self.ready_queue.raise_duration(lane.kind, duration_ms)
         return lane
 
+    def _backfill_duration_ms(self, live: LiveWorkflow, task: TaskSpec) -> int:
+        """Return how long backfill expects the task to run, or 0 if that is unknown or backfill is not in use.
+
+        Backfilled work must end on time, so prefer the enforced timeout to the average of earlier runs. The project's
+        maximum run time caps the result, and also stands in for an unknown duration.
+        """
+        if not self.policy.backfill or not self.policy.reservations_count:
+            return 0
+        duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
+        if not self.tenancy.rules_count:  # no project has a maximum run time
+            return duration_ms
+        return capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
+
     def rank(self, live: LiveWorkflow, name: str) -> int:
         """Return the task's primary sort key in its project's queue. Lower values are scheduled first.
 
-        The key is the negated workflow priority, or the estimated duration for shortest job first, or 0 for FIFO.
+        The key depends on the queue policy. It is the estimated duration for shortest job first ("sjf"), the negated
+        workflow priority for fair share, and 0 for first in, first out.
         """
         if self.policy.order == "sjf":
-            declared_ms = live.dag.tasks[name].timeouts.run_ms
-            mean = self.duration_estimates.queue_means(live.series).get(estimate_key(name, declared_ms), 0)
-            return estimate_ms(declared_ms, mean)
+            timeout_ms = live.dag.tasks[name].timeouts.run_ms
+            past_mean = self.duration_estimates.queue_means(live.series).get(estimate_key(name, timeout_ms), 0)
+            return estimate_ms(timeout_ms, past_mean)
         return -live.row.priority if self.is_fair else 0
 
     def critical_path_ms(self, live: LiveWorkflow, order: int) -> int:
@@ -488,10 +557,11 @@ class IndexedState(EligibilitySource):
         """Enqueue task instances (items) that have become ready. `numbers` holds their indices in ascending order.
 
         If the task uses the result cache, the items first wait for a cache lookup, and only the misses are enqueued.
-        Items that have their own resource requests wait in the same list until those are computed.
+        If its resources depend on the item (`request_fields`), the items wait in the same list to have them computed.
         """
         spec = live.tasks[name].vertex.spec
-        if (spec.cache is None or live.row.no_cache) and not spec.request_fields:
+        uses_cache = spec.cache is not None and not live.row.no_cache
+        if not uses_cache and not spec.request_fields:
             self.enter_queue(live, name, numbers)
         elif numbers:
             self.deferred_work_for(live).cache_lookups.append((name, numbers))
@@ -501,7 +571,10 @@ class IndexedState(EligibilitySource):
         self._enqueue_granted(live, live.request_slots(name, numbers))
 
     def _runnable_items(self, live: LiveWorkflow, name: str) -> list[int]:
-        """Return the indices of a task's ready instances (items), except those that still need a cache lookup."""
+        """Return the indices of a task's ready items, except those that may yet reuse a cached result.
+
+        Such an item waits either for its cache lookup, or for a check that the cached artifacts are intact.
+        """
         ready = [number for number, item in enumerate(live.tasks[name].items) if item.state == "ready"]
         if live.artifact_checks:
             ready = [number for number in ready if (name, number) not in live.artifact_checks]
@@ -511,13 +584,10 @@ class IndexedState(EligibilitySource):
         awaiting_lookup = deferred.awaiting_cache_lookup(name)
         return [number for number in ready if number not in awaiting_lookup]
 
-    def _push_batch(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Enqueue the task instances in `placed`, which holds (task name, item indices) pairs.
-
-        At most `limits.portion_count` instances per task are enqueued now. `queue_more` adds the rest later.
-        """
+    def _push_batch(self, live: LiveWorkflow, items_by_task: SchedulableItems) -> None:
+        """Put one batch of each task's items into their lanes, and leave the rest to `queue_more` in later steps."""
         batch_size = self.limits.portion_count
-        for name, numbers in placed:
+        for name, numbers in items_by_task:
             if len(numbers) > batch_size:
                 self.deferred_work_for(live).queue.append((name, numbers[batch_size:]))
             self._push(live, [(name, numbers[:batch_size])])
@@ -545,30 +615,32 @@ class IndexedState(EligibilitySource):
         rest. Return the number of items in this batch, including any that were skipped because they are no longer
         ready.
         """
-        name, numbers = self.deferred_work[live.row.id].queue.popleft()
+        postponed = self.deferred_work[live.row.id].queue
+        name, numbers = postponed.popleft()
         items = live.tasks[name].items
-        count = self.limits.portion_count
-        self._push(live, [(name, [number for number in numbers[:count] if items[number].state == "ready"])])
-        if len(numbers) > count:
-            self.deferred_work[live.row.id].queue.appendleft((name, numbers[count:]))
-        return min(len(numbers), count)
+        batch_size = self.limits.portion_count
+        still_ready = [number for number in numbers[:batch_size] if items[number].state == "ready"]
+        self._push(live, [(name, still_ready)])
+        if len(numbers) > batch_size:
+            postponed.appendleft((name, numbers[batch_size:]))
+        return min(len(numbers), batch_size)
 
     def _release_slot(self, live: LiveWorkflow, name: str, number: int) -> None:
         """Stop counting a task instance toward `max_parallel`, and enqueue any instance that can take its place."""
         if live.slot_holders:
             self._enqueue_granted(live, live.release_slot(name, number))
 
-    def _enqueue_granted(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Enqueue the task instances in `placed`, which `max_parallel` now allows to be scheduled.
+    def _enqueue_granted(self, live: LiveWorkflow, items_by_task: SchedulableItems) -> None:
+        """Enqueue items that `max_parallel` now allows to be scheduled.
 
-        Instances that need a `timeout.queue` or `gang.wait` timer are also recorded in `slot_grants`. Their timers
-        start at the end of the current step of the state machine.
+        Waiting for a slot does not count toward `timeout.queue` or `gang.wait`. Items that needed a slot are therefore
+        recorded in `slot_grants`, which starts those timers at the end of this step.
         """
-        if live.dag.has_bounds:
-            for name, numbers in placed:
+        if live.dag.has_bounds:  # the workflow uses `max_parallel` somewhere
+            for name, numbers in items_by_task:
                 if live.is_bounded(name) and has_queue_timer(live.dag.tasks[name]):
                     self.slot_grants.append((live.row.id, name, numbers))
-        self._push_batch(live, placed)
+        self._push_batch(live, items_by_task)
 
     def set_infeasible(self, live: LiveWorkflow, name: str, *, is_infeasible: bool) -> None:
         """Record whether a task is infeasible, which means that the current nodes and quotas can never run it.
@@ -578,56 +650,71 @@ class IndexedState(EligibilitySource):
         """
         if is_infeasible:
             self._enqueue_granted(live, live.mark_infeasible(name))
-            # `max_parallel` no longer delays the items, so start their timers
-            if has_queue_timer(live.dag.tasks[name]):
-                items = enumerate(live.tasks[name].items)
-                without_timer = [number for number, item in items if item.state == "ready" and item.queued_at_ms < 0]
-                self.slot_grants.append((live.row.id, name, without_timer))
-            return
-        key = live.row.id, live.dag.vertices[name].order
+            self._start_missing_queue_timers(live, name)  # the items no longer wait for slots
+        else:
+            self._dequeue_task(live, name)  # the items were queued without slots, and must now ask for them
+            self._enqueue_granted(live, live.mark_feasible(name, self._runnable_items(live, name)))
+
+    def _start_missing_queue_timers(self, live: LiveWorkflow, name: str) -> None:
+        """Make this step start `timeout.queue` and `gang.wait` for the task's ready items that have no timer yet."""
+        if has_queue_timer(live.dag.tasks[name]):
+            items = enumerate(live.tasks[name].items)
+            without_timer = [number for number, item in items if item.state == "ready" and item.queued_at_ms < 0]
+            self.slot_grants.append((live.row.id, name, without_timer))
+
+    def _dequeue_task(self, live: LiveWorkflow, name: str) -> None:
+        """Remove a task's items from the ready queue, and from the batches that later steps would add to it."""
+        task_key = live.row.id, live.dag.vertices[name].order
         for lane in live.lanes:
-            lane.keep(lambda entry: (entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) != key)
+            lane.keep(lambda entry: (entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) != task_key)
         self.ready_queue.mark_dirty()
         deferred = self.deferred_work.get(live.row.id)
         if deferred is not None:
-            deferred.queue = deque(waiting for waiting in deferred.queue if waiting[0] != name)
-        self._enqueue_granted(live, live.mark_feasible(name, self._runnable_items(live, name)))
+            deferred.queue = deque((task, numbers) for task, numbers in deferred.queue if task != name)
 
     def set_infeasible_requests(self, live: LiveWorkflow, name: str, numbers: frozenset[int]) -> None:
-        """Record which of a task's per-item resource requests can never run, and reassign its `max_parallel` slots.
+        """Record which of a fan-out's resource requests can never be met, so that their items take up no slots.
 
-        Here, `numbers` holds positions in the task's `row.requests`, counted from 1. Marking the whole task as
-        infeasible releases its slots, and marking it as feasible again hands them out anew.
+        Here, `numbers` holds positions in the task's `row.requests`, counted from 1. If the items ask for 8 or 16
+        GPUs and no node has 16, it is {2}.
+
+        To reassign the slots, mark the whole task as infeasible, which releases them, and then as feasible again.
         """
-        self._enqueue_granted(live, live.mark_infeasible(name)[1:])  # only the items of other tasks
+        _own_items, *other_tasks_items = live.mark_infeasible(name)
+        self._enqueue_granted(live, other_tasks_items)  # these have taken the released slots
         live.infeasible_requests[name] = numbers
         self.set_infeasible(live, name, is_infeasible=False)
 
-    def _push(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        """Put ready items into their lanes. Recovering gangs and gangs that accept fewer replicas wait separately.
-
-        `placed` holds (task name, item indices) pairs.
-
-        Without `gang.wait`, an elastic gang accepts fewer replicas at once.
-        """
+    def _push(self, live: LiveWorkflow, items_by_task: SchedulableItems) -> None:
+        """Put ready items into their lanes, where the scheduler sees them."""
         if live.dag.has_item_requests:
-            placed = live.split_by_request(placed)
-        for name, numbers in placed:
-            vertex = live.tasks[name].vertex_of(numbers[0] if numbers else 0)
-            gang = vertex.spec.gang
-            items = live.tasks[name].items
-            if gang.min_replicas and not gang.wait_ms:
-                self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
-            if any(items[number].recovery is not None for number in numbers):
-                self._push_recovering(live, name, numbers)
-                numbers = [number for number in numbers if items[number].recovery is None]
-            if gang.min_replicas:
-                reduced = [
-                    number for number in numbers if self._accepts_smaller_gang(live.row.id, vertex.order, number)
-                ]
-                self._push_to(live, name, reduced, self.lane_for(live, vertex.spec, is_small=True, joins=bool(reduced)))
-                numbers = [number for number in numbers if number not in reduced]
-            self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, is_small=False, joins=bool(numbers)))
+            items_by_task = live.split_by_request(items_by_task)
+        for name, numbers in items_by_task:
+            self._push_same_request(live, name, numbers)
+
+    def _push_same_request(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
+        """Put items of one task that all have the same resource request into their lanes.
+
+        Items with a recovery hold get a lane each. Elastic gangs that accept fewer replicas share the "small" lane.
+        The remaining items go to the task's ordinary lane.
+        """
+        task = live.tasks[name]
+        vertex = task.vertex_of(numbers[0] if numbers else 0)  # the task's definition, with these items' request
+        is_elastic = bool(vertex.spec.gang.min_replicas)
+        if is_elastic and not vertex.spec.gang.wait_ms:  # without `gang.wait`, accept fewer replicas at once
+            self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
+
+        remaining = numbers
+        if any(task.items[number].recovery is not None for number in numbers):
+            self._push_recovering(live, name, numbers)
+            remaining = [number for number in numbers if task.items[number].recovery is None]
+
+        if is_elastic:
+            small = [number for number in remaining if self._accepts_smaller_gang(live.row.id, vertex.order, number)]
+            self._push_to(live, name, small, self.lane_for(live, vertex.spec, is_small=True, joins=bool(small)))
+            remaining = [number for number in remaining if number not in small]
+
+        self._push_to(live, name, remaining, self.lane_for(live, vertex.spec, is_small=False, joins=bool(remaining)))
 
     def _push_recovering(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
         """Put each item in `numbers` that has a recovery hold into a lane of its own. Ignore the other items."""
@@ -638,96 +725,34 @@ class IndexedState(EligibilitySource):
                 self._push_to(live, name, [number], self.lane_of(live, name, is_small, number))
 
     def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
-        """Create queue entries for a task's items and add them to `lane`. `_queue.groups.Entry` lists the fields."""
-        if numbers:
-            task = live.tasks[name]
-            order = task.vertex.order
-            rank = self.rank(live, name)
-            path_ms = self.critical_path_ms(live, order)
-            admissions = self.ready_queue.admitted.get(lane.project, 0)  # to count the gangs that later overtake these
-            items = task.items
-            self._enter_lane(
-                live,
-                lane,
-                [(rank, live.row.id, -path_ms, order, number, admissions, items[number].number) for number in numbers],
-            )
+        """Create queue entries for a task's items and add them to `lane`.
+
+        Entries sort by rank, then oldest workflow, longest critical path, task and item. Their last field is the item's
+        attempt count, which reveals later whether the entry is stale.
+        """
+        if not numbers:
+            return
+        order = live.tasks[name].vertex.order
+        items = live.tasks[name].items
+        rank = self.rank(live, name)
+        path_ms = self.critical_path_ms(live, order)
+        admissions = self.ready_queue.admitted.get(lane.project, 0)  # to count the gangs that later overtake these
+        entries: list[Entry] = [
+            (rank, live.row.id, -path_ms, order, number, admissions, items[number].number) for number in numbers
+        ]
+        self._enter_lane(live, lane, entries)
 
     def _enter_lane(self, live: LiveWorkflow, lane: Lane, entries: list[Entry]) -> None:
-        """Add entries to a lane, and record the lane in `live.lanes` so that the workflow's entries can be found."""
+        """Add entries to a lane, and record the lane in `live.lanes` so that the workflow's entries can be found.
+
+        Dropping the empty lanes from that record takes a scan, so do it only when its size is 8, 16, 32 and so on.
+        """
         self.ready_queue.push(lane, entries, self)
         if lane not in live.lanes:
-            count = len(live.lanes)
-            if count >= LANE_PRUNE_THRESHOLD and count.bit_count() == 1:  # prune at each power of two
+            lane_count = len(live.lanes)
+            if lane_count >= LANE_PRUNE_THRESHOLD and lane_count.bit_count() == 1:  # a power of two
                 live.lanes = {other: None for other in live.lanes if other.count}
             live.lanes[lane] = None
-
-    def _reorder_queue(self, source: LiveWorkflow, task: str) -> None:
-        """Reorder the ready queue after a task's duration estimate has changed.
-
-        All workflows with the same project and name as `source` share the estimate, so their pending tasks are all
-        repositioned. These tasks keep any priority that they have gained by waiting.
-        """
-        affected = self._tasks_with_new_estimates(source, task)
-        for lane in dict.fromkeys(lane for live in affected.values() for lane in live.lanes):
-            for (workflow, order), entries in lane.take(affected).items():
-                live = affected[workflow, order]
-                name = live.dag.names[order]
-                sort_key = self.rank(live, name), workflow, -self.critical_path_ms(live, order)
-                updated: list[Entry] = [(*sort_key, *entry[3:]) for entry in entries]
-                spec = live.dag.tasks[name]
-                shape = lane.kind.shape
-                if spec.request_fields:
-                    spec = live.dag.vertices[name].variant(Request(shape.task_resources, shape.gang)).spec
-                self._enter_lane(live, self.lane_for(live, spec, shape.is_small, shape.owner, joins=True), updated)
-
-    def _tasks_with_new_estimates(self, source: LiveWorkflow, task: str) -> dict[tuple[int, int], LiveWorkflow]:
-        """Find the tasks whose duration or critical path changes with the new estimate for `task` in `source`.
-
-        Recompute the critical paths where that is due. The result maps (workflow ID, task index) to the workflow.
-        """
-        affected: dict[tuple[int, int], LiveWorkflow] = {}
-        for workflow, live in self.series[source.series].items():
-            live_task = live.tasks.get(task)
-            orders: list[int] = []
-            ending_count = 1 if live is source else 0  # the item that changed the estimate still counts as left
-            if live_task is not None and live_task.left > ending_count:
-                orders.append(live_task.vertex.order)
-            if live.count_estimate_change():  # True once enough changes have collected to recompute the paths.
-                old_paths = live.critical_paths
-                live.critical_paths = []
-                orders += [
-                    order for order, path_ms in enumerate(old_paths) if path_ms != self.critical_path_ms(live, order)
-                ]
-            if orders and live.is_waiting():
-                affected.update(((workflow, order), live) for order in orders)
-        return affected
-
-    def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
-        """Invalidate the predicted end times and reservations that were based on a task's old duration estimate.
-
-        The estimate belongs to the task named `task` in the workflow `source`. `is_first` means that the task had no
-        estimate from earlier runs before.
-
-        A reservation is affected if it waits for one of the task's attempts to end, and has not preempted any work.
-        """
-        attempts = {
-            attempt
-            for _, attempt, live in self.allocations.of(source.tenant.path)
-            if attempt.task == task and live.series == source.series
-        }
-        if not attempts:
-            return
-        self.allocations.ends.invalidate_all()
-        self.allocations.gpu_ends.invalidate_all()
-        for shape, reservation in list(self.reservations.items()):
-            if reservation.victims or attempts.isdisjoint(reservation.counts_on):
-                continue
-            if is_first:  # the reservation was made without an estimate, so the next cycle replaces it
-                del self.reservations[shape]
-                self.ready_queue.mark_dirty()
-            else:
-                # Make the reservation overdue so that the next cycle rechecks it.
-                self.reservations[shape] = reservation._replace(start_at_ms=self.now_ms)
 
     def allow_smaller_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
         """Allow an elastic gang to start with fewer replicas, because its `gang.wait` period has ended."""
@@ -737,14 +762,15 @@ class IndexedState(EligibilitySource):
         self._change_lane(live, name, number)
 
     def _change_lane(self, live: LiveWorkflow, name: str, number: int) -> None:
-        """Enqueue a ready item in the lane to which it now belongs, unless it has not entered the queue yet.
+        """Move a ready item to the lane in which it now belongs. Its old entry stays behind, and is skipped as stale.
 
-        An item stays outside the queue while it waits for a check of cached artifacts, for a later step, or for a slot.
+        An item that still waits for a check of cached artifacts, for a later step or for a slot is in no lane yet. It
+        enters the right lane when that wait ends.
         """
         self.ready_queue.mark_dirty()
-        deferred = self.deferred_work.get(live.row.id)
         if (name, number) in live.artifact_checks:
             return
+        deferred = self.deferred_work.get(live.row.id)
         is_queued = deferred is None or deferred.is_queued(name, number)
         if live.holds_slot(name, number) and is_queued:
             self._push(live, [(name, [number])])
@@ -758,16 +784,20 @@ class IndexedState(EligibilitySource):
             self.ready_queue.small.discard((live.row.id, live.dag.vertices[name].order, number))
 
     def _requeue(self, live: LiveWorkflow) -> None:
-        """Rebuild a workflow's queue entries after a suspension or a priority change, without creating duplicates."""
-        opened = [name for name, task in live.tasks.items() if task.row.state == "open"]
+        """Rebuild a workflow's queue entries after a suspension or a priority change.
+
+        Remove its entries and postponed batches first, so that no item is queued twice.
+        """
         for lane in live.lanes:
             self.ready_queue.discard(live.row.id, lane)
         live.lanes = {}
         if live.row.id in self.deferred_work:
             self.deferred_work[live.row.id].queue.clear()
         self.ready_queue.mark_dirty()
-        for name in opened:
+
+        open_tasks = [name for name, task in live.tasks.items() if task.row.state == "open"]
+        for name in open_tasks:
             ready = self._runnable_items(live, name)
-            if live.is_bounded(name):
+            if live.is_bounded(name):  # under `max_parallel`, items without a slot keep waiting
                 ready = [number for number in ready if live.holds_slot(name, number)]
             self._push_batch(live, [(name, ready)])

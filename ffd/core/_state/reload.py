@@ -6,7 +6,7 @@ GIL in between. Do not compile this module with mypyc, because compiled loops do
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
 import msgspec
@@ -22,6 +22,7 @@ from ffd.core.spec import Spec, Task
 T = TypeVar("T")
 BATCH_SIZE: Final = 1_000  # item rows per batch
 LARGE_BYTES: Final = 1 << 20  # larger specs are decoded task by task to avoid blocking other threads
+EMPTY_ARRAY: Final = msgspec.msgpack.encode([])
 
 _decode_task = msgspec.msgpack.Decoder(Task).decode
 
@@ -32,31 +33,44 @@ def load_ended(rows: Rows, limits: Limits) -> State:
     This empties `rows.items` in batches, because freeing a million rows at once would block other threads.
     """
     state = State(limits)
-    for digest, blob in rows.specs.items():
-        # `adopt_tasks` decodes the other specs: small ones, and those in the compact form that starts with `MARK`.
-        if len(blob) > LARGE_BYTES and not blob.startswith(MARK):
-            state.dags[digest] = Dag(_decode_spec_incrementally(blob))
-    # Load the workflows and their tasks, then the items, and finally rebuild each task's item counters.
-    state.adopt_tasks(rows)
+    _preload_large_specs(state, rows.specs)
+    state.adopt_tasks(rows)  # loads the remaining specs, the workflows and their tasks
+
     while rows.items:
         count = min(BATCH_SIZE, len(rows.items))
-        state.adopt_items(dict(rows.items.popitem() for _ in range(count)))
+        batch = dict(rows.items.popitem() for _ in range(count))
+        state.adopt_items(batch)
+
+    # The tasks' counts of unfinished, failed and cancelled items are not stored.
     for live in state.workflows.values():
         for name, task in live.tasks.items():
             state.count_items(live, name, task)
     return state
 
 
+def _preload_large_specs(state: State, specs: Mapping[str, bytes]) -> None:
+    """Add to `state` the workflow definitions (specs) that would block other threads if decoded in one call."""
+    for digest, blob in specs.items():
+        is_plain_msgpack = not blob.startswith(MARK)  # the compact form has its own decoder in `spec_rows`
+        if is_plain_msgpack and len(blob) > LARGE_BYTES:
+            state.dags[digest] = Dag(_decode_spec_incrementally(blob))
+
+
 def _decode_spec_incrementally(blob: bytes) -> Spec:
     """Decode a spec one task at a time. The result is the same as decoding it in one call."""
-    fields = msgspec.msgpack.decode(blob, type=dict[str, msgspec.Raw])
-    sections: list[tuple[Task, ...]] = []
-    for name in ("tasks", "finally_tasks"):
-        encoded = msgspec.msgpack.decode(fields.pop(name, b"\x90"), type=list[msgspec.Raw])  # 0x90 is an empty array
-        sections.append(tuple([_decode_task(task) for task in encoded]))
-    tasks, finally_tasks = sections
-    rest = msgspec.msgpack.decode(msgspec.msgpack.encode({**fields, "tasks": ()}), type=Spec)
-    return replace(rest, tasks=tasks, finally_tasks=finally_tasks)
+    encoded_fields = msgspec.msgpack.decode(blob, type=dict[str, msgspec.Raw])
+    tasks = _decode_tasks(encoded_fields.pop("tasks", EMPTY_ARRAY))
+    finally_tasks = _decode_tasks(encoded_fields.pop("finally_tasks", EMPTY_ARRAY))
+
+    # The other fields are small, so decode them together, as a spec that has no tasks.
+    blob_without_tasks = msgspec.msgpack.encode({**encoded_fields, "tasks": ()})
+    spec = msgspec.msgpack.decode(blob_without_tasks, type=Spec)
+    return replace(spec, tasks=tasks, finally_tasks=finally_tasks)
+
+
+def _decode_tasks(array: bytes | msgspec.Raw) -> tuple[Task, ...]:
+    encoded_tasks = msgspec.msgpack.decode(array, type=list[msgspec.Raw])
+    return tuple([_decode_task(task) for task in encoded_tasks])
 
 
 def view_and_free(view: Callable[[State], T], state: State) -> T:

@@ -561,7 +561,7 @@ BUGS = [
         "a new duration estimate is not applied to pending items",
         "test_pending_items_backfill_once_known_to_be_short",
         "core/_state/apply.py",
-        "            self._reorder_queue(live, task.name)\n",
+        "            reorder_queue(self, live, task.name)\n",
         "",
         core("queue_timeouts", "test_pending_items_backfill_once_known_to_be_short"),
     ),
