@@ -712,7 +712,8 @@ class IndexedState(EligibilitySource):
         if is_elastic:
             small = [number for number in remaining if self._accepts_smaller_gang(live.row.id, vertex.order, number)]
             self._push_to(live, name, small, self.lane_for(live, vertex.spec, is_small=True, joins=bool(small)))
-            remaining = [number for number in remaining if number not in small]
+            pushed = set(small)  # membership tests only
+            remaining = [number for number in remaining if number not in pushed]
 
         self._push_to(live, name, remaining, self.lane_for(live, vertex.spec, is_small=False, joins=bool(remaining)))
 
