@@ -1294,6 +1294,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "has_capacity": "ffd.core._scheduler.fit.placement:has_capacity",
         "Counter": "collections:Counter",
         "ALSO_KEPT_MOST_COUNT": "MAX_KEPT_PLACEMENTS",
+        "reserve": "ffd.core._scheduler.backfill:reserve",
     },
     "ffd.core._scheduler.node_expiry": {
         "TRIES_COUNT": "MAX_SEARCHES",

@@ -76,6 +76,27 @@ def test_reservation_avoids_nodes_that_expire_too_soon() -> None:
     assert [place.node for place in reservation.places] == ["n2"]
 
 
+def test_postponed_reservation_avoids_nodes_that_expire_too_soon() -> None:
+    """The task on n1 outlasts its estimate of one hour. Node n3 becomes free before n2, but expires too soon."""
+    first, second, third = nodes(3, gpu_count=8, gpu_type="H100")
+
+    def behavior(attempt, rank):
+        return Behaviour(run_ms=HOUR_MS if attempt.workflow == 1 else 10 * HOUR_MS)
+
+    world = Cluster((first, second, replace(third, ends_at_ms=5 * HOUR_MS)), behavior)
+    late = spec(task("late", resources=gpus(8)))
+    world.send(submit(late))
+    world.run(HOUR_MS + 60_000)
+    for document in (late, spec(timed_task("long", 8)), spec(timed_task("short", 3))):
+        world.send(submit(document))
+    assert admitted(world) == {"late": ["n1"], "long": ["n2"], "short": ["n3"]}
+    world.send(submit(spec(timed_task("next", 6))), submit(spec(task("small", resources=gpus(1)))))
+    world.run(2 * HOUR_MS)
+    world.send(submit(spec(task("wakes_the_scheduler"))))
+    (reservation,) = [entry for entry in world.state.reservations.values() if entry.ask.gpu_count == 8]
+    assert {place.node for each in reservation.alternatives for place in each.places} == {"n1", "n2"}
+
+
 def test_no_preemption_on_nodes_that_expire_too_soon() -> None:
     """A tenant reclaims its nominal quota only on nodes where its gang could finish."""
     for ends_hours, stopped_count in ((2, 0), (0, 1)):

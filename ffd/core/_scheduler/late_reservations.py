@@ -28,9 +28,10 @@ from ffd.core._queue.groups import (
 )
 from ffd.core._quota.admission import allowed_models
 from ffd.core._role_request import by_node
-from ffd.core._scheduler.backfill import Reservation, affinity_domains, can_estimate_start, reserve
+from ffd.core._scheduler.backfill import Reservation, affinity_domains, can_estimate_start
 from ffd.core._scheduler.end_times import sorted_end_times
 from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes
+from ffd.core._scheduler.node_expiry import reserve_before_expiry
 from ffd.core._scheduler.queue_order import head_of
 from ffd.core._scheduler.release_search import ReleaseCandidates, allocation_of
 from ffd.core._state.apply import State
@@ -207,7 +208,7 @@ def _reserve_again(state: State, shape: Shape, reservation: Reservation, now_ms:
         for node in reservation.late_nodes:
             if node in state.capacity.nodes:
                 trial.close(node, "late")
-        replacement = reserve(state, reservation.entry, shape, domains, models, now_ms)
+        replacement = reserve_before_expiry(state, reservation.entry, shape, domains, models, now_ms)
     if replacement is None:
         return None
     return replacement._replace(
