@@ -7,6 +7,7 @@ A hit with file or stored artifacts first waits for the daemon to verify them, a
 
 The lookup happens before an item enters the queue or waits for a `max_parallel` slot. Each step looks up a limited
 batch of items (see `core._queue.deferred_work`). The cache key and the cache itself are in `core._cache`.
+Throughout, `number` is the index of an item in its task.
 """
 
 from __future__ import annotations
@@ -42,35 +43,39 @@ OUTPUT_TYPES: Final[dict[str, tuple[type, ...]]] = {
 
 
 def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
-    """Look up the next batch of ready task instances in the result cache.
+    """Look up the next batch of ready items in the result cache, until this step's work budget is spent.
 
-    The batch comes from `left`, the workflow's postponed work. On a cache hit, the instance succeeds without running.
-    On a miss, it is queued for scheduling. A hit with artifacts first waits for the daemon to verify them.
+    The batch comes from `left`, the work that the workflow has left to do. On a cache hit, the item succeeds without
+    running. On a miss, it is queued for scheduling. A hit with artifacts first waits for the daemon to verify them.
     """
     name, numbers = left.cache_lookups.popleft()
     task = live.tasks[name]
     misses = []
-    checks = []
+    hits_to_verify = []
     for position, number in enumerate(numbers):
         if work.budget <= 0:
-            left.cache_lookups.appendleft((name, numbers[position:]))
+            left.cache_lookups.appendleft((name, numbers[position:]))  # A later step continues here.
             break
         work.budget -= 1
-        if task.items[number].state != "ready":
+        item = task.items[number]
+        if item.state != "ready":
             continue  # the item was cancelled while it waited for the lookup
+
+        # An item that is about to be cancelled must not succeed, so it counts as a miss.
         result = None if live.is_aborted(name) else _cached_result(work, live, task, number)
         if result is None:
             misses.append(number)
         elif artifacts := file_artifacts(task.vertex.spec, result.outputs, with_stored=True):
-            live.artifact_checks[name, number] = result
-            checks.append((number, tuple(artifacts)))
+            live.artifact_checks[name, number] = result  # for `artifacts_checked`
+            hits_to_verify.append((number, tuple(artifacts)))
         else:
-            attempt = AttemptId(live.row.id, name, number, task.items[number].number)
+            attempt = AttemptId(live.row.id, name, number, attempt=item.number)
             work.emit(ev.ItemEnded(attempt, "succeeded", None, result))
+
     if misses:
         work.state.enter_queue(live, name, misses)
-    if checks:
-        work.effect(CheckArtifacts(live.row.id, live.row.round, name, tuple(checks)))
+    if hits_to_verify:
+        work.effect(CheckArtifacts(live.row.id, live.row.round, name, tuple(hits_to_verify)))
 
 
 def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
@@ -96,7 +101,7 @@ def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
 
 
 def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
-    """Return a task instance's cached result, or None if there is no usable result.
+    """Return an item's cached result, or None if there is no usable result.
 
     A result is unusable if it has expired, if it does not fit the declared outputs, or if the task now keeps its
     artifacts elsewhere. The daemon checks later whether the artifacts are intact.
@@ -111,7 +116,8 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
     result, size_bytes = entry
     if not _fits_locations(spec, result, live.row.project) or not _fits_outputs(spec, result):
         return None
-    if 0 < spec.cache.ttl_ms < work.now_ms - result.origin.ended_at_ms:
+    age_ms = work.now_ms - result.origin.ended_at_ms
+    if spec.cache.ttl_ms > 0 and age_ms > spec.cache.ttl_ms:
         return None
     work.budget -= size_bytes // BYTES_PER_WORK_UNIT
     return result
@@ -126,11 +132,15 @@ def _find_current_or_legacy(
     entry = _find(work, live, fingerprint, name, number)
     if entry is not None or fingerprint.legacy is None:
         return entry
+
     legacy_entry = _find(work, live, fingerprint.legacy, name, number)
     if legacy_entry is None:
         return None
+
+    # The older key told items apart only by their evaluated expressions. If this task's items differ in other ways,
+    # several may have had the same key, so accept only a result that came from the item with the same index.
     result, _ = legacy_entry
-    may_share_key = fingerprint.identity != "expressions"  # The older release could give several items one key.
+    may_share_key = fingerprint.identity != "expressions"
     if may_share_key and result.origin.item != number:
         return None
     return legacy_entry
@@ -162,7 +172,9 @@ def _fits_outputs(spec: Task, result: Result) -> bool:
         allowed_types: tuple[type, ...] = (dict,) if spec.is_artifact(name) else OUTPUT_TYPES[kind]
         if type(outputs[name]) not in allowed_types:
             return False
-    # An undeclared output comes with a warning.
+
+    # A program that sets an undeclared output gets a warning. Without warnings, an extra output must therefore have
+    # been declared when the result was cached, so the declarations have changed since.
     return bool(result.warnings) or outputs.keys() <= spec.outputs.keys()
 
 
@@ -172,19 +184,21 @@ def _fits_locations(spec: Task, result: Result, project: str) -> bool:
         return True
     for name, value in result.outputs.items():
         uri = str(value.get("uri")) if isinstance(value, dict) else ""
-        if spec.is_stored_artifact(name):
-            fits = uri.rpartition("/")[0] == f"{STORED_SCHEME}{project}"
-        elif f"{STORE}{name}" in spec.env:
+        if spec.is_stored_artifact(name):  # It belongs in this project's part of the blob store.
+            directory, _, _ = uri.rpartition("/")
+            fits = directory == f"{STORED_SCHEME}{project}"
+        elif f"{STORE}{name}" in spec.env:  # It is declared with `to`, so it belongs in a bucket.
             fits = uri.startswith(BUCKET_SCHEMES)
-        else:  # only an artifact that was copied has both a scheme and a size
-            fits = not (spec.is_artifact(name) and SCHEME.match(uri) and "size" in value)
+        else:  # It must not be an upload, which is the only kind of artifact with both a URI scheme and a size.
+            was_uploaded = bool(spec.is_artifact(name) and SCHEME.match(uri) and "size" in value)
+            fits = not was_uploaded
         if not fits:
             return False
     return True
 
 
 def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
-    """Cache the result of a task instance that ran successfully, and evict older results to make room.
+    """Cache the result of an item that ran successfully, and evict older results to make room.
 
     Do nothing if the result is not cacheable, has no key, or is larger than the whole cache.
     """
@@ -194,17 +208,20 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     outputs = item.outputs or {}
     if not _is_cacheable(task, item):
         return
+
     fingerprint = task_fingerprint(live, task)
     shared_files = work.contents.setdefault((live.row.id, spec.name), {})
     key = item_cache_key(live, fingerprint, spec.name, attempt.item, shared_files)
     if item.has_inputs:  # The program read its parameters and upstream outputs through the SDK.
         key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
+
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
     project = live.row.project
     team = team_of(live.row.project)
-    expires_at_ms = 0
+    expires_at_ms = 0  # never
     if spec.cache and spec.cache.ttl_ms:
         expires_at_ms = work.now_ms + spec.cache.ttl_ms
+
     # Estimate the size of the stored row. The 0 stands for its sequence number, which the cache assigns later.
     size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings), team, project, expires_at_ms)))
     if key and size_bytes <= limits.results_bytes:

@@ -5,6 +5,8 @@ failover, `recovered` repeats the outstanding effects. The runtime's reports are
 
 *Staging* is the work that the task wrapper does around the program, such as fetching inputs and storing artifacts. An
 attempt *claims* the shared paths that it uses, so that no other attempt overwrites them (see `path_waits`).
+
+Throughout, `attempt` is an attempt's ID, `running` is its stored state, and `live` is its workflow.
 """
 
 from __future__ import annotations
@@ -53,8 +55,8 @@ _RECONNECT_MS = 90_000  # the SDK may wait a minute for a leader that hangs, and
 def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
     """Build the launch request for an attempt that has just been allocated resources.
 
-    If one of the task's expressions cannot be evaluated, or another attempt is using one of its paths, the attempt
-    fails without starting.
+    The attempt fails without starting if an expression cannot be evaluated, an artifact's path contains a secret, or
+    another attempt is using one of its paths.
     """
     try:
         request = build_launch_request(work, event.attempt)
@@ -62,12 +64,14 @@ def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
         cause = Cause("input", str(error))
         work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
-    has_paths = bool(request.env or request.files or request.inputs or request.roles)
-    if has_paths:
-        message = secret_path_error(request) or claim_paths(work, request)
-        if message:
-            work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
+
+    may_use_paths = bool(request.env or request.files or request.inputs or request.roles)  # `env` declares artifacts.
+    if may_use_paths:
+        path_error = secret_path_error(request) or claim_paths(work, request)
+        if path_error:
+            work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", path_error), {}))
             return
+
     work.orders[event.attempt] = request  # `start` sends it when it handles the following event.
     work.emit(ev.AttemptLaunching(event.attempt))
 
@@ -77,14 +81,16 @@ def start(work: StepContext, event: ev.AttemptLaunching) -> None:
     request = work.orders.pop(event.attempt)
     if event.attempt not in work.state.path_claims.waiting:  # Otherwise, `launch_waiting` sends the request later.
         work.effect(request)
-    task = _timed_task(work, event.attempt)
+
+    task = _task_if_timed(work, event.attempt)
     if task is None:
         return
     if has_queue_timer(task):
         work.effect(effects.ClearTimers(_queue_timer_id(event.attempt)))
+
     current = work.state.current(event.attempt)
     if current is None:
-        return
+        return  # The attempt has already ended.
     _, _, _, running = current
     if timeout_ms := start_timeout_ms(task, running):
         work.effect(effects.SetTimer(Timer("start", event.attempt), work.now_ms + timeout_ms))
@@ -99,7 +105,7 @@ def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
             _set_run_timers(work, event.attempt, task.vertex.spec, running)
 
 
-def _timed_task(work: StepContext, attempt: AttemptId) -> Task | None:
+def _task_if_timed(work: StepContext, attempt: AttemptId) -> Task | None:
     """Return the attempt's task if it uses any timers, or None otherwise. Most tasks use none."""
     current = work.state.find(attempt)
     assert current is not None, attempt.label()
@@ -109,7 +115,11 @@ def _timed_task(work: StepContext, attempt: AttemptId) -> Task | None:
 
 
 def stop(work: StepContext, event: ev.AttemptStopping) -> None:
-    """Ask the runtime to stop the attempt's replicas."""
+    """Ask the runtime to stop the attempt's replicas, unless the attempt has already ended.
+
+    If the program hangs (`is_idle`), the daemon records its stacks first. Services that other replicas need to save a
+    checkpoint are spared for now (see `role_stop`).
+    """
     current = work.state.current(event.attempt)
     if current is not None:
         live, task, _, running = current
@@ -126,17 +136,27 @@ def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
 
     Also release its paths, launch the attempts that waited for them, and record the artifact changes that it reported.
     """
-    task = _timed_task(work, event.attempt)
-    has_tenant_rules = work.state.tenancy.rules_count > 0
-    has_project_timeout = has_tenant_rules and max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
-    if has_project_timeout or (task and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)):
+    if _may_have_timers(work, event.attempt):
         work.effect(effects.ClearTimers(event.attempt))
+
     work.state.path_claims.release(event.attempt)
     work.effect(effects.Settled(event.attempt))
     if work.state.path_claims.waiting:
         launch_waiting(work)
-    if event.warnings:
+
+    if event.warnings:  # Changes to input artifacts are reported as warnings.
         note_changes(work.state.workflows[event.attempt.workflow], event.attempt, event.warnings)
+
+
+def _may_have_timers(work: StepContext, attempt: AttemptId) -> bool:
+    """Return whether a timeout applies to a launched attempt: its project's maximum run time, or its task's own."""
+    task = _task_if_timed(work, attempt)
+    has_tenant_rules = work.state.tenancy.rules_count > 0
+    if has_tenant_rules and max_run_ms(work.state.workflows[attempt.workflow].tenant) > 0:
+        return True
+    if task is None:
+        return False
+    return bool(task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)
 
 
 def wait_backoff(work: StepContext, event: ev.ItemBackedOff) -> None:
@@ -181,68 +201,96 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
 def _request_for(
     work: StepContext, attempt: AttemptId, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt
 ) -> effects.Launch:
-    """Build the launch request for `task`, which is the item's whole task or one of its gang roles."""
-    has_expressions = live_task.vertex.has_expressions
-    shared_files = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
-    argv, with_, env, files, workdir, checkpoint_path = render_task_or_role(
-        live, task, has_expressions, attempt.item, shared_files
-    )
-    rendered = [argv, with_, env, files, workdir, checkpoint_path]
-    request = effects.Launch(
-        attempt,
-        live.handle,
-        live.row.project,
-        running.places,
-        script=task.script,
-        argv=argv,
-        function=task.function,
-        outputs=tuple(name for name in task.outputs if not task.is_artifact(name)) if task.function else (),
-        with_=with_,
-        env=env,
-        files=files,
-        workdir=workdir,
-        base_dir=live.row.base_dir,
-        image=task.image,
-        resources=task.resources,
-        launcher=task.gang.launcher,
-        idle_ms=task.timeouts._hang_ms,
-        keeps_checkpoint=task.checkpoint is not None,
-        checkpoint_path=checkpoint_path,
-        checkpoint_in_run_dir=task.checkpoint is not None and task.checkpoint.is_in_run_dir,
-        restored=running.restored,
-        forgotten_count=checkpoint_generation(live_task, attempt.item),
-        volumes=task.volumes,
-        template=task.template,
-        secrets=task.secrets,
-        grace_ms=work._program_grace_ms(task),
-        run_subdir=run_subdir(live.dag, attempt.task),
-        gang=task.gang if task.gang.replicas > 1 or task.gang.is_single else None,
-        inputs=input_artifacts(live, live_task, rendered) if has_expressions else (),
-        upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
-        env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
-        queue_until_ms=queue_until_ms(task, running),
-        sharing_group=sharing_group(live, live_task) if task.outputs and env else "",
-        is_sbatch=task.kind == "sbatch",
-    )
-    if files and task.volumes:
+    """Build the launch request for `task`, which defines the whole of `live_task` or one of its gang roles.
+
+    Start with the basic request, and extend it for each optional feature that is in use.
+    """
+    request = _basic_request(work, attempt, live, live_task, task, running)
+
+    if request.files and task.volumes:
         request = _with_file_pieces(task, request)
-    if live.dag.spec.subworkflows:
+    if live.dag.spec.subworkflows:  # A dependency may have left its files in a different run directory.
         request = replace(request, upstream_run_dirs=upstream_run_dirs(live.dag, request))
     if needs_staging(live, live_task):
         request = _with_staging(work, live, live_task, task, running, request)
     if live.dag.has_kept_checkpoints:
         request = _with_kept_checkpoints(work, live, live_task, request)
-    if request.upstream_artifacts:
-        literal = literal_inputs(live, live_task, request)
-        if literal:
-            request = replace(request, inputs=(*request.inputs, *literal))
+
+    if request.upstream_artifacts:  # The task may name an artifact by its path instead of with an expression.
+        named_by_path = literal_inputs(live, live_task, request)
+        if named_by_path:
+            request = replace(request, inputs=(*request.inputs, *named_by_path))
     if request.inputs or request.upstream_artifacts:
-        return _with_changed_inputs(live, live_task, request)
+        request = _with_changed_inputs(live, live_task, request)
     return request
 
 
+def _basic_request(
+    work: StepContext, attempt: AttemptId, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt
+) -> effects.Launch:
+    """Evaluate the expressions in the definition `task`, and copy its settings into a new launch request.
+
+    `effects.Launch` describes each field. A field stays empty if the task does not use the feature.
+    """
+    has_expressions = live_task.vertex.has_expressions
+    # To save memory, the items of a fan-out share identical inline files.
+    shared_files = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
+    argv, with_, env, files, workdir, checkpoint_path = render_task_or_role(
+        live, task, has_expressions, attempt.item, shared_files
+    )
+    evaluated_fields = [argv, with_, env, files, workdir, checkpoint_path]
+    declares_gang = task.gang.replicas > 1 or task.gang.is_single
+    may_produce_artifacts = bool(task.outputs) and bool(env)  # An artifact is an output whose path is in `env`.
+
+    return effects.Launch(
+        attempt,
+        live.handle,
+        live.row.project,
+        running.places,
+        # The program
+        script=task.script,
+        argv=argv,
+        function=task.function,
+        with_=with_,
+        is_sbatch=task.kind == "sbatch",
+        # Inputs and outputs
+        inputs=input_artifacts(live, live_task, evaluated_fields) if has_expressions else (),
+        upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
+        outputs=tuple(name for name in task.outputs if not task.is_artifact(name)) if task.function else (),
+        sharing_group=sharing_group(live, live_task) if may_produce_artifacts else "",
+        # Variables, files and directories
+        env=env,
+        env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
+        secrets=task.secrets,
+        files=files,
+        workdir=workdir,
+        base_dir=live.row.base_dir,
+        run_subdir=run_subdir(live.dag, attempt.task),
+        # Replicas and their containers
+        gang=task.gang if declares_gang else None,
+        launcher=task.gang.launcher,
+        resources=task.resources,
+        image=task.image,
+        volumes=task.volumes,
+        template=task.template,
+        # Checkpoints
+        keeps_checkpoint=task.checkpoint is not None,
+        checkpoint_path=checkpoint_path,
+        checkpoint_in_run_dir=task.checkpoint is not None and task.checkpoint.is_in_run_dir,
+        restored=running.restored,
+        forgotten_count=checkpoint_generation(live_task, attempt.item),
+        # Time limits
+        idle_ms=task.timeouts._hang_ms,
+        grace_ms=work._program_grace_ms(task),
+        queue_until_ms=queue_until_ms(task, running),
+    )
+
+
 def _with_file_pieces(task: Task, request: effects.Launch) -> effects.Launch:
-    """Set the request's `file_pieces`: for each inline file with expressions, the literal text around them."""
+    """Add the literal text around each inline file's expressions: `lr=${{ item }};` gives `("lr=", ";")`.
+
+    A runtime uses these pieces to recognize a file on a shared volume that was written from the same template.
+    """
     templates = zip(request.files, task.files.values(), strict=True)
     # A template's parts alternate between literal text and expressions.
     pieces = {path: text.parts[::2] for path, text in templates if not isinstance(text, str)}
@@ -255,9 +303,9 @@ def _with_kept_checkpoints(
     """Add what a task needs to keep the checkpoints of `checkpoint.each`, or to read them."""
     staging = request.staging
     settings = task.vertex.spec.checkpoint
-    if staging is not None and settings is not None and settings.each:
+    if staging is not None and settings is not None and settings.each:  # The task produces checkpoints.
         staging = replace(staging, each=settings.each, kept_bytes=work.state.limits.kept_checkpoints_bytes)
-    if staging is not None and task.vertex.producer:
+    if staging is not None and task.vertex.producer:  # This item reads one checkpoint of another task.
         checkpoint = checkpoint_of(live, task, request.attempt.item)
         staging = replace(staging, read_checkpoint=(checkpoint.path, checkpoint.digest))
     return replace(request, staging=staging, kept_dirs=upstream_directories(live, request.attempt.task))
@@ -269,6 +317,7 @@ def _with_staging(
     """Add the task wrapper's work to a launch request, with the time limits for checkpoints and uploads."""
     request = stage(live, live_task, request)
     if request.staging is not None and task.checkpoint is not None:
+        # A new checkpoint counts as progress only if the attempt outlives it by `progress_ms`.
         request = replace(request, staging=replace(request.staging, progress_ms=work.state.policy.progress_ms))
     if request.staging is not None and request.staging.stored:  # The wrapper will upload artifacts.
         run_ms = run_timeout_ms(task, running)
@@ -279,17 +328,18 @@ def _with_staging(
 
 
 def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.Launch) -> effects.Launch:
-    """Add to a launch request the changes that upstream tasks made to its input artifacts.
+    """Tell the attempt which artifacts its upstream tasks edited in place, so that it expects their new content.
 
     If later tasks may read these inputs, also ask the attempt to report the changes that it makes.
     """
     changes = upstream_changes(live, task)
-    return replace(
-        request,
-        inputs=tuple([with_changes(live, artifact, changes) for artifact in with_claimed_paths(live, request)]),
-        rewritten_artifacts=tuple(changes.values())[:MAX_REWRITTEN_COUNT] if request.upstream_artifacts else (),
-        watches_inputs=bool(task.vertex.children or (live.dag.finally_names and not task.vertex.is_final)),
-    )
+    inputs = [with_changes(live, artifact, changes) for artifact in with_claimed_paths(live, request)]
+    # With `ffd.get_input`, the program can also ask for upstream artifacts that are not in `inputs`.
+    rewritten = tuple(changes.values())[:MAX_REWRITTEN_COUNT] if request.upstream_artifacts else ()
+
+    precedes_finally_tasks = bool(live.dag.finally_names) and not task.vertex.is_final
+    has_later_tasks = bool(task.vertex.children) or precedes_finally_tasks
+    return replace(request, inputs=tuple(inputs), rewritten_artifacts=rewritten, watches_inputs=has_later_tasks)
 
 
 def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
@@ -333,6 +383,7 @@ def recovered(work: StepContext, report: Recovered) -> None:
     """
     if not work.state.has_node_rows:
         work.emit(ev.NodesChanged(work.state.nodes))
+
     _recover_attempts(work)
     recheck_feasibility(work, report)
     for live in work.state.workflows.values():
@@ -341,6 +392,7 @@ def recovered(work: StepContext, report: Recovered) -> None:
         watch_all(work, live)
     _restore_node_timers(work)
     _stop_orphaned_replicas(work, report)
+
     if report.store_id and work.state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
     if report.is_after_loss:  # The store has lost commits.
@@ -350,11 +402,15 @@ def recovered(work: StepContext, report: Recovered) -> None:
 def _recover_attempts(work: StepContext) -> None:
     """Restore the path claims, requests and timers of all active attempts after a daemon restart."""
     # The attempts that may be waiting for a path come last, so that they find the claims of the others.
-    active = list(work.state.active_attempts())
-    for attempt, running, live in sorted(active, key=lambda each: _may_be_waiting(each[2], each[0])):
+    for attempt, running, live in sorted(work.state.active_attempts(), key=_waiting_last):
         item = live.tasks[attempt.task].items[attempt.item]
         _restore_path_claims(work, live, attempt)
         _resend_effects(work, attempt, item, running, live)
+
+
+def _waiting_last(active: tuple[AttemptId, Attempt, LiveWorkflow]) -> bool:
+    attempt, _, live = active
+    return _may_be_waiting(live, attempt)
 
 
 def _restore_path_claims(work: StepContext, live: LiveWorkflow, attempt: AttemptId) -> None:
@@ -372,7 +428,7 @@ def _restore_path_claims(work: StepContext, live: LiveWorkflow, attempt: Attempt
         if _may_be_waiting(live, attempt):
             conflict = claim_paths(work, request)
             if not conflict:
-                return
+                return  # The attempt now holds its paths, or waits for them.
         # The program may already be running, so it gets its paths even if there is a conflict.
         work.state.path_claims.hold(attempt, claims_of(request))
 
@@ -381,8 +437,10 @@ def _restore_node_timers(work: StepContext) -> None:
     """Set the timers for the nodes' quarantines and scheduled drains again after a daemon restart."""
     for node in work.state.health.quarantined():
         until_at_ms = work.state.health.mark(node).until_at_ms
-        latest_at_ms = work.now_ms + longest_ms(work.state.policy)
+        latest_at_ms = work.now_ms + longest_ms(work.state.policy)  # in case the clock was set back
         work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))
+
+    # The other timers start a drain, end a GPU's quarantine, or let retries use a suspect node again.
     for node in {**work.state.health.marks, **work.state.failures.nodes}:
         set_node_timer(work, node)
 
@@ -402,8 +460,9 @@ def _skip_lost_numbers(work: StepContext) -> None:
     """
     # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
     next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
+
     highest = max(work.state.first_number - 1, *work.state.numbers.values(), 0)
-    first_number = 0
+    first_number = 0  # Skip no run numbers if the store knows of none.
     if highest:
         first_number = (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1  # etl.7 -> etl.1001
     work.emit(ev.NumbersSkipped(next_workflow, first_number))
@@ -431,10 +490,11 @@ def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: 
     if item.state == "launching":
         _launch_again(work, attempt, item, running, task)
         return
+
     work.effect(_status_request(work, attempt))
     if item.state == "running":
         _set_run_timers(work, attempt, task, running, is_recovered=True)
-    elif running.stop_cause is not None:
+    elif running.stop_cause is not None:  # The attempt is stopping.
         cause = running.stop_cause.kind
         project = live.row.project
         spared = spared_ranks(live.tasks[attempt.task].vertex_of(attempt.item).spec, running)
@@ -460,7 +520,7 @@ def _launch_again(work: StepContext, attempt: AttemptId, item: Item, running: At
 def _set_workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
     """Set the timer for the workflow's own timeout, if it has one."""
     if live.dag.spec.timeout_ms:
-        timer = Timer("workflow", AttemptId(live.row.id, "", -1, 0))
+        timer = Timer("workflow", AttemptId(live.row.id, task="", item=-1, attempt=0))  # names only the workflow
         _set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
 
 

@@ -29,19 +29,23 @@ def failure_of(gang: Gang, attempt: Attempt, rank: int, cause: Cause | None, at_
     `at_ms` is the time of the exit, or 0 if it is unknown. `tail` is the end of the replica's log.
     """
     role = gang.role_of(rank)
-    stop = attempt.stop_cause
     if role is None:
         return None
-    if role.is_service and stop is not None and stop.kind == "leader-done":
-        return None  # ffd stopped the service because the other roles had succeeded.
-    # Reports can arrive out of order, so this exit may have happened before the failure that stopped the gang.
-    precedes_stop = stop is None or 0 < at_ms < attempt.failed_at_ms
-    if cause is None and role.is_service and precedes_stop:
-        message = "the service exited with code 0 while the task still needed it"
-        cause = Cause("error", message, rank, exit_code=0, tail=tail, node=attempt.places[rank].node)
-    if cause is None:
+
+    stop = attempt.stop_cause
+    others_have_succeeded = stop is not None and stop.kind == "leader-done"
+    if role.is_service and others_have_succeeded:
         return None
-    return with_role_name(gang, cause)
+    if cause is not None:
+        return with_role_name(gang, cause)
+
+    # Reports can arrive out of order, so this exit may have happened before the failure that stopped the gang.
+    was_still_needed = stop is None or 0 < at_ms < attempt.failed_at_ms
+    if role.is_service and was_still_needed:
+        message = "the service exited with code 0 while the task still needed it"
+        early_exit = Cause("error", message, rank, exit_code=0, tail=tail, node=attempt.places[rank].node)
+        return with_role_name(gang, early_exit)
+    return None
 
 
 def with_role_name(gang: Gang, cause: Cause) -> Cause:

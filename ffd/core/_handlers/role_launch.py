@@ -22,6 +22,7 @@ def join_launches(task: Task, parts: Sequence[Launch]) -> Launch:
     roles = []
     for index, (role, part) in enumerate(zip(gang.roles, parts, strict=True)):
         program = task.role_programs[role.name]
+        per_role_fields = {field: getattr(part, field) for field in _ROLE_FIELDS}  # resources, script, env and so on
         roles.append(
             _RoleLaunch(
                 name=role.name,
@@ -32,13 +33,15 @@ def join_launches(task: Task, parts: Sequence[Launch]) -> Launch:
                 ports=program.ports,
                 ready=program.ready,
                 restart_count=program.restart_count,
-                **{field: getattr(part, field) for field in _ROLE_FIELDS},
+                **per_role_fields,
             )
         )
+
+    inputs_by_path = {artifact.path: artifact for part in parts for artifact in part.inputs}
     return replace(
         parts[lead],
         gang=gang,
         roles=tuple(roles),
-        inputs=tuple({artifact.path: artifact for part in parts for artifact in part.inputs}.values()),
+        inputs=tuple(inputs_by_path.values()),
         watches_inputs=any(part.watches_inputs for part in parts),
     )

@@ -32,53 +32,65 @@ def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
     not retried as an infrastructure failure, unless a replica without a probe is late too.
     """
     reported_ranks = {*attempt.started, *attempt.exited}
-    late = []
-    for role in task.gang.roles:
-        for index, rank in enumerate(task.gang.ranks_of(role.name)):
-            if rank not in reported_ranks:
-                late.append((role.name, index, rank, task.role_programs[role.name].ready))
-    name, index, rank, probe = min(late, key=lambda each: each[-1] is not None)  # Prefer a replica without a probe.
-    replica = f"replica {index} of gang role {name}"
-    if len(late) > 1:
-        replica += f" (and {len(late) - 1} more)"
+    late_roles = {  # the name of each late replica's role, by rank
+        rank: role.name
+        for role in task.gang.roles
+        for rank in task.gang.ranks_of(role.name)
+        if rank not in reported_ranks
+    }
+    late_without_probe = [rank for rank, name in late_roles.items() if task.role_programs[name].ready is None]
+    blamed_rank = min(late_without_probe or list(late_roles))
+    role_name = late_roles[blamed_rank]
+
+    replica = _replica_text(task, role_name, blamed_rank)
+    if len(late_roles) > 1:
+        replica += f" (and {len(late_roles) - 1} more)"
+    probe = task.role_programs[role_name].ready
     within = _within_text(task, attempt)
     if probe is None:
         return Cause("launch", f"{replica} did not start {within}")
-    return Cause("timeout", f"{replica} was not ready on port {probe.port} {within}", rank)
+    return Cause("timeout", f"{replica} was not ready on port {probe.port} {within}", blamed_rank)
 
 
 def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str) -> Cause | None:
-    """Return the failure to record for the exited replica `rank`, given its own failure `cause`, if any.
+    """Attach a service's log to the start timeout that it caused, so that the user sees why it never became ready.
 
-    If the start timeout blamed this replica's probe, return the timeout's cause with `tail`, the end of the replica's
-    log. Otherwise return `cause`. A failure more specific than `error`, such as `oom`, is always kept.
+    Replica `rank` has exited with the failure `cause`, if any, and `tail` is the end of its log. Return the failure to
+    record, which is still `cause` if the timeout did not blame this replica.
     """
-    stop = attempt.stop_cause
-    if stop is None or stop.kind != "timeout" or stop.rank != rank:
+    timeout = _probe_timeout(attempt)
+    if timeout is None or timeout.rank != rank:
         return cause
-    if attempt.running_at_ms:
-        return cause  # All replicas had started, so this was not the start timeout.
-    if cause is None or cause.kind == "error":
-        return replace(stop, tail=tail)
-    return cause
+    if cause is not None and cause.kind != "error":
+        return cause  # A specific failure, such as `oom`, explains more than the timeout.
+    return replace(timeout, tail=tail)
 
 
 def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
-    """Return a `launch` failure for a replica that never started, if the start timeout blamed a probe, or else None.
+    """Correct a start timeout that blamed a probe, now that replica `rank` turns out never to have started.
 
-    When the timeout expires, a service that fails its probe looks like a service that has not started, for example
-    because its image is still being pulled. ffd learns the difference only when it stops the replica.
+    Until ffd stops it, a service whose image is still being pulled looks like a service that fails its probe.
+    Return a `launch` failure to replace the timeout, or None if there was no such timeout.
     """
     role = task.gang.role_of(rank)
-    stop = attempt.stop_cause
-    if role is None:
+    if role is None or _probe_timeout(attempt) is None:
         return None
+    return Cause("launch", f"{_replica_text(task, role.name, rank)} did not start {_within_text(task, attempt)}")
+
+
+def _probe_timeout(attempt: Attempt) -> Cause | None:
+    """Return the attempt's stop cause if it is stopping because a probe did not pass in time, or else None."""
+    stop = attempt.stop_cause
     if stop is None or stop.kind != "timeout":
         return None
     if attempt.running_at_ms:
         return None  # All replicas had started, so this was not the start timeout.
-    replica = f"replica {rank - task.gang.ranks_of(role.name).start} of gang role {role.name}"
-    return Cause("launch", f"{replica} did not start {_within_text(task, attempt)}")
+    return stop
+
+
+def _replica_text(task: Task, role_name: str, rank: int) -> str:
+    index_in_role = rank - task.gang.ranks_of(role_name).start
+    return f"replica {index_in_role} of gang role {role_name}"
 
 
 def _within_text(task: Task, attempt: Attempt) -> str:

@@ -38,16 +38,18 @@ def stop_spared_services(
     The services get what is left of the grace period, which began at `item.since_at_ms`.
     """
     role = task.gang.role_of(exited_rank)
-    cause = attempt.stop_cause
     if role is None or role.is_service:
         return
-    if cause is None:
-        return  # The attempt is not stopping.
-    if _stops_services_last(task, attempt) and not spared_ranks(task, attempt):
-        elapsed_ms = max(0, work.now_ms - item.since_at_ms)
-        grace_ms = max(0, attempt.stop_grace_ms - elapsed_ms)
-        project = work.state.workflows[attempt_id.workflow].row.project
-        work.effect(effects.Stop(attempt_id, len(attempt.places), grace_ms, cause.kind, project))
+    cause = attempt.stop_cause
+    if cause is None or not _stops_services_last(task, attempt):
+        return  # No services were spared.
+    if spared_ranks(task, attempt):
+        return  # Other replicas still need the services.
+
+    elapsed_ms = max(0, work.now_ms - item.since_at_ms)
+    grace_ms = max(0, attempt.stop_grace_ms - elapsed_ms)
+    project = work.state.workflows[attempt_id.workflow].row.project
+    work.effect(effects.Stop(attempt_id, len(attempt.places), grace_ms, cause.kind, project))
 
 
 def _stops_services_last(task: Task, attempt: Attempt) -> bool:

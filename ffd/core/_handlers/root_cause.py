@@ -30,23 +30,26 @@ SYMPTOMS: Final = ("timeout", "launch", "leader-done")
 
 
 def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
-    """Return whether a replica's failure replaces the cause for which its attempt is already stopping.
+    """Return whether a replica's new failure, `cause`, replaces the cause for which its attempt is already stopping.
 
-    `at_ms` is the time of the failure, or 0 if it is unknown.
-
-    `cause` is the new failure. If ffd stopped the attempt for a reason of its own, that reason normally stays (see
-    `SYMPTOMS`). If another replica's failure stopped it, the more likely root cause wins.
+    `at_ms` is the time of the new failure, or 0 if it is unknown.
     """
-    known = attempt.stop_cause
-    if known is None:
+    current = attempt.stop_cause
+    if current is None:
         return False
-    if cause.tail and cause == replace(known, tail=cause.tail):
-        return True  # The same cause now has its log.
-    if known.rank < 0 or known.kind not in PRECEDENCE:  # No replica's failure caused the stop.
-        # The start timeout blamed a service's readiness probe, but a replica never started at all.
-        is_unstarted = known.kind == "timeout" and cause.kind == "launch" and not attempt.running_at_ms
-        return is_unstarted or (known.kind in SYMPTOMS and cause.kind in INTERRUPTIONS)
-    return _outranks(cause, at_ms, known, attempt.failed_at_ms)
+    only_adds_log = bool(cause.tail) and cause == replace(current, tail=cause.tail)
+    if only_adds_log:
+        return True
+
+    was_stopped_by_replica_failure = current.rank >= 0 and current.kind in PRECEDENCE
+    if was_stopped_by_replica_failure:
+        return _outranks(cause, at_ms, current, attempt.failed_at_ms)
+
+    # ffd stopped the attempt for a reason of its own, which stays unless the new failure explains it.
+    is_start_timeout = current.kind == "timeout" and not attempt.running_at_ms
+    if is_start_timeout and cause.kind == "launch":
+        return True  # The gang was late because this replica could not be launched.
+    return current.kind in SYMPTOMS and cause.kind in INTERRUPTIONS  # For example, a lost node made the others hang.
 
 
 def _outranks(cause: Cause, at_ms: int, known: Cause, known_at_ms: int) -> bool:
@@ -58,19 +61,28 @@ def _outranks(cause: Cause, at_ms: int, known: Cause, known_at_ms: int) -> bool:
     known_position = _precedence_index(known)
     if position != known_position:
         return position < known_position
-    if known.message.endswith(NOTHING_SAVED_SUFFIX) != cause.message.endswith(NOTHING_SAVED_SUFFIX):
-        # Prefer the failure that does not say "saved no checkpoint": a rank can save after the others have exited.
-        return known.message.endswith(NOTHING_SAVED_SUFFIX)
-    if cause.exit_code == known.exit_code > 0:  # A launcher can take longer to exit than the peers of its worker.
-        # Prefer a log with an error of its own to a log that only reports a lost peer.
+
+    # "The task saved no checkpoint" is doubtful if only one replica says so: the other may have saved one afterwards.
+    says_nothing_saved = cause.message.endswith(NOTHING_SAVED_SUFFIX)
+    known_says_nothing_saved = known.message.endswith(NOTHING_SAVED_SUFFIX)
+    if says_nothing_saved != known_says_nothing_saved:
+        return not says_nothing_saved
+
+    # The replica that crashed can exit after its peers, because its launcher (e.g. torchrun) takes time to shut down.
+    # If the exit codes do not tell them apart, prefer a log with an error of its own to a log about a lost peer.
+    if cause.exit_code > 0 and cause.exit_code == known.exit_code:
         if explains(cause.tail, known.tail):
             return True
         if explains(known.tail, cause.tail):
             return False
+
     if at_ms and known_at_ms and at_ms != known_at_ms:
         return at_ms < known_at_ms
-    # Timestamps can be as coarse as a second, and an exit status that is reported later may result from the stop.
-    return PRECEDENCE[position] != "error" and cause.rank < known.rank
+
+    # The times are unknown or equal: timestamps can be as coarse as a second.
+    if PRECEDENCE[position] == "error":
+        return False  # Keep the first report, because stopping the gang may have caused the later error.
+    return cause.rank < known.rank  # This makes the result independent of the order of the reports.
 
 
 def _precedence_index(cause: Cause) -> int:
