@@ -4,14 +4,19 @@ These handlers implement automatic retries with backoff, dependency resolution, 
 completion. To "open" a task means to create its items and make them ready to run. The handlers react to events, never
 directly to commands or reports.
 
-`work.budget` is the amount of work that the current step of the state machine may still do. `vertex.producer` is set on
-a task that runs for each checkpoint of another task, and names that other task (see `checkpoint_readers`).
+`live` is a workflow in memory, and the `row` of a workflow or task is its stored state. The main tasks are all but the
+`finally` tasks. `work.emit` changes the state at once, and the event's handler runs later.
+
+`work.budget` is the amount of work that the current step of the state machine may still do. The rest is postponed to
+later steps (see `DeferredWork`). `vertex.producer` is set on a checkpoint reader, a task that runs for each checkpoint
+of another task, and names that other task (see `checkpoint_readers`).
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -48,6 +53,7 @@ from ffd.core.model import (
     INFRASTRUCTURE_CAUSES,
     REQUEUED_CAUSES,
     TERMINAL,
+    Attempt,
     AttemptId,
     Cause,
     CauseKind,
@@ -55,7 +61,7 @@ from ffd.core.model import (
     Outcome,
     Workflow,
 )
-from ffd.core.spec import Need, Retry
+from ffd.core.spec import Need, Retry, Task
 
 # The item states that an abort must cancel or stop.
 ABORTABLE_STATES = frozenset({"ready", "backoff", "launching", "running"})
@@ -110,87 +116,107 @@ def _resume_workflow_work(work: StepContext, live: LiveWorkflow, deferred: Defer
     """Continue each kind of work that one workflow has postponed, until the step's budget is used up."""
     work.meter = Meter()  # Each workflow gets its own cost limit for expressions.
     while deferred.retries and work.budget > 0:
-        _requeue_for_retry(work, live, *deferred.retries.popleft())
-    if deferred.finalize_from is not None:  # An abort stopped partway, at this (task, item) position.
-        position = deferred.finalize_from
+        name, first_item = deferred.retries.popleft()
+        _requeue_for_retry(work, live, name, first_item)
+
+    if deferred.finalize_from is not None:  # An abort stopped partway.
+        first_task, first_item = deferred.finalize_from
         deferred.finalize_from = None
-        _abort_remaining(work, live, *position)
+        _abort_remaining(work, live, first_task, first_item)
+
     while deferred.evaluations and work.budget > 0:
         name = deferred.evaluations.popleft()
         _evaluate_task(work, live, name, live.dag.tasks[name].needs)
     if deferred.lists and work.budget > 0:  # Sub-workflows whose `foreach` lists are now known.
         add_copies(work, live, deferred)
+
+    # Ready items enter the ready queue in batches, after a cache lookup if they need one.
     while deferred.cache_lookups and work.budget > 0:
         prepare_items(work, live, deferred)
     while deferred.queue and work.budget > 0:
-        work.budget -= 1 + work.state.queue_more(live) // ITEMS_PER_WORK_UNIT
+        batch_size = work.state.queue_more(live)
+        work.budget -= 1 + batch_size // ITEMS_PER_WORK_UNIT
 
 
-def _requeue_for_retry(work: StepContext, live: LiveWorkflow, name: str, first: int) -> None:
-    """Requeue a task's failed and cancelled instances for a manual retry, starting at the index `first`."""
+def _requeue_for_retry(work: StepContext, live: LiveWorkflow, name: str, first_item: int) -> None:
+    """Requeue a task's failed and cancelled items for a manual retry, starting at the index `first_item`."""
     task = live.tasks[name]
-    for number in range(first, len(task.items)):
-        item = task.items[number]
+    for index in range(first_item, len(task.items)):
+        item = task.items[index]
         if task.awaits_retry(item):
             if work.budget <= 0:
-                work.state.deferred_work_for(live).retries.appendleft((name, number))
+                work.state.deferred_work_for(live).retries.appendleft((name, index))
                 return
             work.budget -= 1
-            work.emit(ev.ItemReady(AttemptId(live.row.id, name, number, item.number)))
+            work.emit(ev.ItemReady(AttemptId(live.row.id, name, index, item.number)))
 
 
 def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
-    """Create the instances (items) of a task whose dependencies are met, so that they can be scheduled.
+    """Create the items of a task whose dependencies are met, unless the task must be skipped or wait.
 
-    No items are created in these cases:
+    The task fails if its `when` or its fan-out cannot be evaluated. The results of these expressions are recorded in
+    events, so replaying the event log does not evaluate them again.
 
-    * The task is skipped if `when` is false, or if it is a `finally` task of a sub-workflow that never started.
-    * It fails if `when` or its fan-out cannot be evaluated, and succeeds at once if the fan-out is empty.
-    * It waits if it still needs approval, or if it is a sub-workflow whose copies `add_copies` must create first.
-
-    The results of the expressions are recorded in events, so replaying the event log does not evaluate them again.
+    A task with `approve` comes here twice: first to ask for approval, and again once it is approved.
     """
     workflow = live.row.id
     spec = live.dag.tasks[name]
     is_approved = live.tasks[name].row.approval is not None
+    foreach_values: list[Any] | None = None
+    item_count = 1
+    try:
+        if _skip_if_unneeded(work, live, name, spec, is_approved):
+            return
+        if spec.foreach is not None and live.dag.awaits_list(name):
+            # This sub-workflow fans out over a computed list, so `add_copies` must create its copies first.
+            work.state.deferred_work_for(live).lists[name] = None  # `lists` is an ordered set.
+            return
+        if spec.is_fanout:
+            foreach_values, item_count = fan_out(live, spec, _item_limits(work, live.row.project), work.meter)
+    except ExprError as error:
+        work.emit(ev.TaskEnded(workflow, name, "failed", Cause("expression", str(error))))
+        return
+
+    if spec.approve and item_count and not is_approved:  # An empty fan-out has nothing to approve.
+        work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
+        return
+
+    work.budget -= item_count // ITEMS_PER_WORK_UNIT
+    work.emit(ev.TaskOpened(workflow, name, item_count, foreach_values))
+    if item_count == 0:
+        work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
+    elif spec.follows_checkpoints:  # Each value is a checkpoint, and some may no longer be readable.
+        checkpoint_count = len(foreach_values or ())
+        skip_unavailable(work, live, live.tasks[name], range(checkpoint_count))
+
+
+def _skip_if_unneeded(work: StepContext, live: LiveWorkflow, name: str, spec: Task, is_approved: bool) -> bool:
+    """Skip a task if its `when` is false, or if it is a `finally` task of a sub-workflow that never started.
+
+    Return whether the task was skipped. Raise `ExprError` if `when` cannot be evaluated.
+    """
     if live.is_finally(name):
         unstarted = unstarted_subworkflow(live, name)
         if unstarted:
             cause = Cause("expression", f"the sub-workflow {unstarted} did not start")
-            work.emit(ev.TaskEnded(workflow, name, "skipped", cause))
-            return
-    try:
-        if spec.when and not is_approved and not evaluate_when(live, spec, work.meter):
-            cause = Cause("expression", f"the `when` condition is false: {spec.when}")
-            work.emit(ev.TaskEnded(workflow, name, "skipped", cause, _is_blocked(live, name)))
-            return
-        if spec.foreach is not None and live.dag.awaits_list(name):
-            work.state.deferred_work_for(live).lists[name] = None
-            return
-        foreach = None
-        item_count = 1
-        if spec.is_fanout:
-            foreach, item_count = fan_out(live, spec, _item_limits(work, live.row.project), work.meter)
-    except ExprError as error:
-        work.emit(ev.TaskEnded(workflow, name, "failed", Cause("expression", str(error))))
-        return
-    if spec.approve and item_count and not is_approved:
-        work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
-        return
-    work.budget -= item_count // ITEMS_PER_WORK_UNIT
-    work.emit(ev.TaskOpened(workflow, name, item_count, foreach))
-    if item_count == 0:
-        work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
-    elif spec.follows_checkpoints:
-        skip_unavailable(work, live, live.tasks[name], range(len(foreach or ())))
+            work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause))
+            return True
+
+    if is_approved:  # Its `when` was checked before it asked for approval.
+        return False
+    if spec.when and not evaluate_when(live, spec, work.meter):
+        cause = Cause("expression", f"the `when` condition is false: {spec.when}")
+        work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, _is_blocked(live, name)))
+        return True
+    return False
 
 
 def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
     """Let an approved task start. After a manual retry, the task's successful instances do not run again."""
     live = work.state.workflows[event.workflow]
     items = live.tasks[event.task].items
-    if items:
-        work.emit(ev.TaskOpened(event.workflow, event.task, len(items), None))
+    if items:  # The task ran before a manual retry, so reopen it with the same items.
+        work.emit(ev.TaskOpened(event.workflow, event.task, len(items), foreach=None))
     else:
         open_task(work, live, event.task)
 
@@ -199,6 +225,7 @@ def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
     """Return the maximum number of instances that each daemon limit allows a new fan-out, keyed by limit name."""
     state = work.state
     limits = state.limits
+    # All teams share the limit on the items in memory. `room` is how many more this team may add.
     room = state.team_items.room(team_of(project), limits.live_tasks_count)
     return {
         "fanout_items_count": limits.fanout_items_count,
@@ -216,11 +243,13 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     located = work.state.find(attempt)
     assert located is not None
     live, task, item = located
+
     if task.vertex.producer:  # The item reads a checkpoint, which may have been skipped in the meantime.
         reason = checkpoint_of(live, task, attempt.item).skip_reason
         if reason:
             work.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
             return
+
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
         return
@@ -233,36 +262,60 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
 def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
     """Retry an item whose attempt failed with `cause`, or fail the item if its retry limits do not allow that.
 
-    Some failures do not count against the retry limits: a preemption, a failure on a GPU model that ffd substituted for
-    the usual one, and a failure on a node that was already suspected (see `recovery`).
+    Some failures are "free", which means that they count against no limit: a preemption, a failure on a GPU model that
+    ffd substituted for the usual one, and a failure on a node that was already suspected (see `recovery`).
     """
     spec = live.dag.tasks[attempt.task]
     state = work.state
-    ended = state.failed_attempts[attempt]
-    has_progressed = has_made_progress(item, ended, work.now_ms)
-    if spec.retry.window_ms and ended.saves is not None:
-        has_progressed = has_progressed or ended.saves.last_at_ms > 0
-    progress = progress_after(spec, item, ended, cause, state.policy, state.now_ms)
-    left_ms = window_left_ms(spec, progress, state.now_ms)  # the rest of `retry.window`
+    failed_attempt = state.failed_attempts[attempt]
+    has_progressed = _has_progressed(spec, item, failed_attempt, work.now_ms)
+
     is_requeued = cause.kind in REQUEUED_CAUSES  # It was preempted.
-    needs_usual_model = has_failed_on_other_model(state, attempt, ended, cause)
-    is_free = is_requeued or needs_usual_model or is_free_retry(state, spec, item, ended, cause)
-    if not is_free and not will_retry(spec, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms):
-        work.emit(ev.ItemEnded(attempt, "failed", with_window_note(spec, cause, left_ms)))
-        return
-    assess_attempt(work, attempt, spec, item, cause)
-    check_ended_attempt(work, live, attempt, item, cause)
+    needs_usual_model = has_failed_on_other_model(state, attempt, failed_attempt, cause)
+    is_free = is_requeued or needs_usual_model or is_free_retry(state, spec, item, failed_attempt, cause)
+    if not is_free:
+        # Besides a number of retries, a task can have a `retry.window`: a time in which to make progress again.
+        last_progress = progress_after(spec, item, failed_attempt, cause, state.policy, state.now_ms)
+        left_ms = window_left_ms(spec, last_progress, state.now_ms)
+        if not will_retry(spec, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms):
+            work.emit(ev.ItemEnded(attempt, "failed", with_window_note(spec, cause, left_ms)))
+            return
+
+    assess_attempt(work, attempt, spec, item, cause)  # Record its progress, and the nodes that the retry should avoid.
+    check_ended_attempt(work, live, attempt, item, cause)  # Warn the user if the item keeps making no progress.
     if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):
-        work.emit(ev.ProgressMade(attempt))
+        work.emit(ev.ProgressMade(attempt))  # The earlier failures no longer count as failures in a row.
+
     if is_requeued:
-        start_recovery(work, attempt, item, cause, delay_ms=0)
+        start_recovery(work, attempt, item, cause, delay_ms=0)  # A gang may keep its nodes for the retry.
         work.emit(ev.ItemReady(attempt))
-    elif needs_usual_model:
+    elif needs_usual_model:  # Retry at once, on the usual GPU model.
         work.emit(ev.ItemBackedOff(attempt, work.now_ms, infra=False, is_free=True, needs_usual_model=True))
     else:
-        delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures_in_a_row(item, cause) + 1, attempt)
-        start_recovery(work, attempt, item, cause, delay_ms)
-        work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES, is_free))
+        _retry_after_backoff(work, attempt, spec, item, cause, is_free)
+
+
+def _has_progressed(spec: Task, item: Item, attempt: Attempt, now_ms: int) -> bool:
+    """Return whether a failed attempt did enough work to end the item's series of failures.
+
+    Normally it must have run for a while (see `has_made_progress`). With `retry.window`, a saved checkpoint is enough.
+    """
+    if spec.retry.window_ms and attempt.saves is not None and attempt.saves.last_at_ms > 0:
+        return True
+    return has_made_progress(item, attempt, now_ms)
+
+
+def _retry_after_backoff(
+    work: StepContext, attempt: AttemptId, spec: Task, item: Item, cause: Cause, is_free: bool
+) -> None:
+    """Schedule a retry after a delay that grows with each failure in a row. A gang may keep its nodes meanwhile.
+
+    `is_free` means that this failure counts against no retry limit.
+    """
+    failures = failures_in_a_row(item, cause) + 1  # including this one
+    delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures, attempt)
+    start_recovery(work, attempt, item, cause, delay_ms)
+    work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES, is_free))
 
 
 def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
@@ -310,7 +363,8 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
     live = work.state.workflows[attempt.workflow]
     task = live.tasks[attempt.task]
     if event.state == "failed" and not live.is_finally(attempt.task):
-        if event.cause is None or event.cause.kind != "item-cancelled":  # the other items outlive a cancelled one
+        # An item that a user cancelled on its own counts as failed, but the other items must keep running.
+        if event.cause is None or event.cause.kind != "item-cancelled":
             _fail_fast(work, live, attempt.task)
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
         # The item really ran: `event.result` is set only for a cache hit.
@@ -326,8 +380,10 @@ def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask)
     """
     if task.left or task.row.state != "open" or awaits_checkpoints(live, task):
         return
+
     outcome, cause = _task_result(task)
-    if task.unmet:  # The producer did not succeed, so this task may have seen only some of the checkpoints.
+    if task.unmet:
+        # Only a checkpoint reader opens with an unmet dependency: its producer. It may have missed some checkpoints.
         producer = task.vertex.producer
         outcome, cause = "cancelled", Cause("need", f"{producer} did not succeed", task=producer)
     elif outcome == "succeeded":
@@ -351,16 +407,15 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
 
 
 def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
-    """Abort a `fail_fast` workflow after a task fails.
-
-    Do nothing if the task is allowed to fail or reads checkpoints, or if only `finally` tasks remain.
-    """
-    cause = live.tasks[task].row.cause
+    """Abort a `fail_fast` workflow because `task` or one of its items has failed, unless the task may fail."""
+    cause = live.tasks[task].row.cause  # the task's first failure
     if cause is None:
         return
     if live.row.verdict:  # The workflow is already being aborted.
         return
-    if not live.main_left or live.tasks[task].vertex.producer:
+    if not live.main_left:  # All main tasks have ended, so there is nothing to abort.
+        return
+    if live.tasks[task].vertex.producer:  # A failed checkpoint reader must not stop the training that it evaluates.
         return
     if live.dag.spec.fail_fast and not live.dag.is_failure_allowed(task):
         work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=replace(cause, task=task), by=""))
@@ -374,20 +429,23 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
     live = work.state.workflows[event.workflow]
     if event.state == "failed" and not live.is_finally(event.task):
         _fail_fast(work, live, event.task)
-    ended = event.task
+
     outcome = live.tasks[event.task].outcome
-    for child, accepted_outcomes in live.tasks[ended].vertex.children:
-        task = live.tasks[child]
-        if task.vertex.producer:
-            open_early(work, live, task)
-            _end_task_if_complete(work, live, task)
-        if task.vertex.awaits_all_needs:  # Even a skip must wait for all dependencies (see `_is_blocked`).
-            if not task.unfinished_needs:
-                _evaluate_task(work, live, child, task.vertex.spec.needs)
-        elif outcome not in accepted_outcomes:  # This dependency can no longer be met, so skip the task.
-            _evaluate_task(work, live, child, [need for need in task.vertex.spec.needs if need.task == ended])
-        elif not task.unmet:  # All dependencies are met, so start the task.
-            _evaluate_task(work, live, child, ())
+    for child_name, accepted_outcomes in live.tasks[event.task].vertex.children:
+        child = live.tasks[child_name]
+        if child.vertex.producer:  # A checkpoint reader runs alongside its producer.
+            open_early(work, live, child)  # The producer may now be its only unmet dependency.
+            _end_task_if_complete(work, live, child)  # If the producer has ended, no more items will come.
+
+        if child.vertex.awaits_all_needs:  # Even a skip must wait for all dependencies (see `_is_blocked`).
+            if not child.unfinished_needs:
+                _evaluate_task(work, live, child_name, child.vertex.spec.needs)
+        elif outcome not in accepted_outcomes:  # This dependency can no longer be met, so skip the child.
+            needs_on_ended_task = [need for need in child.vertex.spec.needs if need.task == event.task]
+            _evaluate_task(work, live, child_name, needs_on_ended_task)
+        elif not child.unmet:  # All dependencies are met, so start the child.
+            _evaluate_task(work, live, child_name, needs_to_check=())
+
     _end_if_complete(work, live)
 
 
@@ -403,35 +461,44 @@ def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str])
         _evaluate_task(work, live, name, live.dag.tasks[name].needs)
 
 
-def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
+def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs_to_check: Sequence[Need]) -> None:
     """Start a waiting task if all its dependencies are met, or skip it if one can no longer be met.
 
-    Only the dependencies in `needs` can cause a skip, so the caller must pass every dependency that may have ended
-    since the last call. If this step has reached its work limit, the decision is postponed to a later step.
+    To save time, only `needs_to_check` are examined for a skip, so pass every dependency that may have become
+    impossible to meet. If this step has reached its work limit, the decision is postponed to a later step.
     """
     task = live.tasks[name]
-    if task.vertex.producer:
+    if task.vertex.producer:  # A checkpoint reader can start while its producer is still running.
         open_early(work, live, task)
     if task.row.state != "waiting" or live.is_aborted(name):
         return
     if live.is_finally(name) and not live.row.finalizing:  # The main tasks must end first.
         return
-    if task.vertex.awaits_all_needs and task.unfinished_needs:
+    if task.vertex.awaits_all_needs and task.unfinished_needs:  # `_is_blocked` needs all their outcomes.
         return
+
     if work.budget <= 0:
         work.state.deferred_work_for(live).evaluations.append(name)
         return
     work.budget -= 1
-    for need in needs:
+
+    for need in needs_to_check:
         parent = live.tasks[need.task]
         if parent.row.state in TERMINAL and not is_met(need, parent.outcome):
-            how = "skipped after a failure" if parent.outcome == "blocked" else parent.row.state
-            cause = Cause("need", f"{need.task} {how}, but the required outcome is {need.outcome}", task=need.task)
-            is_blocked = _is_blocked(live, name)
-            work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, is_blocked, failing_inner_task(live, name)))
+            _skip_for_unmet_need(work, live, name, need)
             return
     if task.unmet == 0:
         open_task(work, live, name)
+
+
+def _skip_for_unmet_need(work: StepContext, live: LiveWorkflow, name: str, need: Need) -> None:
+    """Skip the task `name`, because its dependency `need` has ended without the required outcome."""
+    parent = live.tasks[need.task]
+    how = "skipped after a failure" if parent.outcome == "blocked" else parent.row.state
+    cause = Cause("need", f"{need.task} {how}, but the required outcome is {need.outcome}", task=need.task)
+    is_blocked = _is_blocked(live, name)
+    failed_task = failing_inner_task(live, name)  # If `name` is a sub-workflow, users see which of its tasks failed.
+    work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, is_blocked, failed_task))
 
 
 def _is_blocked(live: LiveWorkflow, name: str) -> bool:
@@ -455,7 +522,7 @@ def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
     attempts are stopped first.
     """
     live = work.state.workflows[event.workflow]
-    _abort_remaining(work, live, 0, 0)
+    _abort_remaining(work, live, first_task=0, first_item=0)
     if event.workflow in work.state.deferred_work:  # The first batch may not have reached all running attempts.
         _stop_active_attempts(work, live, _abort_cause(event.cause))
     _end_if_complete(work, live)
@@ -463,57 +530,63 @@ def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
 
 def _stop_active_attempts(work: StepContext, live: LiveWorkflow, cause: Cause) -> None:
     """Stop one batch of an aborted workflow's attempts that hold resources, regardless of the step's budget."""
-    active = [attempt for _, attempt, holder in work.state.allocations.of(live.tenant.path) if holder is live]
-    for attempt in active[: work.state.limits.portion_count]:  # the deferred pass reaches the others soon
-        if live.is_aborted(attempt.task):
+    project_allocations = work.state.allocations.of(live.tenant.path)
+    active = [attempt for _, attempt, workflow in project_allocations if workflow is live]
+    batch_size = work.state.limits.portion_count
+    for attempt in active[:batch_size]:  # `_abort_remaining` reaches the others in later steps.
+        if live.is_aborted(attempt.task):  # An abort can spare the `finally` tasks.
             _stop_item(work, attempt, live.tasks[attempt.task].items[attempt.item], cause)
 
 
-def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_item: int) -> None:
+def _abort_remaining(work: StepContext, live: LiveWorkflow, first_task: int, first_item: int) -> None:
     """Cancel or stop the next batch of an aborted workflow's task instances, and postpone the rest.
 
-    The batch starts at instance `first_item` of the task with index `first`.
+    The batch starts at the item with index `first_item` of the task with index `first_task`. If work remains,
+    `finalize_from` gets the two indices at which a later step continues.
     """
     row = live.row
     names = live.dag.names
     deferred = work.state.deferred_work.get(live.row.id)
     if deferred is not None and deferred.retries:  # a manual retry must first finish making its items ready
-        deferred.finalize_from = first, first_item
+        deferred.finalize_from = (first_task, first_item)
         return
+
     assert row.cause is not None, row.handle
     cause = _abort_cause(row.cause)
-    for order in range(first, len(names)):
-        name = names[order]
+    for task_index in range(first_task, len(names)):
+        name = names[task_index]
         task = live.tasks[name]
         if task.row.state in TERMINAL or not live.is_aborted(name):
             continue
-        start = first_item if order == first else 0
-        last_examined = _stop_items(work, live, name, start, cause)
+
+        start = first_item if task_index == first_task else 0
+        resume_index = _stop_items(work, live, name, start, cause)
         if work.budget <= 0:
-            work.state.deferred_work_for(live).finalize_from = (order, last_examined)  # The next batch starts here.
+            work.state.deferred_work_for(live).finalize_from = (task_index, resume_index)
             return
-        if task.row.state in ("waiting", "unapproved"):
+
+        if task.row.state in ("waiting", "unapproved"):  # It is not open, so no item's end will end it.
             work.budget -= 1
-            # `False` means that the task was not skipped because of an upstream failure.
-            work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, False, failing_inner_task(live, name)))
+            work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, failed_task=failing_inner_task(live, name)))
 
 
 def _stop_items(work: StepContext, live: LiveWorkflow, name: str, start: int, cause: Cause) -> int:
     """Cancel or stop a task's unfinished items from the index `start` on, until the step's budget is used up.
 
-    Return the index of the last item that was examined, or 0 if there was none.
+    Return the index at which to resume if the budget ran out: that of the last item examined, or 0 if there was none.
+    Examining an item twice is harmless.
     """
     task = live.tasks[name]
-    number = 0
-    for number in range(start, len(task.items)):
-        item = task.items[number]
+    index = 0
+    for index in range(start, len(task.items)):
+        item = task.items[index]
         if item.state not in ABORTABLE_STATES:
             continue
         if work.budget <= 0:
             break
         work.budget -= 1
-        _stop_item(work, AttemptId(live.row.id, name, number, item.number), item, cause)
-    return number
+        _stop_item(work, AttemptId(live.row.id, name, index, item.number), item, cause)
+    return index
 
 
 def _abort_cause(cause: Cause) -> Cause:
@@ -567,13 +640,14 @@ def _workflow_result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
     """Return the final state of a workflow and the cause of any failure or cancellation.
 
     An aborted workflow ends as failed or cancelled, depending on why it was aborted. Any other workflow succeeds unless
-    a task without `allow_failure` failed, or was rejected and then skipped by a manual retry.
+    a task without `allow_failure` failed. A rejected approval still counts as a failure if a manual retry has skipped
+    its task.
     """
     row = live.row
     if row.verdict:  # An abort has already decided the outcome.
         return row.verdict, row.cause
-    cause = row.cause
-    if cause is None and row.round:  # `round` starts at 1 and increases with each manual retry.
+    cause = row.cause  # the first failure of a task without `allow_failure`
+    if cause is None and row.round:  # Rounds count from 1.
         cause = skipped_rejection(live)
     if cause is None:
         return "succeeded", None

@@ -4,7 +4,11 @@ A report is an observation, such as a process exit. `completion` handles the res
 the list of nodes, see `timers` and `inventory`.
 
 A report is stale if it is about any attempt other than the item's current one. Stale reports are counted and discarded,
-and only this module detects them (invariant S11).
+and only this module detects them (invariant S11). `state.current` returns None for a stale attempt, and otherwise its
+(workflow, task, item, attempt), which the functions here call `current`.
+
+`attempt.places` has one entry per replica, indexed by rank. `attempt.stop_cause` is None until ffd starts to stop the
+attempt. `work.emit` updates these objects at once.
 """
 
 from __future__ import annotations
@@ -89,7 +93,8 @@ def _count_start(work: StepContext, attempt_id: AttemptId, item: Item, attempt: 
     """Record a replica's start. The last replica to start marks the whole attempt as running."""
     if item.state != "launching" or rank in attempt.started:
         return
-    if len(attempt.places) > 1 and len(_started_ranks(attempt) | {rank}) < len(attempt.places):
+    is_gang = len(attempt.places) > 1
+    if is_gang and len(_started_ranks(attempt) | {rank}) < len(attempt.places):
         work.emit(ev.ReplicaStarted(attempt_id, rank))
     else:
         work.emit(ev.AttemptRunning(attempt_id))
@@ -105,7 +110,8 @@ def _correct_place(
 ) -> None:
     """Update a replica's placement if the runtime chose a different node or different GPUs.
 
-    Resource usage and failures are then attributed to the node where the replica actually runs.
+    Resource usage and failures are then attributed to the node where the replica actually runs. `reported` is the
+    placement according to the runtime, if it gave one. Its devices are whole GPUs (`gpus`) or GPU partitions (`mig`).
     """
     _, task, _, attempt = current
     recorded = attempt.places[rank]
@@ -116,6 +122,7 @@ def _correct_place(
             return
         if reported.gpus == recorded.gpus and reported.mig == recorded.mig:
             return
+
     spec = task.vertex_of(attempt_id.item).spec
     resources = role_task(spec, spec.gang.role_of(rank)).resources
     place = place_on(work.state.capacity.nodes.get(reported.node), reported, resources)
@@ -138,42 +145,64 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     if not _is_active_rank(attempt, report.rank):
         return
     _correct_place(work, report.attempt, current, report.rank, report.place)
+
+    spec = task.vertex_of(report.attempt.item).spec
+    replica_spec = spec  # With gang roles, each role has its own settings.
+    tail_bytes = work.state.limits.tail_bytes
+    cause = _cause_of(report, attempt, tail_bytes)
+    if spec.gang.roles:
+        cause = _role_failure(report, spec, attempt, cause, tail_bytes)
+        replica_spec = role_task(spec, spec.gang.role_of(report.rank))
+    if cause is not None:
+        cause = _with_log_details(work, report, replica_spec, cause)
+
     outputs: dict[str, Any] = {}
     warnings: dict[str, str] = {}
-    values: MetricValues = {}
-    spec = task.vertex_of(report.attempt.item).spec
-    limits = work.state.limits
-    gang = spec.gang
-    cause = _cause_of(report, attempt, limits.tail_bytes)
-    if gang.roles:
-        cause = _role_failure(report, spec, attempt, cause, limits.tail_bytes)
-        spec = role_task(spec, gang.role_of(report.rank))
-    may_leak = bool(spec.secrets) and not report.masks_secrets
-    if cause is not None:
-        cause = _with_log_details(work, report, spec, cause, may_leak)
+    metric_values: MetricValues = {}
+    if report.outputs:
+        wrong_role_warning = ""
+        if spec.gang.roles:  # Only one gang role can set outputs.
+            wrong_role_warning = ignored_outputs_warning(spec.gang, report.rank)
+        if wrong_role_warning:
+            if report.exit_code == 0:  # Otherwise, Kubernetes may have reported the end of the log as outputs.
+                warnings["roles.outputs"] = wrong_role_warning
+        elif cause is None:
+            outputs, warnings, metric_values = _parse_output_file(work, report, replica_spec, attempt)
+    _add_reported_warnings(warnings, report, has_failed=cause is not None)
 
-    ignored = ""
-    if report.outputs and gang.roles:
-        ignored = ignored_outputs_warning(gang, report.rank)
-    if ignored:
-        if report.exit_code == 0:  # Otherwise, Kubernetes may have reported the end of the log as outputs.
-            warnings = {"roles.outputs": ignored}
-    elif cause is None and report.outputs:
-        is_text = not report.outputs_are_json
-        pairs, values = split_metric_values(spec, report.outputs, report.rank, attempt.metric_values)
-        outputs, errors = read_outputs(spec, pairs, attempt.outputs, limits, is_text=is_text)
-        warnings = _output_warnings(errors)
-        if may_leak:  # Cut off the rejected value, which may contain a secret.
-            warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
-    if cause is None:
+    _replica_ended(work, report, current, cause, outputs, warnings, metric_values)
+
+
+def _parse_output_file(
+    work: StepContext, report: reports.ReplicaExited, spec: Task, attempt: Attempt
+) -> tuple[dict[str, Any], dict[str, str], MetricValues]:
+    """Split a replica's output file into (valid outputs, warnings about invalid outputs, metric values).
+
+    A metric value is the fallback for a declared output of the same name, in case the program does not set that output.
+    """
+    raw_outputs, metric_values = split_metric_values(spec, report.outputs, report.rank, attempt.metric_values)
+    is_text = not report.outputs_are_json
+    outputs, errors = read_outputs(spec, raw_outputs, attempt.outputs, work.state.limits, is_text=is_text)
+    warnings = _output_warnings(errors)
+    if _may_contain_secrets(report, spec):  # Cut off the rejected value, which a warning quotes after ", got ".
+        warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
+    return outputs, warnings, metric_values
+
+
+def _add_reported_warnings(warnings: dict[str, str], report: reports.ReplicaExited, has_failed: bool) -> None:
+    """Add to `warnings` the problems that an exit report lists with artifacts, the output file and `cache.files`."""
+    if not has_failed:
         warnings.update(report.artifact_warnings)
     if report.output_fault:  # An error in the output file belongs to no single output, so its key is "".
         warnings[""] = report.output_fault[:WARNING_CHARS]
     if report.edited_files:
         edited = some(report.edited_files)
         warnings[EDITED_FILES_WARNING] = f"{edited} changed after the workflow started, so this result is not cached"
-    code = 128 + report.signal if report.signal else report.exit_code  # as a shell reports it
-    _replica_ended(work, report, current, code, cause, outputs, warnings, report.metrics, values)
+
+
+def _may_contain_secrets(report: reports.ReplicaExited, spec: Task) -> bool:
+    """Return whether the task has secrets that the runtime has not masked in the reported log and outputs."""
+    return bool(spec.secrets) and not report.masks_secrets
 
 
 def _role_failure(
@@ -184,29 +213,34 @@ def _role_failure(
     `cause` is the replica's own failure, if any. Even without one, the gang fails if the replica missed the start
     timeout, or if it is a service that is still needed. Keep at most `tail_bytes` of its log.
     """
-    start_failure: Cause | None = None
-    if cause is None and report.exit_code < 0:
-        start_failure = unstarted_cause(spec, attempt, report.rank)
     tail = _truncate_tail(report.tail, tail_bytes)
-    failure = start_failure or failure_of(spec.gang, attempt, report.rank, cause, report.at_ms, tail)
+    failure: Cause | None = None
+    was_stopped_before_start = cause is None and report.exit_code < 0
+    if was_stopped_before_start:  # This is a failure only if the start timeout caused the stop.
+        failure = unstarted_cause(spec, attempt, report.rank)
+    if failure is None:
+        failure = failure_of(spec.gang, attempt, report.rank, cause, report.at_ms, tail)
+
+    # If the start timeout blamed this replica's readiness probe, report that timeout together with the replica's log.
     return with_unready_log(attempt, report.rank, failure, tail)
 
 
-def _with_log_details(
-    work: StepContext, report: reports.ReplicaExited, spec: Task, cause: Cause, may_leak: bool
-) -> Cause:
+def _with_log_details(work: StepContext, report: reports.ReplicaExited, spec: Task, cause: Cause) -> Cause:
     """Add the error line from a failed replica's log to its cause, and recognize GPU errors.
 
-    `may_leak` means that the log may contain secrets. No text from the log is kept in that case.
+    `cause.tail` is the end of the log, and the kind `error` means that nothing more specific is known yet. If the log
+    may contain secrets, no text from it is kept.
     """
+    may_leak = _may_contain_secrets(report, spec)
     if cause.kind == "error" and spec.resources.gpu_count:
         line = gpu_error_line(cause.tail, work.state.policy)
         if line:
             message = cause.message if may_leak else f"{cause.message}: {line}"
             cause = replace(cause, kind="gpu-error", message=message)
+
     if may_leak:
         cause = replace(cause, tail="")
-    if cause.kind == "error" and not report.message:
+    if cause.kind == "error" and not report.message:  # The runtime gave no explanation of its own.
         error = error_line(cause.tail)
         if error:
             cause = replace(cause, message=f"{cause.message}: {error}")
@@ -224,84 +258,152 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     if current is None:
         _discard_stale_exit(work, report.attempt)
         return
-    _, task, _, running = current
-    if not _is_active_rank(running, report.rank):
+    _, task, _, attempt = current
+    if not _is_active_rank(attempt, report.rank):
         return
     _correct_place(work, report.attempt, current, report.rank, report.place)
+
     message = report.message[: work.state.limits.tail_bytes]
-    node = running.places[report.rank].node
+    node = attempt.places[report.rank].node
     cause: Cause | None = Cause(_cause_kind(report.kind), message, rank=report.rank, node=node)
     gang = task.vertex_of(report.attempt.item).spec.gang
     if gang.roles:
-        cause = failure_of(gang, running, report.rank, cause, at_ms=0, tail="")  # It has no exit time or log.
-    _replica_ended(work, report, current, code=-1, cause=cause, outputs={}, warnings={}, metrics={}, values={})
+        cause = failure_of(gang, attempt, report.rank, cause, at_ms=0, tail="")  # It has no exit time or log.
+    _replica_ended(work, report, current, cause, outputs={}, warnings={}, metric_values={})
 
 
 def _replica_ended(
     work: StepContext,
     report: reports.ReplicaExited | reports.LaunchFailed,
     current: AttemptLookup,
-    code: int,
     cause: Cause | None,
     outputs: dict[str, Any],
     warnings: dict[str, str],
-    metrics: dict[str, Any],
-    values: MetricValues,
+    metric_values: MetricValues,
 ) -> None:
-    """Record that a replica has exited or failed to launch.
+    """Record that a replica has exited or failed to launch. If it was the last replica, end the attempt.
 
-    The first failure stops the rest of the gang, a later one may turn out to be the root cause (see `root_cause`), and
-    the last exit ends the attempt. `outputs`, `warnings` and `values` come from the replica's output file.
-
-    `code` is the exit status, and `cause` is None unless the replica failed. `values` holds the metric values that can
-    become outputs if the attempt succeeds.
+    `cause` is None unless the replica failed. The last three arguments are its results (see `_parse_output_file`).
     """
     _, task, item, attempt = current
-    attempt_id = report.attempt
-    rank = report.rank
-    spec = task.vertex_of(attempt_id.item).spec
-    root: Cause | None = None
-    if cause is not None and is_root_cause(cause, report.at_ms, attempt):
-        root = cause
-    at_ms = report.at_ms
-    if spec.stored_on_failure:
-        completed = completed_cause(attempt, cause)
-        if completed is not None:
-            root = completed
-            at_ms = 0  # the program failed before the upload, and so before the other replicas
-    if len(attempt.places) > 1:
-        if outputs or warnings or values:
-            work.emit(ev.OutputsSet(attempt_id, outputs, warnings or None, values or None))
-            # The attempt now holds these, so `AttemptEnded` need not repeat them.
+    spec = task.vertex_of(report.attempt.item).spec
+    replica_count = len(attempt.places)
+    root_cause = _new_root_cause(spec, attempt, cause, report.at_ms)
+
+    if replica_count > 1:  # For a single replica, the event that ends the attempt says it all.
+        if outputs or warnings or metric_values:
+            work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None))
+            # The attempt now holds these, so its last event need not repeat them.
             outputs = {}
             warnings = {}
-        is_first_failure = cause is not None and attempt.stop_cause is None
-        if root is None and not is_first_failure:
-            at_ms = 0  # Record the time only for the exit that becomes the attempt's cause.
-        work.emit(ev.ReplicaEnded(attempt_id, rank, code, root, at_ms))
-        if len(attempt.exited) < len(attempt.places):
-            _stop_remaining_replicas(work, attempt_id, item, attempt, rank, cause, spec)
-            if item.state == "launching" and len(_started_ranks(attempt)) == len(attempt.places):
-                work.emit(ev.AttemptRunning(attempt_id))  # the last replica exited before its start was reported
+        failed_at_ms = _failure_time_ms(spec, attempt, cause, root_cause, report.at_ms)
+        work.emit(ev.ReplicaEnded(report.attempt, report.rank, _exit_status(report), root_cause, failed_at_ms))
+
+        if len(attempt.exited) < replica_count:
+            _stop_gang_if_decided(work, report.attempt, item, attempt, report.rank, cause, spec)
+            if item.state == "launching" and len(_started_ranks(attempt)) == replica_count:
+                work.emit(ev.AttemptRunning(report.attempt))  # This exit stands in for the last missing start report.
             return
-    outcome, cause = _outcome(root or attempt.stop_cause, cause, len(attempt.places))
-    use = report.use if isinstance(report, reports.ReplicaExited) else None
+
+    outcome, attempt_cause = _outcome(root_cause or attempt.stop_cause, cause, replica_count)
+    all_metric_values = attempt.metric_values or metric_values  # A gang has collected its values in the attempt.
+    if outcome == "succeeded" and all_metric_values:
+        outputs, warnings = _with_metric_outputs(work, spec, attempt, outputs, warnings, all_metric_values)
+    _end_attempt(work, report, current, spec, outcome, attempt_cause, outputs, warnings)
+
+
+def _new_root_cause(spec: Task, attempt: Attempt, cause: Cause | None, exited_at_ms: int) -> Cause | None:
+    """Return a better explanation for an attempt that is already stopping, if a replica's failure `cause` gives one.
+
+    For example, rank 0 fails because its peer is gone, and only later is rank 1 reported as lost with its node.
+    """
+    if cause is None:
+        return None
+    if spec.stored_on_failure:
+        # Such a replica reports its failure, uploads artifacts, and only then exits. The exit adds details and the log.
+        detailed_cause = completed_cause(attempt, cause)
+        if detailed_cause is not None:
+            return detailed_cause
+    if is_root_cause(cause, exited_at_ms, attempt):
+        return cause
+    return None
+
+
+def _failure_time_ms(
+    spec: Task, attempt: Attempt, cause: Cause | None, root_cause: Cause | None, exited_at_ms: int
+) -> int:
+    """Return when a replica failed, if its failure `cause` now explains the attempt's end. Otherwise return 0.
+
+    That is so for the gang's first failure, and for a new `root_cause`. Failures that are reported later are compared
+    with this time, to find out which came first.
+    """
+    if spec.stored_on_failure and completed_cause(attempt, cause) is not None:
+        return 0  # The replica uploaded artifacts between its failure and its exit, so the exit time would be too late.
+    is_first_failure = cause is not None and attempt.stop_cause is None
+    if is_first_failure or root_cause is not None:
+        return exited_at_ms
+    return 0
+
+
+def _exit_status(report: reports.ReplicaExited | reports.LaunchFailed) -> int:
+    """Return a replica's exit status as a shell reports it, or -1 if it has none."""
+    if isinstance(report, reports.ReplicaExited):
+        return 128 + report.signal if report.signal else report.exit_code
+    return -1
+
+
+def _with_metric_outputs(
+    work: StepContext,
+    spec: Task,
+    attempt: Attempt,
+    outputs: dict[str, Any],
+    warnings: dict[str, str],
+    metric_values: MetricValues,
+) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return `outputs` and `warnings`, after filling each output that the program never set from its metric.
+
+    For example, if the task declares the output `loss` but only logs a metric `loss`, the output gets that value.
+    """
+    already_set = {**attempt.outputs, **outputs}
+    rejected_names = {*warnings, *(attempt.warnings or ())}  # The program set these too, but to invalid values.
+    limits = work.state.limits
+    metric_outputs, metric_warnings = outputs_from_metrics(spec, metric_values, already_set, rejected_names, limits)
+    return {**outputs, **metric_outputs}, {**warnings, **metric_warnings}
+
+
+def _end_attempt(
+    work: StepContext,
+    report: reports.ReplicaExited | reports.LaunchFailed,
+    current: AttemptLookup,
+    spec: Task,
+    outcome: Outcome,
+    cause: Cause | None,
+    outputs: dict[str, Any],
+    warnings: dict[str, str],
+) -> None:
+    """End an attempt with `outcome` and `cause` after its last replica's `report`, and update the health of its nodes.
+
+    `outputs` and `warnings` are those that the attempt does not hold yet. Only a successful attempt keeps them.
+    """
+    _, _, item, attempt = current
+    attempt_id = report.attempt
+    # A failed launch comes without measurements.
+    metrics: dict[str, Any] = report.metrics if isinstance(report, reports.ReplicaExited) else {}
+    usage = report.use if isinstance(report, reports.ReplicaExited) else None
+
     if outcome == "succeeded":
-        values = attempt.metric_values or values
-        if values:
-            given = {**attempt.outputs, **outputs}
-            rejected = {*warnings, *(attempt.warnings or ())}
-            metric_outputs, metric_warnings = outputs_from_metrics(spec, values, given, rejected, work.state.limits)
-            outputs = {**outputs, **metric_outputs}
-            warnings = {**warnings, **metric_warnings}
-        all_warnings = with_lost_progress(_all_warnings(attempt, spec, outputs, warnings), item, attempt, outcome)
+        output_warnings = _all_warnings(attempt, spec, outputs, warnings)
+        final_warnings = with_lost_progress(output_warnings, item, attempt, outcome)
+        # An attempt that may have resumed from a checkpoint does not show how long the whole task takes.
         is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
-        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, all_warnings, is_full_run, metrics, use))
+        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, final_warnings, is_full_run, metrics, usage))
     else:
-        if spec.stored_on_failure:  # the stop may have come too late to keep the artifacts from being stored
+        if spec.stored_on_failure:
+            # A replica that succeeded before the stop reached it has reported these artifacts as ordinary outputs.
             record_artifacts(work, attempt_id, spec.gang.lead_rank, {**attempt.outputs, **outputs})
-        kept = with_lost_progress({}, item, attempt, outcome)
-        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, kept, metrics=metrics, use=use))
+        final_warnings = with_lost_progress({}, item, attempt, outcome)
+        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, final_warnings, metrics=metrics, use=usage))
+
     _update_node_health(work, attempt_id, attempt, outcome, cause)
 
 
@@ -309,6 +411,7 @@ def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warning
     """Collect all warnings about a successful attempt's outputs, including declared outputs that were never set.
 
     `outputs` and `warnings` come from the last replica's exit report. They are merged with those reported earlier.
+    Warnings are keyed by output name, and a valid value in `outputs` cancels an earlier warning about that output.
     """
     if attempt.warnings:
         earlier = {name: text for name, text in attempt.warnings.items() if name not in outputs}
@@ -324,7 +427,8 @@ def _update_node_health(
 ) -> None:
     """Record what an attempt's outcome says about the health of its nodes.
 
-    A success ends the probation of previously quarantined nodes. An infrastructure failure can count against a node.
+    An infrastructure failure can count against a node, and repeated failures quarantine it: it gets no work for a
+    while. It is then on probation until a successful attempt proves that it works.
     """
     health = work.state.health
     if outcome == "succeeded" and health.marks:  # `marks` is empty if no node has a health record.
@@ -334,22 +438,26 @@ def _update_node_health(
         node = blamed_node(health, attempt, cause)
         if node:
             work.emit(ev.NodeFailed(node, cause.kind, attempt_id))
-    if work.state.failures.nodes or health.marks:
-        review_hardware(work, attempt_id, attempt, outcome, cause)
+
+    if work.state.failures.nodes or health.marks:  # Some node has a history of failures.
+        review_hardware(work, attempt_id, attempt, outcome, cause)  # This decides on quarantines.
 
 
-def _stop_remaining_replicas(
+def _stop_gang_if_decided(
     work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
 ) -> None:
     """Stop a gang's remaining replicas if the exit of one replica decides the attempt's outcome.
 
-    A failure always decides the outcome. With `gang.success: leader`, so does the success of rank 0. For gang
-    roles, see `role_exits` and `role_stop`.
+    `rank` has exited, and `cause` is its failure, if any. A failure always decides the outcome. So does the success of
+    rank 0 with `gang.success: leader`, or of all gang roles other than services. `leader-done` marks both successes.
     """
-    if attempt.stop_cause is not None and spec.gang.roles:
-        stop_spared_services(work, attempt_id, spec, item, attempt, rank)
-    if attempt.stop_cause is not None or item.state not in ("launching", "running"):
+    if attempt.stop_cause is not None:  # The outcome was decided earlier.
+        if spec.gang.roles:  # Services may have been left running so that this replica could save a checkpoint.
+            stop_spared_services(work, attempt_id, spec, item, attempt, rank)
         return
+    if item.state not in ("launching", "running"):
+        return
+
     if cause is not None:
         work.emit(ev.AttemptStopping(attempt_id, cause, work.stop_grace_ms(spec)))
     elif rank == 0 and spec.gang.success == "leader":
@@ -360,29 +468,32 @@ def _stop_remaining_replicas(
         work.emit(ev.AttemptStopping(attempt_id, done, work.stop_grace_ms(spec)))
 
 
-def _outcome(stopped: Cause | None, cause: Cause | None, replicas: int) -> tuple[Outcome, Cause | None]:
+def _outcome(stop_cause: Cause | None, last_failure: Cause | None, replica_count: int) -> tuple[Outcome, Cause | None]:
     """Return the outcome and cause of an attempt whose replicas have all exited.
 
-    `stopped` is the reason why the attempt was stopped, and `cause` is the last replica's failure. The reason for a
-    stop takes precedence, even if a replica succeeded before the stop request reached it.
+    `stop_cause` is why ffd stopped the attempt, if it did. `last_failure` is None unless the last replica failed. The
+    reason for a stop takes precedence, even if a replica succeeded before the stop request reached it.
     """
-    if stopped is None:
-        return ("failed", cause) if cause else ("succeeded", None)
-    if stopped.kind == "leader-done":  # The replicas that decide the outcome succeeded, so ffd stopped the rest.
+    if stop_cause is None:
+        return ("failed", last_failure) if last_failure else ("succeeded", None)
+    if stop_cause.kind == "leader-done":  # The replicas that decide the outcome succeeded, so ffd stopped the rest.
         return "succeeded", None
-    if stopped.kind == "timeout" and cause is not None and replicas == 1:
-        stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # the log tail shows where it hung
-    if stopped.kind in CANCELLATION_CAUSES:
-        return "cancelled", stopped
-    return "failed", stopped
+    if stop_cause.kind == "timeout" and last_failure is not None and replica_count == 1:
+        # The only replica must be the one that hung, and the end of its log shows where.
+        stop_cause = replace(stop_cause, rank=0, tail=last_failure.tail, node=last_failure.node)
+    if stop_cause.kind in CANCELLATION_CAUSES:
+        return "cancelled", stop_cause
+    return "failed", stop_cause
 
 
 def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) -> Cause | None:
     """Return the failure cause for a replica's exit, or None if the replica did not fail."""
-    if report.exit_code == 0 and not report.signal and not report.kind:
-        return None
-    if attempt.stop_cause is not None and report.exit_code < 0 and not report.signal and not report.kind:
-        return None  # the stop kept the replica from starting
+    if not report.signal and not report.kind:  # `kind` is the runtime's diagnosis, such as `oom`.
+        if report.exit_code == 0:
+            return None
+        if report.exit_code < 0 and attempt.stop_cause is not None:
+            return None  # There is no exit code because ffd's stop kept the replica from starting.
+
     tail = _truncate_tail(report.tail, tail_bytes)
     node = attempt.places[report.rank].node
     message = report.message[:tail_bytes] or exit_status_text(report.exit_code, report.signal)
@@ -413,6 +524,7 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
     if current is None:
         _refuse_stale(work)
         return
+
     live, _, _, attempt = current
     spec = live.dag.tasks[report.attempt.task]
     pairs = report.outputs.items()
@@ -421,11 +533,14 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
     if fatal is not None:
         work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
         return
+
     warnings = _output_warnings(errors)
-    known = attempt.warnings or {}
-    is_new = any(name not in attempt.outputs or attempt.outputs[name] != value for name, value in outputs.items())
-    if is_new or any(known.get(name) != text for name, text in warnings.items()):
-        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None))  # a repeated call emits no event
+    old_outputs = attempt.outputs
+    old_warnings = attempt.warnings or {}
+    has_new_output = any(name not in old_outputs or old_outputs[name] != value for name, value in outputs.items())
+    has_new_warning = any(old_warnings.get(name) != text for name, text in warnings.items())
+    if has_new_output or has_new_warning:  # A repeated call emits no event.
+        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None))
     work.answer(None)
 
 
@@ -456,7 +571,7 @@ def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
         _refuse_stale(work)
         return
     _, _, item, _ = current
-    if not item.has_inputs:
+    if not item.has_inputs:  # Only the first read is recorded.
         work.emit(ev.InputsRead(report.attempt))
     work.answer(None)
 

@@ -62,7 +62,7 @@ BUGS = [
         "cancelling a workflow does not cancel its waiting tasks",
         "S16",
         "core/_handlers/completion.py",
-        'work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, False, failing_inner_task(live, name)))\n',
+        'work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, failed_task=failing_inner_task(live, name)))\n',
         "continue\n",
         golden("rule_6_cancel"),
     ),
