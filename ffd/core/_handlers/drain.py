@@ -1,7 +1,7 @@
 """Drain nodes, at once or when a maintenance window begins.
 
 A drain and its preview both use `victims` to select the attempts to stop, so they always agree. Stopped work returns to
-the queue and is scheduled normally.
+the queue and is scheduled normally. A node's *mark* is its health record, which includes any scheduled drain.
 """
 
 from __future__ import annotations
@@ -29,17 +29,22 @@ def drain_timer_fired(work: StepContext, report: TimerFired) -> None:
     if plan is not None and plan.at_ms <= work.now_ms:
         names = sorted(name for name, mark in marks.items() if mark.planned_drain == plan)
         drain_now(work, tuple(names), plan)
-    else:
+    else:  # The drain is not due yet, was cancelled, or has already begun with another node's timer.
         set_node_timer(work, node)
 
 
 def drain_now(work: StepContext, names: tuple[str, ...], command: Drain | PlannedDrain) -> None:
-    """Cordon the nodes, and preempt the attempts that run on them."""
+    """Cordon the nodes, and preempt the attempts that run on them.
+
+    `command` is the user's request, or a scheduled drain that is now due. Its grace period overrides the tasks' own.
+    """
     for name in names:
         health = work.state.health.mark(name)
         has_new_user_or_reason = (health.by, health.why) != (command.by, command.why)
+        # Even for a node that is already draining, the event clears a scheduled drain and updates the user and reason.
         if not health.draining or health.planned_drain or has_new_user_or_reason:
             work.emit(ev.NodeCordoned(name, command.by, command.why, draining=True))
+
     by = f" by {command.by}" if command.by else ""
     why = f": {command.why}" if command.why else ""
     for victim in victims(work.state, names):
@@ -47,7 +52,8 @@ def drain_now(work: StepContext, names: tuple[str, ...], command: Drain | Planne
         cause = Cause("preempted", f"{node} was drained{by}{why}", node=node)
         grace_ms = command.grace_ms
         if grace_ms is None:
-            grace_ms = work._program_grace_ms(victim.live.dag.tasks[victim.attempt.task])
+            task = victim.live.dag.tasks[victim.attempt.task]
+            grace_ms = work._program_grace_ms(task)
         work.emit(ev.AttemptStopping(victim.attempt, cause, grace_ms))
 
 

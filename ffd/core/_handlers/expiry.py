@@ -19,7 +19,11 @@ from ffd.errors import Refusal, Unavailable
 
 
 def set_ttl(work: StepContext, command: SetTtl) -> None:
-    """Change how long a workflow is kept after it ends. Refuse a ttl that would make it expire immediately."""
+    """Change how long a workflow is kept after it ends.
+
+    Only its submitter or an admin (`command.may_shorten`) may shorten that time. Refuse a ttl that would make the
+    workflow expire immediately.
+    """
     live = _load_target(work, command)
     if live is None:
         return
@@ -36,7 +40,7 @@ def set_ttl(work: StepContext, command: SetTtl) -> None:
 
 
 def remove(work: StepContext, command: Remove) -> None:
-    """Mark a finished workflow for deletion."""
+    """Mark a finished workflow for deletion, unless it has been retried since the client saw it (`if_round`)."""
     live = _load_target(work, command)
     if live is None:
         return
@@ -66,7 +70,7 @@ def _shortens(live: LiveWorkflow, command: SetTtl) -> bool:
     Successful and unsuccessful workflows can be kept for different periods. For an unfinished workflow, compare with
     the longer period.
     """
-    # The workflow's own ttl overrides the daemon's retention periods, which the command carries.
+    # The workflow's own ttl overrides the daemon's retention periods, which the command carries. 0 means unset.
     success_ms = own_period_ms(live, "succeeded") or command.success_ms or NEVER_MS
     failure_ms = own_period_ms(live, "failed") or command.failure_ms or NEVER_MS
     if live.row.state == "succeeded":
@@ -87,14 +91,16 @@ def _load_target(work: StepContext, command: SetTtl | Remove) -> LiveWorkflow | 
         return None
     if workflow in state.workflows:
         return state.workflows[workflow]
+
+    # The core cannot read the store, so the daemon attaches a finished workflow's rows to the command.
     loaded = loaded_state(command.rows, state)
-    if loaded is None:
+    if loaded is None:  # The daemon attached none, because the workflow was still running at the time.
         work.answer(Unavailable(f"workflow {workflow} ended while the change was being prepared", hint="try again"))
         return None
     if workflow not in loaded.workflows:
         work.answer(Refusal(f"workflow {workflow} was deleted", code="not_found", field="ref"))
         return None
-    return state.take_over(workflow, loaded)
+    return state.take_over(workflow, loaded)  # moves it from the temporary state `loaded` into `state`
 
 
 def _accept(work: StepContext, live: LiveWorkflow, command: SetTtl | Remove) -> None:

@@ -14,11 +14,15 @@ from ffd.core.model import _IDLE_GPUS, Cause
 
 
 def gpus_idle(work: StepContext, report: reports._GpusIdle) -> None:
+    """Stop a running attempt whose GPUs have been idle for `report.idle_ms`, and record when it last did work."""
     current = work.state.current(report.attempt)
     if current is None:
-        return
+        return  # The attempt has already ended.
     live, _, item, _ = current
-    if item.state == "running":
-        cause = Cause("timeout", f"{_IDLE_GPUS} for {duration_text(report.idle_ms)} (idle_gpus.stop_after_ms)")
-        work.emit(ev.AttemptHung(report.attempt, work.now_ms - report.idle_ms))
-        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(live.dag.tasks[report.attempt.task])))
+    if item.state != "running":
+        return
+
+    task = live.dag.tasks[report.attempt.task]
+    cause = Cause("timeout", f"{_IDLE_GPUS} for {duration_text(report.idle_ms)} (idle_gpus.stop_after_ms)")
+    work.emit(ev.AttemptHung(report.attempt, since_at_ms=work.now_ms - report.idle_ms))
+    work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task)))

@@ -5,9 +5,7 @@ from __future__ import annotations
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core._handlers.step_context import StepContext
-from ffd.core.model import (
-    Node,
-)
+from ffd.core.model import Node
 
 FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
 
@@ -23,9 +21,10 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
     nodes = report.nodes
     if nodes == state.nodes:
         return
+
     changed, removed = _difference(state.nodes, nodes)
     changes_since_full_list = state.updated_count + len(changed) + len(removed)
-    needs_migration = not state.has_node_rows  # The nodes were loaded from storage format 1.
+    needs_migration = not state.has_node_rows  # Storage format 1 had no row per node.
     if changes_since_full_list >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or needs_migration:
         work.emit(ev.NodesChanged(nodes))
     else:
@@ -45,10 +44,12 @@ def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[
     suffix_count = 0
     while suffix_count < shorter - prefix_count and before[-1 - suffix_count] is now[-1 - suffix_count]:
         suffix_count += 1
+
+    # Match the remaining nodes by name. The old nodes that are left without a match were removed.
     unmatched = {node.name: node for node in before[prefix_count : len(before) - suffix_count]}
     changed = []
     for node in now[prefix_count : len(now) - suffix_count]:
         old = unmatched.pop(node.name, None)
-        if old is not node and old != node:
+        if old is not node and old != node:  # The identity test only saves time.
             changed.append(node)
     return tuple(changed), tuple(unmatched)

@@ -1,6 +1,7 @@
 """Handle the cordon, uncordon and drain commands, and the events about a node's health.
 
 `_handlers.drain` stops the work on drained nodes, and `_handlers.quarantine` decides on quarantines.
+A node's *mark* is its health record: its cordon, drain and quarantine. A healthy node has the mark `UNMARKED`.
 """
 
 from __future__ import annotations
@@ -22,12 +23,15 @@ from ffd.errors import Refusal
 
 MAX_REASON_CHARS = 500
 CLOCK_SKEW_MS = 60_000  # a drain time this far in the past means now; an earlier one is probably a typo
-MAX_NOTICE_MS = 3_650 * 86_400_000
+MAX_NOTICE_MS = 3_650 * 86_400_000  # how far ahead a drain can be scheduled
+_MAX_SUGGESTION_CANDIDATES = 10_000  # node names to compare with a misspelled name
 
 
 def cordon(work: StepContext, command: Cordon) -> None:
     """Stop placing new work on the selected nodes. Cordoning a node again updates who cordoned it and why."""
-    names = _target_nodes(work, command, command.why)
+    names = _select_or_respond(work, command, command.why)
+    if names is None:
+        return
     for name in names:
         health = work.state.health.mark(name)
         if not health.cordoned or (health.by, health.why) != (command.by, command.why):
@@ -37,7 +41,9 @@ def cordon(work: StepContext, command: Cordon) -> None:
 
 def uncordon(work: StepContext, command: Uncordon) -> None:
     """Return the selected nodes to service, and clear their drains, quarantines and recorded failures."""
-    names = _target_nodes(work, command)
+    names = _select_or_respond(work, command)
+    if names is None:
+        return
     for name in names:
         if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes:
             work.emit(ev.NodeUncordoned(name, command.by))
@@ -46,12 +52,16 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
 
 def drain(work: StepContext, command: Drain) -> None:
     """Drain the selected nodes now, or schedule the drain if `command.at_ms` is in the future."""
-    names = _target_nodes(work, command, command.why)
+    names = _select_or_respond(work, command, command.why)
+    if names is None:
+        return
+
     is_time_in_range = -CLOCK_SKEW_MS <= command.at_ms - work.now_ms <= MAX_NOTICE_MS
-    if names and command.at_ms and not is_time_in_range:
+    if command.at_ms and not is_time_in_range:  # 0 means now
         problem = "is in the past" if command.at_ms < work.now_ms else "is more than 10 years away"
         work.answer(Refusal(f"the time of the drain {problem}", field="at_ms", hint="omit the time to drain now"))
         return
+
     if command.at_ms > work.now_ms:
         plan = PlannedDrain(command.at_ms, command.grace_ms, command.by, command.why)
         for name in names:
@@ -70,53 +80,62 @@ def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tup
     """
     selected: dict[str, None] = {}
     for name in nodes:
+        # A node that has left the cluster can still have a mark, which an operator may want to clear.
         if name not in state.capacity.nodes and name not in state.health.marks:
-            hint = did_you_mean(name, list(state.capacity.nodes)[:10_000]) or "run `ffd nodes` to list all nodes"
+            candidates = list(state.capacity.nodes)[:_MAX_SUGGESTION_CANDIDATES]
+            hint = did_you_mean(name, candidates) or "run `ffd nodes` to list all nodes"
             return Refusal(f"node {name[:80]!r} not found", code="not_found", field="nodes", hint=hint)
         selected[name] = None
+
     if labels:
         with_labels = [node.name for node in state.nodes if labels.items() <= node.labels.items()]
         if not with_labels:
             selector = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
             return Refusal(f"no node matches the labels {selector[:200]}", code="not_found", field="labels")
         selected.update(dict.fromkeys(with_labels))
+
     if not selected:
         return Refusal("no nodes selected", field="nodes", hint="specify node names or a label such as rack=r7")
     return tuple(sorted(selected))
 
 
-def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...]:
+def _select_or_respond(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...] | None:
     """Validate a cordon, uncordon or drain command, and return the names of the nodes that it selects.
 
-    If the command is invalid or a duplicate, respond to the client and return an empty tuple.
+    If the command is invalid or a duplicate, respond to the client and return None.
 
     `why` is the reason that the user gave for the command.
     """
     if len(why) > MAX_REASON_CHARS:
         message = f"the reason has {len(why)} characters, but the limit is {MAX_REASON_CHARS}"
         work.answer(Refusal(message, code="limit", field="why"))
-        return ()
-    names = select(work.state, command.nodes, command.labels)
-    scope = key_scope(command)
-    if scope in work.state.keys:
-        duplicate = names if isinstance(names, Refusal) else _response(work, command, names, is_duplicate=True)
-        work.answer(refuse_reuse(work.state, command, scope) or duplicate)
-        return ()
-    if isinstance(names, Refusal):
-        work.answer(names)
-        return ()
-    return names
+        return None
+
+    idempotency_key = key_scope(command)
+    is_duplicate = idempotency_key in work.state.keys
+    if is_duplicate:
+        conflict = refuse_reuse(work.state, command, idempotency_key)
+        if conflict is not None:  # The key was first used for a different request.
+            work.answer(conflict)
+            return None
+
+    selection = select(work.state, command.nodes, command.labels)
+    if isinstance(selection, Refusal):
+        work.answer(selection)
+        return None
+    if is_duplicate:
+        work.answer(_response(work, command, selection, is_duplicate=True))
+        return None
+    return selection
 
 
 def _respond_done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
-    """Record the idempotency key and respond. If `names` is empty, `_target_nodes` has already responded."""
-    if not names:
-        return
-    scope = key_scope(command)
-    if scope:
-        key_row = work.state.key_slot_for(scope)
+    """Respond with success. Store the command's idempotency key, if it has one, so that a repeat changes nothing."""
+    idempotency_key = key_scope(command)
+    if idempotency_key:
+        key_row = work.state.key_slot_for(idempotency_key)
         # A node command belongs to no workflow, so the workflow ID is 0.
-        work.emit(ev.KeyRemembered(scope, command.payload_digest, workflow=0, slot=key_row))
+        work.emit(ev.KeyRemembered(idempotency_key, command.payload_digest, workflow=0, slot=key_row))
     work.answer(_response(work, command, names))
 
 
@@ -131,12 +150,14 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_du
     for _, running, _ in work.state.active_attempts():
         if running.stop_cause is not None and any(place.node in nodes for place in running.places):
             stopping += 1
-    unhealthy = {
-        node_capacity.node.name: condition_text(node_capacity.node)
-        for node_capacity in work.state.capacity.unhealthy
-        if node_capacity.node.name in nodes
-    }
-    return NodesMarked(names, stopping, is_duplicate, unhealthy if isinstance(command, Uncordon) else {})
+
+    unhealthy: dict[str, str] = {}
+    if isinstance(command, Uncordon):
+        for node_capacity in work.state.capacity.unhealthy:
+            node = node_capacity.node
+            if node.name in nodes:
+                unhealthy[node.name] = condition_text(node)
+    return NodesMarked(names, stopping, is_duplicate, unhealthy)
 
 
 # -------------------------------------------------------------------------------------------------------- quarantine

@@ -17,10 +17,11 @@ def nvlink_unavailable(work: StepContext, report: reports._NvlinkUnavailable) ->
     """Add the warning to the attempt once, through an `OutputsSet` event that has no outputs."""
     current = work.state.current(report.attempt)
     if current is None:
-        return
+        return  # The attempt has already ended.
     _, _, _, attempt = current
     if not nvlink_warning(attempt):
-        work.emit(ev.OutputsSet(report.attempt, {}, {NO_NVLINK: f"{NO_NVLINK}: {report.text}"}))
+        warnings = {NO_NVLINK: f"{NO_NVLINK}: {report.text}"}
+        work.emit(ev.OutputsSet(report.attempt, {}, warnings))
 
 
 def nvlink_warning(attempt: Attempt) -> dict[str, str]:

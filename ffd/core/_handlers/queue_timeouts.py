@@ -7,6 +7,9 @@ A task that can never run with the current nodes and quotas is exempt from `max_
 other tasks. The limit applies again if the task becomes able to run. `timers` handles expired timers.
 
 A scheduled task can still wait for a quota of the runtime. That wait gets what is left of `timeout.queue`.
+
+To *watch* an item is to set these timers. A task is *open* from when its items are created until it ends, and an item
+is `ready` while it is pending. `live` is a workflow in memory, and `name` is the name of one of its tasks.
 """
 
 from __future__ import annotations
@@ -29,7 +32,10 @@ def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
     """Set the queue timers of the items of a task that has just become ready to run."""
     live = work.state.workflows[event.workflow]
     task = live.tasks[event.task]
-    if task.vertex.is_timed and not task.row.again_round:  # retried items get their timers in `watch_ready`
+    if not task.vertex.is_timed:
+        return  # It has no `timeout.queue`, and is not an elastic gang.
+    is_manual_retry = bool(task.row.again_round)
+    if not is_manual_retry:  # Retried items get their timers when they are put back in the queue.
         watch(work, live, event.task, range(event.item_count))
 
 
@@ -59,9 +65,9 @@ def watch_all(work: StepContext, live: LiveWorkflow) -> None:
 
 
 def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
-    """Set the `timeout.queue` and `gang.wait` timers of the task instances with the indices in `numbers`.
+    """Set the `timeout.queue` and `gang.wait` timers of the task's items with the indices in `numbers`.
 
-    Skip an instance if the workflow is suspended or `max_parallel` holds the instance back. Its timers are set when
+    Skip an item if the workflow is suspended or `max_parallel` holds the item back. Its timers are set when
     that condition ends.
 
     If the clock was set back, a wait can appear to start in the future. Such a wait is measured from now.
@@ -75,35 +81,38 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
         if since_ms is None:
             continue
         since_ms = min(since_ms, work.now_ms)
-        attempt = AttemptId(live.row.id, name, number, items[number].number)  # timers use the previous attempt's ID
+        # A timer needs an attempt ID, but a pending item has no attempt yet, so use the number of its previous one.
+        attempt = AttemptId(live.row.id, name, number, items[number].number)
         if task.timeouts.queue_ms:
             work.effect(effects.SetTimer(Timer("queue", attempt), since_ms + task.timeouts.queue_ms))
-        if task.gang.min_replicas:
+        if task.gang.min_replicas:  # an elastic gang
             work.effect(effects.SetTimer(Timer("wait", attempt), since_ms + task.gang.wait_ms))
 
 
 def mark_queued_items(work: StepContext) -> None:
-    """Emit `ItemQueued` for each task instance that `max_parallel` just let into the queue and that is still waiting.
+    """Emit `ItemQueued` for each item that `max_parallel` just let into the queue and that is still waiting.
 
-    The event starts the instance's `timeout.queue` and `gang.wait` timers. This function runs after the scheduler, so
-    instances that started immediately need no event.
+    `max_parallel: 4` provides four *slots*, and an item needs a slot to enter the queue. `state.slot_grants` lists the
+    items that got a slot since the last call.
+
+    The event starts the item's `timeout.queue` and `gang.wait` timers. This function runs after the scheduler, so
+    items that started immediately need no event.
     """
     state = work.state
     grants = state.slot_grants
     state.slot_grants = []
-    for workflow, name, numbers in grants:
+    for workflow, name, indices in grants:
         live = state.workflows.get(workflow)
         if live is None:
-            continue
+            continue  # The workflow has ended since the grant.
         items = live.tasks[name].items
-        for number in numbers:
-            if number >= len(items):
-                continue
-            item = items[number]
-            if item.state != "ready" or not live.holds_slot(name, number):
-                continue
-            if item.queued_at_ms != work.now_ms:  # skip duplicates
-                work.emit(ev.ItemQueued(AttemptId(workflow, name, number, item.number)))
+        for index in indices:
+            if index >= len(items):
+                continue  # The item no longer exists.
+            item = items[index]
+            is_still_queued = item.state == "ready" and live.holds_slot(name, index)
+            if is_still_queued and item.queued_at_ms != work.now_ms:  # An item that is listed twice gets one event.
+                work.emit(ev.ItemQueued(AttemptId(workflow, name, index, item.number)))
 
 
 # ------------------------------------------------------------------------------------------------ quotas of the runtime
@@ -126,21 +135,30 @@ def queue_until_ms(task: Task, attempt: Attempt) -> int:
     queue_ms = task.timeouts.queue_ms
     if not queue_ms:
         return 0
-    return attempt.admitted_at_ms + queue_ms - attempt.queued_ms
+    left_at_admission_ms = queue_ms - attempt.queued_ms
+    return attempt.admitted_at_ms + left_at_admission_ms
 
 
 def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
-    """Stop an attempt that waits for a quota of the runtime, if its `timeout.queue` has expired."""
+    """Stop an attempt that waits for a quota of the runtime, if its `timeout.queue` has expired.
+
+    Time during which the workflow is suspended does not count. The runtime repeats the report while the attempt waits.
+    """
     current = work.state.current(report.attempt)
     if current is None:
-        return
+        return  # The attempt has already ended.
     live, _, item, attempt = current
+    if item.state != "launching" or live.row.state == "suspended":
+        return
+
     task = live.dag.tasks[report.attempt.task]
-    is_waiting = item.state == "launching" and live.row.state != "suspended"
+    deadline_ms = queue_until_ms(task, attempt)
+    if deadline_ms <= 0:
+        return  # The task has no `timeout.queue`.
+
+    # `skip_suspensions` moves a timestamp forward by the time spent suspended since then.
     suspended_ms = live.skip_suspensions(attempt.admitted_at_ms) - attempt.admitted_at_ms
-    deadline_ms = queue_until_ms(task, attempt)  # 0 if the task has no `timeout.queue`
-    has_expired = 0 < deadline_ms <= work.now_ms - suspended_ms  # The time in suspension does not count.
-    if is_waiting and has_expired:
+    if work.now_ms >= deadline_ms + suspended_ms:
         reason = report.message[: work.state.limits.tail_bytes]
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(task.timeouts.queue_ms)}: {reason}")
         work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task)))
@@ -173,22 +191,27 @@ def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
     if (capacity.pools, capacity.spare_nodes) != (report.pools, report.spare_nodes):
         capacity.pools = report.pools
         capacity.spare_nodes = report.spare_nodes
-        capacity.feasibility_cache = {}
-        capacity.layout_cache = {}
-        recheck_feasibility(work, report)
+        _recheck_with_new_pools(work, report)
 
 
 def batch_pools_reported(work: StepContext, report: _BatchPoolsReported) -> None:
     """Record the node pools of a batch system such as Slurm. If they changed, recheck which tasks can ever fit."""
     capacity = work.state.capacity
-    capacity.batch_note = report.note
+    capacity.batch_note = report.note  # the state of the runtime's requests for nodes, for `ffd why`
     if capacity.batch_pools != report.pools:
         capacity.batch_pools = report.pools
-        capacity.version += 1  # The pools decide which nodes a task may use.
+        # The pools decide which nodes a task may use, so the scheduler must reconsider the pending items.
+        capacity.version += 1
         work.state.ready_queue.mark_dirty()
-        capacity.feasibility_cache = {}
-        capacity.layout_cache = {}
-        recheck_feasibility(work, report)
+        _recheck_with_new_pools(work, report)
+
+
+def _recheck_with_new_pools(work: StepContext, report: NodePoolsReported | _BatchPoolsReported) -> None:
+    """Drop the cached results that assumed the old node pools, and recheck which tasks can ever be scheduled."""
+    capacity = work.state.capacity
+    capacity.feasibility_cache = {}
+    capacity.layout_cache = {}
+    recheck_feasibility(work, report)
 
 
 def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
@@ -210,19 +233,28 @@ def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None
         return
     if not live.dag.has_bound(name):  # No `max_parallel` applies.
         return
-    if vertex.spec.request_fields:
+    if vertex.spec.request_fields:  # The resources or the gang size depend on the item.
         _update_request_feasibility(work, live, name)
         return
+
+    was_infeasible = vertex.order in live.infeasible  # `order` is the task's index in the DAG
     is_infeasible = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
-    if is_infeasible != (vertex.order in live.infeasible):
+    if is_infeasible != was_infeasible:
         work.state.set_infeasible(live, name, is_infeasible=is_infeasible)
 
 
 def _update_request_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
-    """Record which of a task's distinct per-item resource requests, numbered from 1, can never be scheduled."""
-    task = live.tasks[name]
+    """Record which of the distinct resource requests of a task's items can never be scheduled.
+
+    Requests are numbered from 1. If the items ask for 1, 1 and 64 GPUs on a cluster with 8, request 2 is infeasible.
+    """
     vertex = live.dag.vertices[name]
-    specs = enumerate((vertex.variant(request).spec for request in task.row.requests), 1)
-    numbers = frozenset(number for number, spec in specs if unschedulable_reason(work.state, live.tenant, spec))
-    if numbers != live.infeasible_requests.get(name, frozenset()):
-        work.state.set_infeasible_requests(live, name, numbers)
+    numbers = []
+    for number, request in enumerate(live.tasks[name].row.requests, 1):
+        task_with_request = vertex.variant(request).spec
+        if unschedulable_reason(work.state, live.tenant, task_with_request):
+            numbers.append(number)
+
+    infeasible = frozenset(numbers)
+    if infeasible != live.infeasible_requests.get(name, frozenset()):
+        work.state.set_infeasible_requests(live, name, infeasible)

@@ -38,9 +38,13 @@ class StepContext:
         self.state = state
         self.now_ms = now_ms
         self._at_ms: TimestampMs = now_ms  # the same time, in the type that `State.apply` takes
+
+        # The results of the step.
         self.events: list[AnyEvent] = []
         self.effects: list[AnyEffect] = []
         self.answers: list[tuple[int, Answer | FfdError | None]] = []  # (input index, response)
+
+        # Working data, which is dropped after the step.
         self.done_count = 0  # number of events whose handlers have run
         self.orders: dict[AttemptId, Launch] = {}  # launch requests that are built but not yet emitted as effects
         self.contents: dict[tuple[int, str], dict[str, str]] = {}  # file contents shared by all items of a task
@@ -58,7 +62,10 @@ class StepContext:
         self.effects.append(effect)
 
     def stop_grace_ms(self, task: Task) -> int:
-        """Return the grace period of a stop other than a preemption. It includes the time for `store_on_failure`."""
+        """Return the grace period of a stop other than a preemption.
+
+        That is the program's time to exit, plus time to upload any artifacts that have `store_on_failure`.
+        """
         upload_ms = self.state.policy.failure_upload_ms if task.stored_on_failure else 0
         return min(self._program_grace_ms(task) + upload_ms, self.state.policy.max_grace_ms)
 

@@ -1,6 +1,9 @@
 """Handle expired timers. `TIMERS` has one handler for each kind.
 
 A timer may fire after its attempt has ended or its deadline has moved, so each handler checks that it still applies.
+For the timer's attempt ID, `state.current` returns (workflow, task, item, attempt), or None if the attempt has ended.
+`state.find` returns the first three, also for an item that has no active attempt. `item.number` is the number of the
+item's latest attempt, so a timer with another number is out of date.
 """
 
 from __future__ import annotations
@@ -43,12 +46,12 @@ def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     queue_ms = live.dag.tasks[attempt.task].timeouts.queue_ms
     # This is None while the wait does not count: during a suspension, or while `max_parallel` blocks the item.
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
-    if since_ms is not None and _is_due(work, report.timer, since_ms + queue_ms):
+    if since_ms is not None and _due_or_rearm(work, report.timer, since_ms + queue_ms):
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
         work.emit(ev.ItemEnded(attempt, "failed", cause))
 
 
-def _is_due(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
+def _due_or_rearm(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
     """Return whether a fired timer's deadline has really passed. If it has not, set the timer again.
 
     The deadline can move after a timer is set. For example, a manual retry restarts the workflow's timeout, but the old
@@ -56,7 +59,8 @@ def _is_due(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
     """
     if due_at_ms > work.now_ms:
         work.effect(effects.SetTimer(timer, due_at_ms))
-    return due_at_ms <= work.now_ms
+        return False
+    return True
 
 
 def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
@@ -71,7 +75,7 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
     wait_ms = live.dag.tasks[attempt.task].gang.wait_ms
     # This is None while the wait does not count: during a suspension, or while `max_parallel` blocks the item.
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
-    if since_ms is not None and _is_due(work, report.timer, since_ms + wait_ms):
+    if since_ms is not None and _due_or_rearm(work, report.timer, since_ms + wait_ms):
         work.state.allow_smaller_gang(live, attempt.task, attempt.item)
 
 
@@ -81,13 +85,15 @@ def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
     if current is None:
         return
     live, task, item, running = current
-    if item.state == "running":
-        timeout_ms = run_timeout_ms(task.vertex.spec, running)
-        limit_note = ""
-        if timeout_ms != task.vertex.spec.timeouts.run_ms:
-            limit_note = ", the project's maximum run time"
-        cause = Cause("timeout", f"ran longer than {duration_text(timeout_ms)}{limit_note}")
-        _time_out(work, report.timer.attempt, live, cause)
+    if item.state != "running":
+        return
+
+    spec = task.vertex.spec
+    timeout_ms = run_timeout_ms(spec, running)
+    text = f"ran longer than {duration_text(timeout_ms)}"
+    if timeout_ms != spec.timeouts.run_ms:
+        text += ", the project's maximum run time"
+    _time_out(work, report.timer.attempt, live, Cause("timeout", text))
 
 
 def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
@@ -99,11 +105,13 @@ def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
     spec = task.vertex_of(report.timer.attempt.item).spec
     if item.state != "launching":
         return
+
     if spec.gang.roles:
-        cause = start_timeout_cause(spec, attempt)
+        cause = start_timeout_cause(spec, attempt)  # names the gang role that is late
+    elif needs_staging(live, task):
+        cause = Cause("launch", "not all replicas were set up in time")
     else:
-        verb = "were set up" if needs_staging(live, task) else "started"
-        cause = Cause("launch", f"not all replicas {verb} in time")
+        cause = Cause("launch", "not all replicas started in time")
     _time_out(work, report.timer.attempt, live, cause)
 
 
@@ -116,7 +124,8 @@ def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
     if item.state != "running":
         return
     idle_ms = live.dag.tasks[report.timer.attempt.task].timeouts.idle_ms
-    if _is_due(work, report.timer, max(report.active_at_ms, running.running_at_ms) + idle_ms):
+    idle_since_ms = max(report.active_at_ms, running.running_at_ms)  # its last activity, or else its start
+    if _due_or_rearm(work, report.timer, idle_since_ms + idle_ms):
         cause = Cause("timeout", f"{IDLE_TIMEOUT} for {duration_text(idle_ms)}")
         _time_out(work, report.timer.attempt, live, cause)
 
@@ -134,10 +143,13 @@ def _step_timer(work: StepContext, report: reports.TimerFired) -> None:
     step_ms = task.vertex.spec.timeouts.step_ms
     if item.state != "running" or not step_ms:
         return
-    if not report.active_at_ms:
+
+    if report.active_at_ms:
+        due_at_ms = report.active_at_ms + step_ms
+    else:
         check_first_step(work, report.timer.attempt, item, step_ms)  # Only warns if the first step is late.
-    due_at_ms = (report.active_at_ms or work.now_ms) + step_ms
-    if _is_due(work, report.timer, due_at_ms):
+        due_at_ms = work.now_ms + step_ms
+    if _due_or_rearm(work, report.timer, due_at_ms):
         _time_out(work, report.timer.attempt, live, Cause("timeout", f"{_STALLED} for {duration_text(step_ms)}"))
 
 
@@ -154,7 +166,8 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
         return  # It has reached its `finally` tasks.
     if live.row.verdict and not live.failure_handlers:
         return  # Its result is already decided, and it has no tasks that are meant to run after a failure.
-    if _is_due(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
+
+    if _due_or_rearm(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
         text = f"the workflow ran longer than {duration_text(live.dag.spec.timeout_ms)}"
         if live.row.cause:
             text += f", after {live.row.cause.task} had failed"
@@ -180,7 +193,9 @@ def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
     """
     node = report.timer.attempt.task  # A node's timer stores the node name in this field.
     mark = work.state.health.mark(node)  # the node's health record
-    if mark.quarantine == "closed" and _is_due(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
+    if mark.quarantine != "closed":
+        return  # The quarantine has already ended, for example through an uncordon.
+    if _due_or_rearm(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
         work.emit(ev.NodeOnProbation(node))
 
 
