@@ -508,7 +508,7 @@ class State(TenantState):
         assert found is not None, e.attempt.label()
         live, task, item = found
         if task.awaits_retry(item):
-            apply_retry.reopen_item(self, live, task, e.attempt, at_ms)
+            apply_retry.reopen_item(self, live, e.attempt.task, e.attempt.item, at_ms)
         else:
             self._transition_item(e.attempt, "ItemReady", at_ms)
             item.retry_at_ms = 0

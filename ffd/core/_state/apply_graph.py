@@ -29,48 +29,51 @@ def copies_added(state: PersistentState, e: ev.CopiesAdded, at_ms: int) -> None:
 def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
     """Switch the workflow to another graph. The caller must then count the dependencies again.
 
-    Tasks that exist in both graphs keep their state. The highest attempt number of each removed task is saved.
-    If the task is added again later, its attempt numbers continue from there, so attempt IDs stay unique.
+    Tasks that exist in both graphs keep their state. The highest attempt number of each removed task is saved in
+    `row.gone`, so that attempt IDs stay unique if the task returns.
 
-    `since_round` is the workflow's current round, which starts at 1 and rises with each manual retry. A task that is
-    added again ignores its stored items from earlier rounds. With 0, no item is ignored because of its round.
+    `since_round` is the current round. A returning task ignores its stored items from before that round.
     """
     row = live.row
-    old_tasks = live.tasks
-    removed = dict(row.gone)
-    item_count_change = 0
-    for name, task in old_tasks.items():
+    last_attempts = dict(row.gone)
+    item_count_change = 0  # A task that has no items yet counts as one item.
+    for name, task in live.tasks.items():
         if name not in dag.vertices:
-            removed[name] = task.highest_attempt
+            last_attempts[name] = task.highest_attempt
             item_count_change -= max(1, len(task.items))
+
     tasks: dict[str, LiveTask] = {}
     for name, vertex in dag.vertices.items():
-        if name in old_tasks:
-            tasks[name] = old_tasks[name]
+        if name in live.tasks:
+            tasks[name] = live.tasks[name]
             tasks[name].vertex = vertex
             continue
-        attempts = removed.pop(name, None)
-        task_row = WAITING
-        if attempts is not None:
-            task_row = _row_of_returning_task(state, row.id, attempts, since_round)
+        task_row = WAITING  # New tasks share this row, which is not stored.
+        if name in last_attempts:
+            task_row = _row_of_returning_task(state, row.id, last_attempts.pop(name), since_round)
             state._dirty_tasks[(row.id, name)] = task_row
-        tasks[name] = LiveTask(task_row, vertex, len(vertex.spec.needs))
+        tasks[name] = LiveTask(task_row, vertex, unmet=len(vertex.spec.needs))
         item_count_change += 1
+
     state._count_live_items(row, item_count_change)
-    row.gone = removed
+    row.gone = last_attempts
     row.expansions = dag.computed.expansions
     live.use_dag(dag)
     live.tasks = tasks
-    live.critical_paths = []
+    live.critical_paths = []  # These were computed from the old graph.
     state._clear_lookup_cache()
 
 
 def _row_of_returning_task(state: PersistentState, workflow: int, attempts: int, since_round: int) -> Task:
     """Build the row of a task that was removed after `attempts` attempts, and is added again in round `since_round`.
 
-    The task continues its attempt numbers, but does not use the checkpoints of the earlier attempts.
+    A task that was removed after 3 attempts continues with attempt 4, but without the checkpoints of attempts 1 to 3.
+    Its stored items from earlier rounds are ignored. `since_round` is 0 for old events, which did not track rounds.
     """
     row = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
-    if workflow < state.restored_below:  # It is no longer known which attempts the restore from a backup lost.
+    was_restored_from_backup = workflow < state.restored_below
+    if was_restored_from_backup:
+        # The record of which attempt numbers the restore skipped was removed with the task.
+        # Treat all of the numbers from 1 to `attempts` as skipped.
         row.skips = (_Skip(floor=attempts, last=0, exceptions={}, survivors=()),)
     return row

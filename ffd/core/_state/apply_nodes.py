@@ -23,15 +23,18 @@ class NodeState(PersistentState):
 
         Storage format 1 had no row per node, so all rows are written if the inventory was loaded from that format.
         """
-        unmatched = {node.name: node for node in self.nodes}
+        old_nodes = {node.name: node for node in self.nodes}
         self._set_nodes(e.nodes)
+
         changed = []
         for node in e.nodes:
-            old = unmatched.pop(node.name, None)
+            old = old_nodes.pop(node.name, None)
             if old != node or not self.has_node_rows:
                 changed.append(node)
+        removed = old_nodes.keys()  # The loop took out every node that still exists.
+
         self.has_node_rows = True
-        self._put_nodes(changed, removed=unmatched, updated_count=0)
+        self._put_nodes(changed, removed, updated_count=0)
 
     def _nodes_updated(self, e: ev.NodesUpdated, at_ms: int) -> None:
         """Add, change or remove the nodes that the event lists, and keep all other nodes."""
@@ -41,7 +44,8 @@ class NodeState(PersistentState):
     def _put_nodes(self, nodes: Sequence[Node], removed: Iterable[str], updated_count: int) -> None:
         """Mark the rows of the changed `nodes` to be written, and the rows of the `removed` nodes to be deleted.
 
-        `updated_count` is the number of node changes since the last event that listed all nodes.
+        `updated_count` is the number of node changes since the last event that listed all nodes. It tells
+        `_handlers.inventory` when to record the full list again.
         """
         self.updated_count = updated_count
         self._dirty_meta["nodes"] = _encode(updated_count)
@@ -60,12 +64,16 @@ class NodeState(PersistentState):
         self._mark_node(e.node, node_health.cordoned(self.health.mark(e.node), e.by, e.why, e.draining, at_ms))
 
     def _node_drain_scheduled(self, e: ev.NodeDrainScheduled, at_ms: int) -> None:
-        """Record a node's future drain, and drop the reservations on it, except those that have preempted work."""
+        """Record a node's future drain, and make the gangs that reserved the node plan again.
+
+        Such a gang may not finish before the drain. It keeps its reservation only if it has already preempted work.
+        """
         plan = node_health.PlannedDrain(e.drain_at_ms, e.grace_ms, e.by, e.why)
         self._mark_node(e.node, msgspec.structs.replace(self.health.mark(e.node), planned_drain=plan))
+
         for shape, reservation in list(self.reservations.items()):
             if not reservation.victims and any(place.node == e.node for place in reservation.places):
-                del self.reservations[shape]  # the gang may no longer finish in time on this node
+                del self.reservations[shape]
         self.ready_queue.mark_dirty()
 
     def _node_uncordoned(self, e: ev.NodeUncordoned, at_ms: int) -> None:

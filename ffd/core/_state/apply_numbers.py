@@ -16,37 +16,52 @@ from ffd.core.model import REMOVED, AttemptId, Item, _Skip
 
 
 def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) -> None:
-    """Advance the workflow IDs, run numbers and attempt numbers past those that lost work may have used."""
+    """Advance the workflow IDs, run numbers and attempt numbers past those that lost work may have used.
+
+    With a `first_number` of 1001, the run after `etl.7` is `etl.1001`. With an `attempt_floor` of 1000, the existing
+    workflows continue with attempt 1001. Either field is 0 if the event does not skip that kind of number.
+    """
     state.next_workflow = e.next_workflow
     state.first_number = e.first_number
     state._dirty_meta["next_workflow"] = encode(state.next_workflow)
     if e.first_number:
         state._dirty_meta["first_number"] = encode(e.first_number)
+
     if e.attempt_floor:
         state.set_restore(e.next_workflow, e.attempt_floor, e.survivors)
         state._dirty_meta["restore"] = encode((e.next_workflow, e.attempt_floor, e.survivors))
 
 
 def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[_Skip, ...]:
-    """Return the gaps that restores from backups have left in the task's attempt numbers, including the latest."""
-    floor = state.attempt_floor if workflow < state.restored_below else 0  # 0 adds no gap.
-    survivors: tuple[int, ...] | None = None  # the items that keep their checkpoint directories; None means all
-    if not state.restore_keeps_checkpoints:
-        survivors = state.survivors.get((workflow, task.vertex.spec.name), ())
-    return with_skip(task, floor, survivors)
+    """Return the gaps that restores from backups have left in the task's attempt numbers.
+
+    A restore does not update each task's row, so the result adds the latest restore's gap if the row still lacks it.
+    """
+    if workflow >= state.restored_below:  # There has been no restore since the workflow was submitted.
+        return task.row.skips
+    if state.restore_keeps_checkpoints:
+        return with_skip(task, state.attempt_floor, survivors=None)
+
+    # A restore up to storage format 7 let only the items that it listed keep their checkpoint directories.
+    survivors = state.survivors.get((workflow, task.vertex.spec.name), ())
+    return with_skip(task, state.attempt_floor, survivors)
 
 
 def leave_lost_checkpoints(state: PersistentState, workflow: int, task: LiveTask) -> None:
     """Give a new checkpoint directory to a task that starts from the beginning after a restore.
 
     An attempt that the restore lost may have written to the task's directory, with other inputs or parameters. The
-    directory depends on `forgotten_count`, so raising that count selects an unused directory.
+    directory's name depends on `forgotten_count`, the number of attempts whose checkpoints are obsolete. Raising that
+    count past the lost attempts therefore selects an unused directory.
     """
+    if workflow >= state.restored_below:  # There has been no restore since the workflow was submitted.
+        return
+    if not state.restore_keeps_checkpoints:  # A restore up to storage format 7 has already changed the directory.
+        return
+
     row = task.row
-    # A restore that keeps no checkpoints (storage format 7) has already changed the directory.
-    is_restored = state.restore_keeps_checkpoints and workflow < state.restored_below
-    starts_from_beginning = row.forgotten_count >= row.attempts_before  # No earlier attempt's checkpoint is valid.
-    if is_restored and starts_from_beginning:
+    all_checkpoints_are_obsolete = row.forgotten_count >= row.attempts_before
+    if all_checkpoints_are_obsolete:
         row.forgotten_count = max(row.forgotten_count, state.attempt_floor)
 
 
@@ -69,16 +84,25 @@ def _has_lost_checkpoint_directory(task: LiveTask, item: Item, index: int) -> bo
     whose checkpoint path is absolute or a URI.
     """
     checkpoint = task.vertex.spec.checkpoint
+    if checkpoint is None:
+        return False
+
+    # Each skip stands for one restore, oldest first. Only those in the old format have a list of survivors.
     skips_since_last_attempt = [skip for skip in task.row.skips if skip.floor >= item.number]
     survivor_lists = [skip.survivors for skip in skips_since_last_attempt if skip.survivors is not None]
-    if checkpoint is None or not survivor_lists or index in survivor_lists[-1]:
+    if not survivor_lists:
         return False
+    spared_by_latest_restore = survivor_lists[-1]
+    if index in spared_by_latest_restore:
+        return False
+
     path = checkpoint.path
     is_absolute = isinstance(path, str) and (path.startswith("/") or "://" in path)
     return not is_absolute
 
 
 def run_numbers_found(state: PersistentState, e: ev.RunNumbersFound, at_ms: int) -> None:
+    """Raise the last run number of each `project/name` label, after lost workflows were found in the archive."""
     for label, number in e.numbers.items():
         state.numbers[label] = number
         state._dirty_meta[f"number/{label}"] = encode(number)
@@ -87,12 +111,17 @@ def run_numbers_found(state: PersistentState, e: ev.RunNumbersFound, at_ms: int)
 def names_unloaded(state: PersistentState, e: ev.NamesUnloaded, at_ms: int) -> None:
     """Remove the last run numbers of rarely used workflow names from memory.
 
-    Each number moves to a record, which the daemon does not load at startup (see `plugins._interfaces.records`).
+    Each number moves to a record: a row whose key starts with `~`, which the daemon does not load at startup. For the
+    label `research/etl`, the row `number/research/etl` becomes `~number/etl:research`.
     """
     for label in e.labels:
-        if label in state.numbers:  # a replay lacks the names of deleted workflows
-            project, _, name = label.rpartition("/")
-            state._dirty_meta[f"~number/{name}:{project}"] = encode(state.numbers.pop(label))
-            state._dirty_meta[f"number/{label}"] = REMOVED
+        if label not in state.numbers:  # A replay of the event log lacks the names of deleted workflows.
+            continue
+        project, _, name = label.rpartition("/")
+        last_run_number = state.numbers.pop(label)
+        state._dirty_meta[f"~number/{name}:{project}"] = encode(last_run_number)
+        state._dirty_meta[f"number/{label}"] = REMOVED
+
+    # Counting these events lets a submission notice that the record it read may be out of date.
     state.unload_count = e.count
     state._dirty_meta["unload_count"] = encode(e.count)

@@ -40,8 +40,8 @@ def failure_artifacts_stored(state: PersistentState, e: ev.FailureArtifactsStore
     artifacts = (*item.failure_artifacts, *e.artifacts)
     for added in e.artifacts:
         attempts = sorted({each.attempt for each in artifacts if each.name == added.name})
-        oldest = min(attempts[-KEPT_ATTEMPTS_COUNT:])
-        artifacts = tuple([each for each in artifacts if each.name != added.name or each.attempt >= oldest])
+        oldest_kept = min(attempts[-KEPT_ATTEMPTS_COUNT:])
+        artifacts = tuple([each for each in artifacts if each.name != added.name or each.attempt >= oldest_kept])
     item.failure_artifacts = artifacts
 
 
@@ -54,30 +54,47 @@ def progress_made(state: PersistentState, e: ev.ProgressMade, at_ms: int) -> Non
 
 
 def progress_seen(state: PersistentState, e: ev.ProgressSeen, at_ms: int) -> None:
-    """Record that an active attempt has saved a checkpoint, and whether it did so after its first training step.
+    """Record that an active attempt has saved a checkpoint.
 
     The checkpoint shows that the program works on these nodes. With `e.confirms_failures`, the item's earlier failures
     on other nodes therefore begin to count toward the quarantine of those nodes.
     """
     item = _changed_item(state, e.attempt)
     running = item.live
-    first = item.first_step
     assert running is not None
-    if first is not None and first.attempt == item.number and item.state == "running":
-        item.first_step = replace(first, is_saved=e.saved_at_ms > running.running_at_ms + first.after_ms)
+    _record_whether_first_step_is_saved(item, running, e.saved_at_ms)
     _record_save_time(running, e.saved_at_ms)
+
     if e.confirms_failures:
-        state._dirty_meta.update(state.failures.confirm(item_key(e.attempt), running.places, at_ms, renews=False))
+        # With `renews=False`, a failure that is already confirmed keeps the time of that confirmation.
+        changed_rows = state.failures.confirm(item_key(e.attempt), running.places, at_ms, renews=False)
+        state._dirty_meta.update(changed_rows)
+
+
+def _record_whether_first_step_is_saved(item: Item, running: Attempt, saved_at_ms: int) -> None:
+    """Record whether the checkpoint from `saved_at_ms` is newer than the running attempt's first training step.
+
+    If it is, the next attempt should resume at a later step, and the user is warned if it starts at the same one.
+    """
+    first_step = item.first_step
+    if first_step is None or first_step.attempt != item.number:  # This attempt has not reported a step.
+        return
+    if item.state == "running":
+        first_step_at_ms = running.running_at_ms + first_step.after_ms
+        item.first_step = replace(first_step, is_saved=saved_at_ms > first_step_at_ms)
 
 
 def _record_save_time(running: Attempt, saved_at_ms: int) -> None:
     """Update an attempt's checkpoint times: the first, the last, and the longest interval without a checkpoint."""
     old = running.saves or NO_SAVES
-    interval_ms = saved_at_ms - (old.last_at_ms or running.running_at_ms or running.admitted_at_ms)
+    # The time of something that has not happened is 0.
+    started_at_ms = running.running_at_ms or running.admitted_at_ms
+    unsaved_since_ms = old.last_at_ms or started_at_ms
+    longest_interval_ms = max(old.interval_ms, saved_at_ms - unsaved_since_ms)
     running.saves = _Saves(
         first_at_ms=old.first_at_ms or saved_at_ms,
         last_at_ms=saved_at_ms,
-        interval_ms=max(1, old.interval_ms, interval_ms),
+        interval_ms=max(1, longest_interval_ms),  # 0 would mean that there was no checkpoint.
     )
 
 
@@ -89,6 +106,7 @@ def attempt_hung(state: PersistentState, e: ev.AttemptHung, at_ms: int) -> None:
 
 
 def attempt_assessed(state: PersistentState, e: ev.AttemptAssessed, at_ms: int) -> None:
+    """Record an item's progress so far, and the nodes that its next attempt avoids."""
     item = _changed_item(state, e.attempt)
     item.last_progress = e.last_progress
     item.avoided = e.avoided
@@ -100,7 +118,7 @@ def attention_needed(state: PersistentState, e: ev.AttentionNeeded, at_ms: int) 
     others = [each for each in item.attention if each.kind != e.attention.kind]
     item.attention = (*others, e.attention)
     row = state.workflows[e.attempt.workflow].tasks[e.attempt.task].row
-    row.has_needed_attention = True
+    row.has_needed_attention = True  # Views search only such tasks for warnings.
     state._dirty_tasks[(e.attempt.workflow, e.attempt.task)] = row
 
 
@@ -120,18 +138,25 @@ def restart_prepared(state: PersistentState, e: ev.RestartPrepared, at_ms: int) 
     item = _changed_item(state, e.attempt)
     item.restarted_from = e.restarted_from
     item.avoided = e.avoided
+
+    # A pending item that did not fit may now have other nodes to choose from, so the scheduler must try it again.
     state.ready_queue.unblock()
     state.ready_queue.mark_dirty()
 
 
 def recovery_started(state: PersistentState, e: ev.RecoveryStarted, at_ms: int) -> None:
-    """Give an item a recovery hold, and count the hold toward the item's limits."""
+    """Give an item a recovery hold, and count it, so that a gang that keeps failing cannot keep its nodes forever.
+
+    For an item that has made progress before, `last_progress` also tracks the number of holds since that progress and
+    the start of the first one (see `_scheduler.recovery_holds`).
+    """
     item = set_recovery(state, e.attempt, e.recovery)
     item.recoveries_count += 1
+
     progress = item.last_progress
     if progress is not None:
-        held_at_ms = progress.held_at_ms or e.recovery.since_at_ms
-        item.last_progress = replace(progress, held_at_ms=held_at_ms, holds_count=progress.holds_count + 1)
+        first_hold_at_ms = progress.held_at_ms or e.recovery.since_at_ms
+        item.last_progress = replace(progress, held_at_ms=first_hold_at_ms, holds_count=progress.holds_count + 1)
 
 
 def recovery_ended(state: PersistentState, e: ev.RecoveryEnded, at_ms: int) -> None:
@@ -150,7 +175,7 @@ def set_recovery(state: PersistentState, attempt: AttemptId, recovery: Recovery 
     if recovery is None:
         del state.recovering[key]
     else:
-        state.recovering[key] = None
+        state.recovering[key] = None  # The dict serves as an ordered set.
     state.ready_queue.mark_dirty()
     return item
 

@@ -13,7 +13,7 @@ from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW
 from ffd.core._state.apply_retry import reopen_item
 from ffd.core._state.persistence import PersistentState
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
-from ffd.core.model import TERMINAL, AttemptId, Cause
+from ffd.core.model import TERMINAL, Cause
 
 ItemKeys = set[tuple[int, int]]  # (task index, item index)
 Batches = deque[tuple[str, Sequence[int]]]  # (task name, item indices)
@@ -22,13 +22,15 @@ Batches = deque[tuple[str, Sequence[int]]]  # (task name, item indices)
 def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> None:
     """Queue failed items again, and make the downstream tasks that ended without starting wait again."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
-    live.row.cause = e.cause
+    live.row.cause = e.cause  # a failure that this retry does not cover, or None
     live.fingerprints = None  # Recompute the data from which cache keys are built.
     _drop_stale_entries(state, live, e.items)
+
     for name in e.waiting:
         _undo_end(state, live, name, "ItemsRequeued.waiting")
         live.tasks[name].row.opened_at_ms = 0
-        live.tasks[name].row.foreach = None
+        live.tasks[name].row.foreach = None  # The list is evaluated again when the task starts.
+
     for name, numbers in e.items.items():
         _requeue_items(state, live, name, numbers, at_ms)
 
@@ -38,10 +40,11 @@ def _requeue_items(state: PersistentState, live: LiveWorkflow, name: str, number
     task = live.tasks[name]
     if task.row.state in TERMINAL:
         _undo_end(state, live, name, "ItemsRequeued.open")
+
     for number in numbers:
-        state._count_ended_item(task, task.items[number].state, -1)
-        # The ID only names the item, so its attempt number is a placeholder.
-        reopen_item(state, live, task, AttemptId(live.row.id, name, number, 0), at_ms, "ItemsRequeued")
+        state._count_ended_item(task, task.items[number].state, -1)  # The item no longer counts as ended.
+        reopen_item(state, live, name, number, at_ms, trigger="ItemsRequeued")
+
     task.row.cause = first_failure(task)
     state._dirty_tasks[(live.row.id, name)] = task.row
     # An item whose cached result is still being checked continues when that check ends.
@@ -54,12 +57,12 @@ def _undo_end(state: PersistentState, live: LiveWorkflow, name: str, trigger: st
     `trigger` selects the task's new state in the lifecycle table `TASK`.
     """
     task = live.tasks[name]
-    state._count_ended_task(live, task, -1)
+    state._count_ended_task(live, task, by=-1)
     row = task.row
     row.state = advance(TASK, row.state, trigger, f"{live.handle}/{name}")
     row.ended_at_ms = 0
     row.cause = None
-    row.blocked = False
+    row.blocked = False  # It is no longer skipped because of an upstream failure.
     state._dirty_tasks[(live.row.id, name)] = row
 
 
@@ -84,7 +87,11 @@ def _drop_stale_entries(state: PersistentState, live: LiveWorkflow, items: dict[
     """Remove the old queue entries of `items` (indices by task name), so that no item is queued twice.
 
     An item that fails while it is pending leaves its entry in the queue. That entry would become valid again as soon as
-    the retry makes the item ready.
+    the retry makes the item ready. The entry can be in three places:
+
+    * the task's backlog, where items wait for a `max_parallel` slot,
+    * a lane of the scheduler's ready queue, which other workflows share,
+    * the workflow's deferred work, where the items of a large fan-out wait to be queued in batches.
     """
     workflow = live.row.id
     keys: ItemKeys = set()
@@ -93,9 +100,11 @@ def _drop_stale_entries(state: PersistentState, live: LiveWorkflow, items: dict[
         keys.update([(task.vertex.order, number) for number in numbers])
         if task.backlog:
             task.backlog = deque([number for number in task.backlog if (task.vertex.order, number) not in keys])
+
     for lane in live.lanes:
         lane.keep(lambda entry: entry[ENTRY_WORKFLOW] != workflow or (entry[ENTRY_TASK], entry[ENTRY_ITEM]) not in keys)
     state.ready_queue.mark_dirty()
+
     deferred = state.deferred_work.get(workflow)
     if deferred is not None:
         deferred.queue = _without(live, deferred.queue, keys)

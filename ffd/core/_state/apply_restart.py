@@ -20,7 +20,9 @@ EARLIER_SNAPSHOTS_COUNT: Final = 100  # the most that a workflow keeps from bein
 def task_restarted(state: PersistentState, e: ev.TaskRestarted, at_ms: int) -> None:
     """Prepare a task for a paused restart, during which its owner may replace the checkpoints.
 
-    The task's cache key then no longer describes its result, and repeated training steps are no sign of a fault.
+    The task's cache key then no longer describes its result. The owner may also go back to an older checkpoint, so
+    clear `first_step.is_saved`, which would cause a warning if the next attempt repeats training steps.
+
     A restart without a pause changes nothing here. In both cases, other events stop the attempts.
     """
     if not e.is_paused:
@@ -48,15 +50,19 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
 
 
 def _prepare_items_for_update(state: PersistentState, live: LiveWorkflow, name: str) -> None:
-    """Before a task's definition changes, save the requests of its active attempts and restart its items' waits."""
+    """Prepare a task's items for a new definition, which may request other resources."""
     for number, item in enumerate(live.tasks[name].items):
         # An active attempt keeps its old request, so that it releases exactly what it was allocated.
         if item.live is not None:
             spec = live.spec_of(name, number)
             item.live.request = Request(spec.resources, spec.gang)
-        if item.live is not None or item.queued_at_ms >= 0:
-            item.queued_at_ms = -1  # The item must get its `max_parallel` slot anew.
+
+        has_queue_timer = item.queued_at_ms >= 0
+        if item.live is not None or has_queue_timer:
+            item.queued_at_ms = -1  # The timer starts again when the item next gets a `max_parallel` slot.
             state._dirty_items[(live.row.id, name, number)] = item
+
+        # An elastic gang that had waited long enough to start with fewer replicas loses that permission.
         state._require_full_gang(live, name, number)
 
 
@@ -71,7 +77,9 @@ def _replace_definition(live: LiveWorkflow, e: ev.WorkflowUpdated) -> None:
     row.retried_by = e.by
     _set_code(row, e.code, e.code_commit)
     row.expansions = e.expansions  # the computed lists over which sub-workflows fan out
-    live.use_dag(run_dag(dag_of(e.spec), e.expansions, live.dag.names))
+
+    live.use_dag(run_dag(dag_of(e.spec), e.expansions, order=live.dag.names))  # The tasks keep their indices.
+    # Drop what was computed from the old graph.
     live.critical_paths = []
     live.upstream_artifacts = {}
     for name, task in live.tasks.items():
@@ -88,7 +96,8 @@ def _queue_again(state: PersistentState, live: LiveWorkflow) -> None:
         deferred.queue.clear()
         deferred.cache_lookups.clear()
     state.ready_queue.mark_dirty()
-    state._recount(live)
+
+    state._recount(live)  # This also queues the ready items.
 
 
 def _set_code(row: Workflow, code: str, commit: str) -> None:
@@ -107,7 +116,7 @@ def set_flag(state: PersistentState, live: LiveWorkflow, flag: str, names: tuple
     """Set a Boolean field in the rows of the named tasks."""
     for name in names:
         task = live.tasks[name]
-        if task.row is WAITING:
+        if task.row is WAITING:  # Unchanged tasks share this row, so it must not be modified.
             task.row = Task()
         setattr(task.row, flag, True)
         state._dirty_tasks[(live.row.id, name)] = task.row

@@ -1,6 +1,10 @@
 """Apply a manual retry, which reopens a finished workflow, for `_state.apply`.
 
-Each manual retry starts a new, numbered *round*. `events.WorkflowReopened` explains the event's lists of tasks.
+Each manual retry starts a new, numbered *round*. A task that runs again is either *reset*, which discards all of its
+items, or *reopened*, which reruns only its failed and cancelled items.
+
+A reset task records the new round as `since_round`, so that its stored items from earlier rounds are ignored when it is
+loaded. `since_round` is 0 if the event comes from a release that did not track rounds.
 """
 
 from __future__ import annotations
@@ -8,42 +12,29 @@ from __future__ import annotations
 from ffd.core import events as ev
 from ffd.core._lifecycle import ITEM, TASK, WORKFLOW, advance
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW
-from ffd.core._state import apply_restart
 from ffd.core._state.apply_graph import replace_graph
-from ffd.core._state.apply_numbers import (
-    skips_of,
-)
+from ffd.core._state.apply_numbers import skips_of
+from ffd.core._state.apply_restart import set_flag
 from ffd.core._state.persistence import PersistentState
 from ffd.core._workflow.computed_copies import run_dag
 from ffd.core._workflow.computed_lists import used_directories
 from ffd.core._workflow.dag import Dag, dag_of
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
-from ffd.core.model import (
-    AttemptId,
-    Task,
-    Workflow,
-)
+from ffd.core.model import Task, Workflow
 
 
 def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int) -> None:
     """Start a manual retry: clear the workflow's result, reset the tasks that run again, and queue their items."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
     live.row.state = advance(WORKFLOW, live.row.state, "WorkflowReopened", live.row.handle)
-    state.tenancy.charge(live.tenant, ONE_WORKFLOW)
-    row = live.row
-    _begin_round(row, e, at_ms)
-    since_round = row.round if e.notes_round else 0  # Events from older releases do not track rounds.
-    # The graph changes if the retry brings a new definition (`mended`) or discards a sub-workflow's computed list.
-    if e.mended:
-        row.mended = e.mended
-        row.params = e.params
-        _replace_graph_for_retry(state, live, run_dag(dag_of(e.mended), e.expansions), since_round)
-    elif len(e.expansions) != len(row.expansions):
-        _replace_graph_for_retry(state, live, run_dag(Dag(live.dag.definition), e.expansions), since_round)
+    state.tenancy.charge(live.tenant, ONE_WORKFLOW)  # The workflow counts toward its tenant's quota again.
+    _begin_round(live.row, e, at_ms)
+
+    since_round = e.round if e.notes_round else 0
+    _update_graph(state, live, e, since_round)
     _prepare_tasks(state, live, e, since_round, at_ms)
-    for lane in state.ready_queue.lanes.values():
-        if lane.project == live.tenant.path or not state.is_fair:
-            state.ready_queue.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
+
+    _drop_old_queue_entries(state, live)
     state._recount_dependencies(live)
     _rerun_items(state, live, e.items, at_ms)
 
@@ -55,42 +46,89 @@ def _begin_round(row: Workflow, e: ev.WorkflowReopened, at_ms: int) -> None:
     row.skip_finally = False
     row.finalizing = False
     row.suspensions = ()
-    row.cause = e.cause
+    row.cause = e.cause  # a failure that this retry does not cover, or None
     row.summary = None
     row.started_at_ms = at_ms
     row.ended_at_ms = 0
     row.removed_at_ms = 0
+
     row.file_digests = e.file_digests
-    row.given = e.given
+    row.given = e.given  # the names of the parameters that a user set
     row.retried_by = e.by
-    if e.code:
+    if e.code:  # The retry brings a new code snapshot.
         row.code = e.code
         row.code_commit = e.code_commit
         row.base_dir = ""
 
 
+def _update_graph(state: PersistentState, live: LiveWorkflow, e: ev.WorkflowReopened, since_round: int) -> None:
+    """Rebuild the workflow's graph if the retry brings a new definition or discards a computed list.
+
+    A sub-workflow that fans out over a list that a task computed has one copy of its tasks per value. `e.expansions`
+    holds the lists that the retry keeps. The copies for the other lists leave the graph.
+    """
+    new_definition = e.mended
+    discards_lists = len(e.expansions) != len(live.row.expansions)
+    if new_definition:
+        live.row.mended = new_definition
+        live.row.params = e.params
+        base_dag = dag_of(new_definition)
+    elif discards_lists:
+        base_dag = Dag(live.dag.definition)
+    else:
+        return
+
+    new_dag = run_dag(base_dag, e.expansions)  # Add the copies for the lists that are kept.
+    _remember_removed_copies(live, new_dag)
+    replace_graph(state, live, new_dag, since_round)
+
+
+def _remember_removed_copies(live: LiveWorkflow, new_dag: Dag) -> None:
+    """Record the directories of the sub-workflow copies that `new_dag` lacks.
+
+    A later copy can have the same task name prefix but another list value. It must not get the removed copy's files.
+    """
+    has_computed_lists = bool(new_dag.computed.templates or live.dag.computed.templates)
+    if not has_computed_lists:
+        return
+    remaining_prefixes = {copy.prefix for copy in new_dag.spec.subworkflows}
+    live.row.removed_copies = {
+        prefix: directory for prefix, directory in used_directories(live).items() if prefix not in remaining_prefixes
+    }
+
+
 def _prepare_tasks(
     state: PersistentState, live: LiveWorkflow, e: ev.WorkflowReopened, since_round: int, at_ms: int
 ) -> None:
-    """Reset, flag or reopen each task that the event lists. `since_round` is the new round, or 0 for an old event."""
+    """Reset or reopen the tasks that run again. Tasks that the event does not list keep their results."""
     for name in e.waiting:  # tasks that start over
-        _reset_task(state, live, name, since_round, forgets=e.forgets)
+        _reset_task(state, live, name, since_round, discards_checkpoints=e.forgets)
     for name in e.continued:  # tasks whose successful items run again too
         _discard_results(state, live, name)
-    for flag, names in (
-        ("has_outdated_items", e.outdated_items),
-        ("has_outdated_checkpoints", e.outdated_checkpoints),
-        ("was_rejected", e.rejected),
-        ("has_older_code", e.older_code),
-    ):
-        apply_restart.set_flag(state, live, flag, names)
-    for name in e.asks:
+
+    # Mark what tasks carry into the new round: work from other inputs or code, or the rejection of an approval.
+    set_flag(state, live, "has_outdated_items", e.outdated_items)
+    set_flag(state, live, "has_outdated_checkpoints", e.outdated_checkpoints)
+    set_flag(state, live, "was_rejected", e.rejected)
+    set_flag(state, live, "has_older_code", e.older_code)
+
+    for name in e.asks:  # tasks that must ask for approval before their items run again
         _reset_for_approval(state, live, name)
-    reopened = [name for name, _ in e.items]
-    for name in dict.fromkeys((*reopened, *e.later)):
+
+    rerun_now = [name for name, _ in e.items]
+    rerun_in_batches = e.later  # tasks with too many items to list in `e.items`
+    for name in dict.fromkeys((*rerun_now, *rerun_in_batches)):  # each task once
         _reopen_task(state, live, name, at_ms)
-    for name in e.later:  # tasks with too many items to list in `e.items`
+    for name in rerun_in_batches:
         defer_item_retries(state, live, name)
+
+
+def _drop_old_queue_entries(state: PersistentState, live: LiveWorkflow) -> None:
+    """Remove the entries that earlier rounds left in the ready queue, so that no retried item is queued twice."""
+    projects_share_lanes = not state.is_fair  # With fair share, each project has its own queues (lanes).
+    for lane in state.ready_queue.lanes.values():
+        if projects_share_lanes or lane.project == live.tenant.path:
+            state.ready_queue.discard(live.row.id, lane)
 
 
 def _rerun_items(state: PersistentState, live: LiveWorkflow, items: tuple[tuple[str, int], ...], at_ms: int) -> None:
@@ -98,47 +136,37 @@ def _rerun_items(state: PersistentState, live: LiveWorkflow, items: tuple[tuple[
     ready: dict[str, list[int]] = {}
     for name, number in items:
         task = live.tasks[name]
-        state._count_ended_item(task, task.items[number].state, -1)
-        reopen_item(state, live, task, AttemptId(live.row.id, name, number, 0), at_ms)  # The attempt number is unused.
+        state._count_ended_item(task, task.items[number].state, -1)  # The item no longer counts as ended.
+        reopen_item(state, live, name, number, at_ms)
         ready.setdefault(name, []).append(number)
     for name, numbers in ready.items():
         state._queue(live, name, numbers)
 
 
-def _replace_graph_for_retry(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
-    """Switch a workflow to the graph `dag` for a manual retry.
+def _reset_task(
+    state: PersistentState, live: LiveWorkflow, name: str, since_round: int, *, discards_checkpoints: bool
+) -> None:
+    """Replace a task with a new, `waiting` one that has no items, so that a manual retry runs it from the start.
 
-    A sub-workflow that fans out over a computed list has one copy of its tasks per value. Remember the run directories
-    of the copies that `dag` lacks, so that later copies do not reuse them.
-
-    `since_round` is the new round, or 0 if the event comes from a release that did not track rounds.
-    """
-    if dag.computed.templates or live.dag.computed.templates:
-        kept = {copy.prefix for copy in dag.spec.subworkflows}
-        live.row.removed_copies = {key: used for key, used in used_directories(live).items() if key not in kept}
-    replace_graph(state, live, dag, since_round)
-
-
-def _reset_task(state: PersistentState, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
-    """Discard a task's results and reset it to `waiting` for a manual retry. Attempt numbers do not restart.
-
-    Args:
-        since_round: The new round. Stored items from earlier rounds are ignored when the task is loaded. It is 0 if
-            the event comes from a release that did not track rounds.
-        forgets: Whether the task gets a new checkpoint directory.
+    Attempt numbers continue: after 3 attempts, the next is attempt 4. With `discards_checkpoints`, that attempt gets a
+    new checkpoint directory.
     """
     old = live.tasks[name]
     # Only check that the lifecycle allows the reset. The new row is `waiting` by default.
     advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
+
     attempts = old.highest_attempt
-    forgotten_count = attempts if forgets else old.row.forgotten_count
-    skips = skips_of(state, live.row.id, old)
+    forgotten_count = old.row.forgotten_count  # the number of attempts whose checkpoints are obsolete
+    if discards_checkpoints:
+        forgotten_count = attempts
+    skips = skips_of(state, live.row.id, old)  # the attempt numbers that restores from backups have skipped
     row = Task(attempts_before=attempts, forgotten_count=forgotten_count, since_round=since_round, skips=skips)
-    task = LiveTask(row, old.vertex)
-    state._dirty_tasks[(live.row.id, name)] = task.row
-    # A task without items counts as one item.
-    state._count_live_items(live.row, 1 - max(1, len(old.items)))
-    live.tasks[name] = task
+    state._dirty_tasks[(live.row.id, name)] = row
+
+    # A task without items, such as the new one, counts as one item in memory.
+    old_item_count = max(1, len(old.items))
+    state._count_live_items(live.row, 1 - old_item_count)
+    live.tasks[name] = LiveTask(row, old.vertex)
     state._clear_lookup_cache()
 
 
@@ -170,7 +198,11 @@ def _reset_for_approval(state: PersistentState, live: LiveWorkflow, name: str) -
 
 
 def defer_item_retries(state: PersistentState, live: LiveWorkflow, name: str) -> None:
-    """Mark a task's failed and cancelled instances (items) for a rerun. They are requeued later, in batches."""
+    """Arrange for a task's failed and cancelled items to be queued again later, in batches.
+
+    The items keep their old state until their batch is reached, but they count as unfinished (`left`) at once.
+    `again_round` marks them: an unsuccessful item from before that round still awaits its retry.
+    """
     task = live.tasks[name]
     task.row.again_round = live.row.round
     task.left = task.failed + task.cancelled
@@ -193,24 +225,30 @@ def _reopen_task(state: PersistentState, live: LiveWorkflow, name: str, at_ms: i
 
 
 def reopen_item(
-    state: PersistentState,
-    live: LiveWorkflow,
-    task: LiveTask,
-    attempt: AttemptId,
-    at_ms: int,
-    trigger: str = "WorkflowReopened",
+    state: PersistentState, live: LiveWorkflow, name: str, index: int, at_ms: int, trigger: str = "WorkflowReopened"
 ) -> None:
-    """Make a failed or cancelled task instance (item) ready to run again, and reset its failure counts.
+    """Make the failed or cancelled item `name[index]` ready to run again. The caller must queue it.
 
-    `attempt` identifies the item, and its attempt number is ignored. `trigger` names the event in the item's lifecycle.
+    `trigger` names the event that causes the change, for the lifecycle table `ITEM`.
     """
-    item = task.items[attempt.item]
-    item.state = advance(ITEM, item.state, trigger, f"{live.row.handle}/{attempt.task}[{attempt.item}]")
-    item.user_failures = item.infra_failures = item.run_left_ms = 0
-    item.user_failures_at_progress = item.infra_failures_at_progress = item.recoveries_count = 0
-    item.last_progress = item.avoided = item.restarted_from = None
+    task = live.tasks[name]
+    item = task.items[index]
+    item.state = advance(ITEM, item.state, trigger, f"{live.row.handle}/{name}[{index}]")
+
+    # Give the item its full allowance of automatic retries, recovery holds and run time.
+    item.user_failures = item.user_failures_at_progress = 0
+    item.infra_failures = item.infra_failures_at_progress = 0
+    item.recoveries_count = 0
+    item.run_left_ms = 0  # 0 means that no earlier attempt shortens the maximum run time.
+
+    # Forget the progress, avoided nodes and warnings of the earlier attempts.
+    item.last_progress = None
+    item.avoided = None
+    item.restarted_from = None
     item.attention = ()
     item.first_step = None
+
     item.since_at_ms = at_ms
-    item.round = max(item.round, task.row.again_round)  # This round must not rerun the item a second time.
-    state._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+    # A retry in batches reruns the items from before `again_round`. It must not rerun this item a second time.
+    item.round = max(item.round, task.row.again_round)
+    state._dirty_items[(live.row.id, name, index)] = item

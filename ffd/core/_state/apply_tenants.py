@@ -28,12 +28,14 @@ class TenantState(NodeState):
         self._update_tenant(e.tenant, parent=e.parent)
 
     def _tenant_removed(self, e: ev.TenantRemoved, at_ms: int) -> None:
+        """Undo a tenant's settings by resetting them to the defaults, and then remove the tenant."""
         self._update_tenant(e.tenant, **asdict(UNDECLARED))
         self.tenancy.forget(e.tenant)
         self.ready_queue.rebuild()  # the queue must not refer to the removed tenant
         self._dirty_meta[f"tenant/{e.tenant}"] = _encode(None)  # a tombstone marks the tenant as removed
 
     def _quota_changed(self, e: ev.QuotaChanged, at_ms: int) -> None:
+        """Set a tenant's quota for one resource, or remove it if `e.quota` is None."""
         quotas = dict(self.tenancy.tenant(e.tenant).row.quotas)
         if e.quota is None:
             quotas.pop(e.resource, None)
@@ -42,6 +44,7 @@ class TenantState(NodeState):
         self._update_tenant(e.tenant, quotas=dict(sorted(quotas.items())))
 
     def _usage_noted(self, e: ev.UsageNoted, at_ms: int) -> None:
+        """Store a snapshot of the tenants' past usage, so that it survives a restart."""
         self.tenancy.load_decay_snapshot(e.now_ms, e.past)
         self._dirty_meta["past"] = _encode((e.now_ms, e.past))
 
@@ -50,30 +53,38 @@ class TenantState(NodeState):
 
         `changed` holds the new values of fields in the tenant's row.
         """
-        disabled = [name for name, node in self.tenancy.nodes.items() if not node.is_open]
+        # Tenants inherit settings, so note how things stand before the change to find all that it affects.
+        disabled_before = [name for name, tenant in self.tenancy.nodes.items() if not tenant.is_open]
         row = replace(self.tenancy.tenant(path).row, **changed)
-        old_limits: dict[Tenant, int] = {}
+        max_run_ms_before: dict[Tenant, int] = {}
         if "max_run_ms" in changed or "parent" in changed:
-            old_limits = {live.tenant: max_run_ms(live.tenant) for live in self.workflows.values()}
+            max_run_ms_before = {live.tenant: max_run_ms(live.tenant) for live in self.workflows.values()}
+
         self.tenancy.declare({path: row})
         self._dirty_meta[f"tenant/{path}"] = _encode(row)
-        if "parent" in changed:
+
+        if "parent" in changed:  # The ready queue mirrors the tree of tenants.
             self.ready_queue.rebuild()
-        self._requeue_affected_workflows(disabled, old_limits)
+        self._requeue_affected_workflows(disabled_before, max_run_ms_before)
         self.ready_queue.recheck_preemption()
         self.ready_queue.unblock()
         self.ready_queue.mark_dirty()
 
-    def _requeue_affected_workflows(self, disabled_before: list[str], old_limits: dict[Tenant, int]) -> None:
+    def _requeue_affected_workflows(self, disabled_before: list[str], max_run_ms_before: dict[Tenant, int]) -> None:
         """Rebuild the queue entries of the workflows whose tenant was just enabled or got a new maximum run time.
 
-        `disabled_before` lists the paths of the tenants that were disabled before the change. `old_limits` holds the
-        previous maximum run times, and is empty if they cannot have changed.
+        A disabled tenant has no queue entries, and the maximum run time determines in which queue a task waits.
+
+        Args:
+            disabled_before: The paths of the tenants that were disabled before the change.
+            max_run_ms_before: The previous limit of each tenant with workflows. Empty if no limit can have changed.
         """
-        enabled = {name for name in disabled_before if self.tenancy.nodes[name].is_open}  # for membership tests only
-        if not enabled and not old_limits:
+        newly_enabled = {path for path in disabled_before if self.tenancy.nodes[path].is_open}
+        if not newly_enabled and not max_run_ms_before:
             return
+
         for live in self.workflows.values():
-            # A disabled tenant has no queue entries, and a task's lane depends on its maximum run time.
-            if live.tenant.path in enabled or (old_limits and old_limits[live.tenant] != max_run_ms(live.tenant)):
+            tenant = live.tenant
+            has_new_limit = tenant in max_run_ms_before and max_run_ms_before[tenant] != max_run_ms(tenant)
+            if tenant.path in newly_enabled or has_new_limit:
                 self._requeue(live)
