@@ -53,7 +53,7 @@ from ffd.errors import Refusal, Unavailable
 
 
 def cancel(work: StepContext, command: Cancel) -> None:
-    """Cancel a workflow. The cancellation cannot be undone (invariant S16).
+    """Cancel a workflow for good: stop its tasks, and then run its `finally` tasks (invariant S16).
 
     Cancelling again with `ffd cancel --now` also skips the remaining `finally` tasks. If the workflow was suspended
     after it was cancelled, cancelling again lets its `finally` tasks continue.
@@ -61,8 +61,9 @@ def cancel(work: StepContext, command: Cancel) -> None:
     live = target_workflow(work, command, command.workflow, command.if_round)
     if live is None:
         return
+
     row = live.row
-    is_first_cancel = row.verdict != "cancelled"
+    is_first_cancel = row.verdict != "cancelled"  # The verdict is the state that the workflow will end in.
     newly_skips_finally = command.now and not row.skip_finally
     if is_first_cancel or row.state == "suspended" or newly_skips_finally:
         cause = Cause("cancelled", f"cancelled by {command.by or 'an unnamed user'}")
@@ -87,24 +88,28 @@ def resume(work: StepContext, command: Resume) -> None:
     if live is None:
         return
     if live.row.state == "suspended":
-        # `suspensions` alternates between start and end times. Older releases suspended without recording a start.
-        clocks_paused = len(live.row.suspensions) % 2 == 1
-        work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not clocks_paused))
+        # `suspensions` is (start, end, start, ...). Older releases recorded no start. The time that items had already
+        # waited is then unknown, so their queue timers start from zero.
+        is_start_recorded = len(live.row.suspensions) % 2 == 1
+        work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not is_start_recorded))
     respond_done(work, command, live)
 
 
 def set_priority(work: StepContext, command: SetPriority) -> None:
+    """Change the priority of an unfinished workflow, up to the maximum that its project allows."""
     if not 0 <= command.priority <= 1000:
         work.answer(Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority"))
         return
     live = target_workflow(work, command, command.workflow)
     if live is None:
         return
+
     limit = max_priority(live.tenant)
     if command.priority > limit:
         message = f"the maximum priority in project {live.row.project} is {limit}, got {command.priority}"
         work.answer(Refusal(message, code="limit", field="priority"))
         return
+
     if live.row.priority != command.priority:
         work.emit(PriorityChanged(command.workflow, command.priority, command.by))
     respond_done(work, command, live)
@@ -119,6 +124,7 @@ def approve(work: StepContext, command: Approve) -> None:
     if refusal is not None:
         work.answer(refusal)
         return
+
     if live.tasks[command.task].row.state == "unapproved":
         by = command.by or "an unnamed user"
         if command.reject:
@@ -159,6 +165,7 @@ def _retry_finished(work: StepContext, command: Retry) -> None:
     if command.workflow not in loaded.workflows:
         work.answer(Refusal(f"workflow {command.workflow} not found", code="not_found"))
         return
+
     row = loaded.workflows[command.workflow].row
     error = (
         refuse_other_round(row, command.if_round)
@@ -168,6 +175,8 @@ def _retry_finished(work: StepContext, command: Retry) -> None:
     if error is not None:
         work.answer(error)
         return
+
+    # Move the workflow into the real state to plan the retry, and remove it again if the retry is refused.
     live = state.take_over(row.id, loaded)
     try:
         review = review_retry(live, command)
@@ -176,38 +185,45 @@ def _retry_finished(work: StepContext, command: Retry) -> None:
         state.unload_workflow(row.id)
         work.answer(refusal)
         return
-    work.emit(_reopened_event(live, command, review, state.limits.portion_count))
-    cap_priority(work, live)
+
+    work.emit(_reopened_event(live, command, review, max_items=state.limits.portion_count))
+    cap_priority(work, live)  # The project's maximum may have been lowered since the workflow ended.
     respond_done(work, command, live)
 
 
 def _check_retry_allowed(state: State, live: LiveWorkflow, command: Retry, review: RetryReview) -> None:
     """Raise `Refusal` if the retry planned in `review` cannot fit, bypasses an approver or lacks the user's consent."""
     plan = review.plan
-    if command.mended is not None:
+    has_new_file = command.mended is not None
+    if has_new_file:
         check_retry_fits(state, review.diff.dag.spec, plan.names())
-    check_weakened_gates(live, review.weakened_gates, command)
-    # `may_lose` is the user's consent to discard results, or to keep results that older code produced.
-    if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
+    check_weakened_gates(live, review.weakened_gates, command)  # Only an approver may remove or relax an `approve`.
+
+    if command.may_lose:
+        return  # The user has accepted both of the consequences below.
+    if plan.lost or plan.lost_checkpoints:  # The new file invalidates these tasks' results or checkpoints.
         raise discarded_results_error(live.row, plan.lost, plan.lost_checkpoints, review.resumable)
-    if review.older_code and command.mended is not None and not command.may_lose:
+    if has_new_file and review.older_code:  # These tasks would keep results from an older code snapshot.
         raise older_code_error(live.row, review.older_code)
 
 
 def _retry_running(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
     """Retry the failed items of a running workflow, which `core._workflow.requeue_plan` selects."""
     row = live.row
+    # A running workflow already counts toward its tenant's quota of workflows (`is_counted`).
     error = refuse_other_round(row, command.if_round) or refuse_by_tenant(work.state, row.project, is_counted=True)
     if error is None and command.rows is not None:  # The daemon prepared the command for a finished workflow.
         error = Refusal(f"{row.handle} was retried in the meantime", code="conflict", hint="review it and try again")
     if error is not None:
         work.answer(error)
         return
+
     try:
         plan = plan_requeue(live, command)
     except Refusal as refusal:
         work.answer(refusal)
         return
+
     cause = row.cause
     if cause is not None and cause.task in plan.tasks().names():
         # The workflow's recorded failure is being retried. Replace it with a failure that remains, if there is one.
@@ -225,88 +241,98 @@ def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None
         raise refusal
 
 
-def _reopened_event(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
-    """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself.
+def _reopened_event(live: LiveWorkflow, command: Retry, review: RetryReview, max_items: int) -> WorkflowReopened:
+    """Build the event that starts the next round of a finished workflow, as planned in `review`.
 
-    The tasks in `plan.waiting` are reset completely. Those in `plan.partly` rerun only some items. `WorkflowReopened`
-    describes each field.
+    A retried task is either reset and runs from scratch (`plan.waiting`), or reruns only its unsuccessful items
+    (`plan.partly`). The event lists at most `max_items` of these items, and later steps requeue the rest.
     """
-    row = live.row
     diff = review.diff
     plan = review.plan
-    discarded = discarded_tasks(diff.dag, plan.names())
-    waiting = tuple(name for name in plan.waiting if name in live.tasks and name not in discarded)
-    tasks = diff.dag.tasks
-    need_approval = tuple(name for name, _ in plan.partly if tasks[name].approve)
-    partly = [entry for entry in plan.partly if entry[0] not in need_approval]
-    items, later = _items_to_requeue_now(live, partly, diff.continued, budget)
+    new_dag = diff.dag
+
+    # If a fan-out's list will be computed again, the sub-workflow copies that were made from the old list are removed.
+    obsolete_tasks = discarded_tasks(new_dag, plan.names())
+    removed_tasks = tuple(name for name in live.tasks if name in obsolete_tasks or name not in new_dag.tasks)
+    reset_tasks = tuple(name for name in plan.waiting if name in live.tasks and name not in obsolete_tasks)
+
+    # A task with `approve` must be approved again before any of its items is requeued.
+    partly_retried = [name for name, _item_count in plan.partly]
+    need_approval = tuple(name for name in partly_retried if new_dag.tasks[name].approve)
+    ready_to_requeue = [name for name in partly_retried if name not in need_approval]
+    items, deferred_tasks = _items_to_requeue_now(live, ready_to_requeue, diff.continued, max_items)
+
     event = WorkflowReopened(
-        row.id,
-        row.round + 1,
-        waiting,
-        items,
-        command.by,
+        workflow=live.row.id,
+        round=live.row.round + 1,
+        waiting=reset_tasks,
+        items=items,
+        by=command.by,
         forgets=True,  # Reset tasks get a new checkpoint directory.
-        later=later,
+        later=deferred_tasks,
         notes_round=True,  # Reset tasks ignore their stored items from before this retry.
         file_digests=command.file_digests,
         asks=need_approval,
         given=diff.given,
         outdated_items=review.outdated_items,
         outdated_checkpoints=review.outdated_checkpoints,
-        rejected=standing_rejections(live, (*waiting, *need_approval), command),
+        rejected=standing_rejections(live, (*reset_tasks, *need_approval), command),
         weakened_gates=review.weakened_gates,
-        cause=remaining_failure(live, diff.dag, plan) if command.task else None,
+        # Retrying only one task may leave the failure of another task in place.
+        cause=remaining_failure(live, new_dag, plan) if command.task else None,
         only=command.task,
         code=command.code,
         code_commit=command.code_commit,
-        older_code=tuple(name for name in with_downstream(diff.dag, review.older_code) if name not in discarded),
+        older_code=tuple(name for name in with_downstream(new_dag, review.older_code) if name not in obsolete_tasks),
         continued=command.continue_tasks,
-        expansions=kept_expansions(diff.dag, plan.names()),
-        removed=tuple(name for name in live.tasks if name in discarded or name not in tasks),
+        expansions=kept_expansions(new_dag, plan.names()),
+        removed=removed_tasks,
     )
     if command.mended is None:
         return event
-    return replace(event, mended=compact_row(msgspec.msgpack.encode(diff.dag.definition)), params=diff.params)
+    return replace(event, mended=compact_row(msgspec.msgpack.encode(new_dag.definition)), params=diff.params)
 
 
 def loaded_state(rows: Any, state: State) -> State | None:
     """Return a temporary `State` that holds the finished workflow in a command's `rows`.
 
-    Return None if the command carries no workflow data. This happens in two cases:
-
-    * The workflow was still running when the daemon prepared the command.
-    * The core already tried to process this command, consumed the data and then failed.
+    `rows` is either the stored `Rows` or, for a large workflow, a `State` that the daemon has loaded in advance.
+    Return None if the command carries no workflow.
     """
-    if isinstance(rows, State):  # The daemon loads a large workflow in advance.
-        return rows if rows.workflows else None
-    return rows and load_ended(replace(rows, items=dict(rows.items)), state.limits)
+    if rows is None:
+        return None  # The workflow was still running when the daemon prepared the command.
+    if isinstance(rows, State):
+        if not rows.workflows:
+            return None  # A step took the workflow out and then failed, and the command is now being replayed.
+        return rows
+    rows_copy = replace(rows, items=dict(rows.items))  # Loading empties `items`, which a replay would need.
+    return load_ended(rows_copy, state.limits)
 
 
 def _items_to_requeue_now(
-    live: LiveWorkflow, partly: Sequence[tuple[str, int]], continued: Container[str], budget: int
+    live: LiveWorkflow, task_names: Sequence[str], continued: Container[str], max_items: int
 ) -> tuple[tuple[tuple[str, int], ...], tuple[str, ...]]:
-    """Choose which unsuccessful task instances (items) a manual retry requeues immediately.
+    """Return the (task name, item index) pairs that a retry requeues now, and the tasks that it leaves to later steps.
 
-    `partly` lists the tasks that rerun only their unsuccessful items. At most `budget` items are examined, so that one
-    step of the state machine stays short. Return the (task, item) pairs to requeue now, and the names of the tasks that
-    are left for later steps.
-
-    The tasks in `continued` resume from their checkpoints, so their successful items are requeued too.
+    A retry requeues the unsuccessful items of `task_names`. The tasks in `continued` resume from their checkpoints, so
+    their successful items are requeued too. To keep this step short, examine at most `max_items` items.
     """
     items: list[tuple[str, int]] = []
-    later: list[str] = []
-    for name, _ in partly:
-        task_items = live.tasks[name].items
-        # A task that reads checkpoints is always left for later, because it may have no unsuccessful items.
-        if len(task_items) > budget or live.tasks[name].vertex.producer:
-            later.append(name)
-        else:
-            budget -= len(task_items)
-            for number, item in enumerate(task_items):
-                if item.state in RETRYABLE_STATES or name in continued:
-                    items.append((name, number))
-    return tuple(items), tuple(later)
+    deferred_tasks: list[str] = []
+    items_left = max_items
+    for name in task_names:
+        task = live.tasks[name]
+        # A checkpoint reader may have no unsuccessful item. Deferring it ensures that the retry still includes it.
+        is_checkpoint_reader = bool(task.vertex.producer)
+        if len(task.items) > items_left or is_checkpoint_reader:
+            deferred_tasks.append(name)
+            continue
+
+        items_left -= len(task.items)
+        for index, item in enumerate(task.items):
+            if item.state in RETRYABLE_STATES or name in continued:
+                items.append((name, index))
+    return tuple(items), tuple(deferred_tasks)
 
 
 def target_workflow(work: StepContext, command: AnyCommand, workflow: int, if_round: int = 0) -> LiveWorkflow | None:
@@ -329,16 +355,20 @@ def target_workflow(work: StepContext, command: AnyCommand, workflow: int, if_ro
 
 
 def answered_before(work: StepContext, command: AnyCommand, workflow: int) -> bool:
-    """Respond to a command whose idempotency key is already known. Return whether the key was known."""
-    scope = key_scope(command)
-    if scope not in work.state.keys:
+    """Respond to a command whose idempotency key is already known. Return whether the key was known.
+
+    A repeated request succeeds without any effect. A different request with the same key is refused.
+    """
+    scoped_key = key_scope(command)
+    if scoped_key not in work.state.keys:
         return False
+
     live = work.state.workflows.get(workflow)
     if live:
         duplicate = Done(workflow, live.row.handle, live.row.state, duplicate=True)
-    else:
-        duplicate = Done(workflow, "", "", duplicate=True)
-    work.answer(refuse_reuse(work.state, command, scope) or duplicate)
+    else:  # The workflow has ended and is no longer in memory.
+        duplicate = Done(workflow, handle="", state="", duplicate=True)
+    work.answer(refuse_reuse(work.state, command, scoped_key) or duplicate)
     return True
 
 

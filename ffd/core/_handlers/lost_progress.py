@@ -23,27 +23,40 @@ def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> Non
     _, _, item, attempt = current
     if attempt.stop_cause is not None and attempt.stop_cause.kind in (*CANCELLATION_CAUSES, "item-cancelled"):
         return
-    if item.checkpoint is None and LOST_PROGRESS not in (attempt.warnings or ()):  # The SDK can save progress too.
-        work.emit(ev.OutputsSet(report.attempt, {}, {LOST_PROGRESS: f"{LOST_PROGRESS}: {report.text}"}))
+
+    has_sdk_checkpoint = item.checkpoint is not None
+    is_already_warned = LOST_PROGRESS in (attempt.warnings or ())
+    if not has_sdk_checkpoint and not is_already_warned:
+        warnings = {LOST_PROGRESS: f"{LOST_PROGRESS}: {report.text}"}
+        work.emit(ev.OutputsSet(report.attempt, outputs={}, warnings=warnings))
 
 
 def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, outcome: str) -> dict[str, str] | None:
-    """Return all warnings for an ended attempt: the output `warnings`, plus any about NVLink, NaN or lost progress."""
-    kept = {name: text for name, text in warnings.items() if name != LOST_PROGRESS}
-    kept.update(nvlink_warning(attempt))
+    """Return the warnings, by name, that an item keeps after its attempt ends with `outcome`, or None if it has none.
+
+    These are the given `warnings` about outputs, plus any about NVLink, NaN values or lost progress.
+    """
+    # Leave out the lost-progress warning for now, because it may no longer apply.
+    all_warnings = {name: text for name, text in warnings.items() if name != LOST_PROGRESS}
+    all_warnings.update(nvlink_warning(attempt))
+
     if item.attention and outcome == "succeeded":
-        nan = item._attention_of("nan")
-        if nan is not None:
-            kept[f"{NEEDS_ATTENTION}: nan"] = nan.text  # This copy follows the result into the cache.
-    lost = _lost_progress_warning(item, attempt, outcome)
-    if lost:
-        kept[LOST_PROGRESS] = lost
-    return kept or None
+        # Turn an alert about NaN values into a warning, so that it is cached together with the doubtful result.
+        nan_alert = item._attention_of("nan")
+        if nan_alert is not None:
+            all_warnings[f"{NEEDS_ATTENTION}: nan"] = nan_alert.text
+
+    lost_progress = _lost_progress_warning(item, attempt, outcome)
+    if lost_progress:
+        all_warnings[LOST_PROGRESS] = lost_progress
+    return all_warnings or None
 
 
 def _lost_progress_warning(item: Item, attempt: Attempt, outcome: str) -> str | None:
     """Return the ended attempt's lost-progress warning if it applies, or else that of an earlier attempt, or None."""
-    if outcome not in ("succeeded", "cancelled") and item.checkpoint is None and attempt.warnings:
+    was_interrupted = outcome not in ("succeeded", "cancelled")
+    has_sdk_checkpoint = item.checkpoint is not None
+    if was_interrupted and not has_sdk_checkpoint and attempt.warnings:
         warning = attempt.warnings.get(LOST_PROGRESS)
         if warning:
             return warning

@@ -1,4 +1,8 @@
-"""Record the progress and the hangs of attempts (see `_workflow.progress`)."""
+"""Record the progress and the hangs of attempts (see `_workflow.progress`).
+
+*Progress* is evidence that a program works, such as a new checkpoint. It affects how long a failing gang is retried
+and keeps its nodes. Checkpoints count only for tasks that have the `checkpoint` field.
+"""
 
 from __future__ import annotations
 
@@ -24,20 +28,28 @@ def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> Non
     if current is None:
         return
     _, task, item, attempt = current
-    if task.vertex.spec.checkpoint is not None and item.checkpoint is None and item.state == "running":
-        _record_save(work, report.attempt, attempt, max(attempt.running_at_ms, work.state.now_ms - report.age_ms))
+    reports_through_sdk = item.checkpoint is not None
+    if task.vertex.spec.checkpoint is None or reports_through_sdk or item.state != "running":
+        return
+
+    written_at_ms = work.state.now_ms - report.age_ms
+    saved_at_ms = max(attempt.running_at_ms, written_at_ms)  # Progress cannot precede the attempt's start.
+    _record_save(work, report.attempt, attempt, saved_at_ms)
 
 
 def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
     """Count a checkpoint that the program reported through the SDK as progress.
 
-    A value equal to the checkpoint that the attempt resumed from counts only after it has run for `PROGRESS_MS`.
+    A program may report the checkpoint that it resumed from (`attempt.restored`) again without doing any work. That
+    value therefore counts only after the attempt has run for `PROGRESS_MS`.
     """
     current = work.state.current(event.attempt)
     now_ms = work.state.now_ms
     assert current is not None
     _, task, _, attempt = current
-    has_run_long_enough = 0 < attempt.running_at_ms <= now_ms - PROGRESS_MS
+
+    has_started = attempt.running_at_ms > 0
+    has_run_long_enough = has_started and now_ms - attempt.running_at_ms >= PROGRESS_MS
     is_progress = event.value != attempt.restored or has_run_long_enough
     if task.vertex.spec.checkpoint is not None and is_progress:
         _record_save(work, event.attempt, attempt, now_ms)
@@ -52,7 +64,9 @@ def _record_save(work: StepContext, attempt_id: AttemptId, attempt: Attempt, at_
     last_at_ms = attempt.saves.last_at_ms if attempt.saves else 0
     if at_ms <= last_at_ms:
         return
-    confirms_failures = not last_at_ms and attempt._is_multi_node
+
+    is_first_save = last_at_ms == 0
+    confirms_failures = is_first_save and attempt._is_multi_node
     work.emit(ev.ProgressSeen(attempt_id, at_ms, confirms_failures))
     if not confirms_failures:
         return
@@ -62,7 +76,10 @@ def _record_save(work: StepContext, attempt_id: AttemptId, attempt: Attempt, at_
 
 
 def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
-    """Record when the program ceased to work, if `timeout.idle` or `timeout.step` is stopping it."""
+    """Record when the program ceased to work, if `timeout.idle` or `timeout.step` is stopping it.
+
+    For example, if a 10-minute timeout expires at 12:30, the program has hung since 12:20.
+    """
     if event.cause.kind != "timeout":
         return
     current = work.state.current(event.attempt)
@@ -70,9 +87,12 @@ def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
         return
     _, task, _, _ = current
     timeouts = task.vertex.spec.timeouts
-    for prefix, period_ms in ((IDLE_TIMEOUT, timeouts.idle_ms), (_STALLED, timeouts.step_ms)):
-        if event.cause.message.startswith(prefix):
-            work.emit(ev.AttemptHung(event.attempt, work.now_ms - period_ms))
+
+    # Only the message tells the kinds of timeout apart.
+    if event.cause.message.startswith(IDLE_TIMEOUT):
+        work.emit(ev.AttemptHung(event.attempt, work.now_ms - timeouts.idle_ms))
+    if event.cause.message.startswith(_STALLED):
+        work.emit(ev.AttemptHung(event.attempt, work.now_ms - timeouts.step_ms))
 
 
 def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: Item, cause: Cause) -> None:
@@ -83,12 +103,14 @@ def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: I
     """
     state = work.state
     attempt = state.failed_attempts[attempt_id]
+
     avoided = item.avoided
     if attempt._is_multi_node:
         has_progressed = progress_at_ms(item, attempt, state.policy, state.now_ms) > 0
         avoided = avoided_after(avoided or NONE_AVOIDED, attempt, cause, state.now_ms, has_progressed=has_progressed)
         if avoided == NONE_AVOIDED:
             avoided = None
+
     progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
     if progress != item.last_progress or avoided != item.avoided:
         work.emit(ev.AttemptAssessed(attempt_id, progress, avoided))

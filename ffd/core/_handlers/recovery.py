@@ -1,7 +1,7 @@
 """Start and end recovery holds, which keep a failed gang's nodes for its retry (see `_scheduler.recovery_holds`).
 
 A gang's *suspect* is a node that was the first to fail in two attempts, with no progress in between. The gang tries to
-replace that node (see `_workflow.avoided_nodes`).
+replace that node (see `_workflow.avoided_nodes`). *Progress* is evidence that the program works, such as a checkpoint.
 """
 
 from __future__ import annotations
@@ -45,25 +45,33 @@ from ffd.core.model import Attempt, AttemptId, Cause, Item, Recovery
 from ffd.core.spec import Resources, Task
 
 REPLAN_MS: Final = 60_000  # Time alone can change a plan, e.g. when a node's GPU error is no longer recent.
-OUTAGE_MS: Final = 3_600_000
+OUTAGE_MS: Final = 3_600_000  # Failures that go on for longer are not put down to a passing outage.
 
 
 def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:
     """Reserve the nodes of an interrupted gang for its retry in `delay_ms`, if it qualifies for a recovery hold.
 
     A gang qualifies if a user restarted it, or if it spans several nodes and may keep them after this `cause`. Its
-    backoff must be short, and it must not have used up its holds.
+    backoff must be short, and it must not have used up its holds. `item` must already include the attempt's progress.
     """
     state = work.state
     attempt = state.failed_attempts[attempt_id]
-    # Any progress of the attempt has already been recorded in the item.
-    may_hold_again = has_holds_left(state, item.last_progress, item.recoveries_count, state.now_ms + delay_ms)
-    is_deserved = may_hold_again and delay_ms <= MAX_BACKOFF_MS and deserves_hold(item, attempt, cause)
-    if is_deserved and not _unusable_reason(state, attempt_id):
-        nodes = tuple(place.node for place in attempt.places)
-        task = state.workflows[attempt_id.workflow].dag.tasks[attempt_id.task]
-        until_ms = _suspect_until_ms(state, task, item, delay_ms)
-        work.emit(ev.RecoveryStarted(attempt_id, Recovery(nodes, attempt.models, state.now_ms, until_ms)))
+    retry_at_ms = state.now_ms + delay_ms
+    if not has_holds_left(state, item.last_progress, item.recoveries_count, retry_at_ms):
+        return
+    if delay_ms > MAX_BACKOFF_MS or not deserves_hold(item, attempt, cause):
+        return
+    if _unusable_reason(state, attempt_id):
+        return
+
+    task = state.workflows[attempt_id.workflow].dag.tasks[attempt_id.task]
+    recovery = Recovery(
+        nodes=tuple(place.node for place in attempt.places),
+        models=attempt.models,
+        since_at_ms=state.now_ms,
+        suspect_until_at_ms=_suspect_until_ms(state, task, item, delay_ms),
+    )
+    work.emit(ev.RecoveryStarted(attempt_id, recovery))
 
 
 def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause: Cause) -> bool:
@@ -82,46 +90,57 @@ def has_failed_on_other_model(state: State, attempt_id: AttemptId, attempt: Atte
     """Return whether an attempt may have failed because ffd chose another GPU model than the task's usual one.
 
     On a batch system such as Slurm, a task that names no GPU model can get a *substitute* for the model that it usually
-    gets. Check the labels of the attempt's nodes first, and then the models that the attempt used.
+    gets. For example, a task that usually gets an H100 may run out of memory on an A100.
     """
-    if not state.capacity.batch_pools or cause.kind not in MODEL_CAUSES:
+    could_depend_on_model = cause.kind in MODEL_CAUSES
+    if not state.capacity.batch_pools or not could_depend_on_model:
         return False
     live = state.workflows[attempt_id.workflow]
     task = live.spec_of(attempt_id.task, attempt_id.item)
-    fit = node_needs(state, live, task).fit
-    if fit is None or not leaves_model_open(task):
+    usual_pool = node_needs(state, live, task).fit  # None if the task does not run on the batch system
+    if usual_pool is None or not leaves_model_open(task):
         return False
+
     for place in attempt.places:
-        known = state.capacity.nodes.get(place.node)  # The allocation may have ended while no daemon was running.
-        if known is not None and is_substitute(known.node):
+        node_state = state.capacity.nodes.get(place.node)
+        if node_state is not None and is_substitute(node_state.node):
             return True
-    if not is_eligible_for_substitutes(live, task, fit):
+
+    # A substitute node may have left the cluster by now, so also check the GPU models that the attempt recorded.
+    if not is_eligible_for_substitutes(live, task, usual_pool):
         return False
-    return any(is_other_model(model, fit) for model in attempt.models)
+    return any(is_other_model(model, usual_pool) for model in attempt.models)
 
 
 def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> int:
     """Return the time at which a gang stops waiting for a replacement and tries its suspect node again.
 
-    During an outage, the same rank often fails first each time, and a busy cluster may have no free node for hours.
-    The gang therefore waits only briefly. A gang that has never made progress does not leave its other nodes idle.
+    The gang's other nodes are idle meanwhile, and the suspect may be healthy: during a storage outage, for example,
+    the same rank often fails first each time. The wait is therefore normally at most `SUSPECT_WAIT_MS`.
 
-    A replacement from a batch system is queued only while the gang waits. There, the gang waits up to `BATCH_WAIT_MS`
-    if the stall has lasted for an hour or this is its last retry.
+    `delay_ms` is the backoff before the retry. Return 0 for no wait, and `FOREVER_MS` to set no deadline.
     """
     progress = item.last_progress
     now_ms = state.now_ms
     if item.avoided is None or not item.avoided.suspect:
-        return FOREVER_MS
+        return FOREVER_MS  # There is no suspect to return to.
     if progress is None:
-        return 0  # Do not wait at all.
-    needs_replacement = now_ms - progress.failed_at_ms >= OUTAGE_MS or item.user_failures + 1 == task.retry.max_count
+        return 0  # The program has never worked, so it does not justify idle nodes.
+
+    is_lasting_failure = now_ms - progress.failed_at_ms >= OUTAGE_MS
+    is_last_retry = item.user_failures + 1 == task.retry.max_count
+    needs_replacement = is_lasting_failure or is_last_retry
     if needs_replacement and not can_run_without(state, task, (item.avoided.suspect,)):
-        return FOREVER_MS  # `retry_placement` applies `BATCH_WAIT_MS`.
-    # Wait for at most a quarter of the time that is left for recovery, so that most of it remains for retries.
-    left_ms = min(period_end_ms(state, progress) - now_ms, window_left_ms(task, progress, now_ms) or FOREVER_MS)
-    wait_ms = min(SUSPECT_WAIT_MS, left_ms // 4)
-    # Outlast the retry's backoff (`delay_ms`) by a second, so that the retry looks for another node first.
+        # Only a new node from a batch system can help, which takes longer. `retry_placement` limits that wait.
+        return FOREVER_MS
+
+    # Leave most of the gang's time for retries: with 8 minutes left to recover, wait for 2.
+    hold_period_left_ms = period_end_ms(state, progress) - now_ms
+    retry_window_left_ms = window_left_ms(task, progress, now_ms) or FOREVER_MS
+    time_left_ms = min(hold_period_left_ms, retry_window_left_ms)
+    wait_ms = min(SUSPECT_WAIT_MS, time_left_ms // 4)
+
+    # Outlast the backoff by a second, so that the retry looks for another node first.
     return now_ms + max(wait_ms, delay_ms + 1_000)
 
 
@@ -136,19 +155,22 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
     state = work.state
     live = state.workflows[attempt_id.workflow]
     item = live.tasks[attempt_id.task].items[attempt_id.item]
-    request = item.restarted_from
+
+    old_resources = item.restarted_from  # An earlier restart may have recorded them already.
+    has_nodes = bool(item.live or item.recovery)  # through an active attempt or a recovery hold
+    stop_cause = item.live.stop_cause if item.live else None
+    is_losing_nodes = stop_cause is not None and not is_held_cause(stop_cause)  # for example, to a preemption
+    if old_resources is None and has_nodes and not is_losing_nodes:
+        old_resources = live.spec_of(attempt_id.task, attempt_id.item).resources
+
     avoided = item.avoided
-    stop = item.live.stop_cause if item.live else None
-    has_nodes = bool(item.live or item.recovery)
-    may_keep_nodes = stop is None or is_held_cause(stop)
-    if request is None and has_nodes and may_keep_nodes:
-        request = live.spec_of(attempt_id.task, attempt_id.item).resources
     if avoided is not None:
         avoided = without_suspicion(avoided)
     if without:
         avoided = with_nodes(avoided or NONE_AVOIDED, without, state.now_ms)
-    if request != item.restarted_from or avoided != item.avoided:
-        work.emit(ev.RestartPrepared(attempt_id, request, avoided))
+
+    if old_resources != item.restarted_from or avoided != item.avoided:
+        work.emit(ev.RestartPrepared(attempt_id, old_resources, avoided))
 
 
 def review_recoveries(work: StepContext) -> None:
@@ -160,28 +182,40 @@ def review_recoveries(work: StepContext) -> None:
     queue = state.ready_queue
     if state.recovering:
         _end_unusable_holds(work)
+
     is_due = queue.recovery_check_ms <= state.now_ms
-    change_counters = (state.capacity.version, queue.stamp)
-    if is_due or queue.recovery_planned_at != change_counters:
+    has_changed_since_plan = queue.recovery_planned_at != (state.capacity.version, queue.stamp)
+    if is_due or has_changed_since_plan:
         plan_holds(state)
     if is_due:
-        queue.is_dirty = True
+        queue.is_dirty = True  # Run the scheduler, because the new plan may let a gang start.
         queue.recovery_check_ms = state.now_ms + REPLAN_MS
-    deadlines = [hold.until_at_ms for hold in active_holds(state)]
-    deadlines += [hold.suspect_until_at_ms for hold in active_holds(state) if hold.suspect_until_at_ms > state.now_ms]
-    if deadlines:
-        queue.recovery_check_ms = min(queue.recovery_check_ms, *deadlines)
-    else:
-        queue.recovery_check_ms = NEVER
+    queue.recovery_check_ms = _next_review_ms(state, latest_ms=queue.recovery_check_ms)
+
+
+def _next_review_ms(state: State, latest_ms: int) -> int:
+    """Return when a hold next expires or a gang may reuse its suspect node, but no later than `latest_ms`.
+
+    Return `NEVER` if there are no holds to review.
+    """
+    deadlines: list[int] = []
+    for hold in active_holds(state):
+        deadlines.append(hold.until_at_ms)
+        if hold.suspect_until_at_ms > state.now_ms:
+            deadlines.append(hold.suspect_until_at_ms)
+    if not deadlines:
+        return NEVER
+    return min(latest_ms, *deadlines)
 
 
 def _end_unusable_holds(work: StepContext) -> None:
     """End each recovery hold that has expired or that its gang cannot use."""
     state = work.state
-    for workflow, order, number in list(state.recovering):
+    for workflow, task_index, item_index in list(state.recovering):
         live = state.workflows[workflow]
-        name = live.dag.names[order]
-        attempt = AttemptId(workflow, name, number, live.tasks[name].items[number].number)
+        name = live.dag.names[task_index]
+        item = live.tasks[name].items[item_index]
+        attempt = AttemptId(workflow, name, item_index, attempt=item.number)
         if why := _unusable_reason(state, attempt) or _expiry_reason(state, attempt):
             work.emit(ev.RecoveryEnded(attempt, why))
 
@@ -201,11 +235,15 @@ def _expiry_reason(state: State, attempt: AttemptId) -> str:
     live = state.workflows[attempt.workflow]
     item = live.tasks[attempt.task].items[attempt.item]
     assert item.recovery is not None
-    # The start is in the future if the clock was set back.
-    if abs(state.now_ms - item.recovery.since_at_ms) >= state.policy.recovery_ms:
+    age_ms = abs(state.now_ms - item.recovery.since_at_ms)  # The start is in the future if the clock was set back.
+    if age_ms >= state.policy.recovery_ms:
         return "scheduling.recovery_ms has passed"
-    is_over = hold_end_ms(state, live, live.spec_of(attempt.task, attempt.item), item) <= state.now_ms
-    return "it has gone too long without progress" if is_over else ""
+
+    # A hold ends sooner if its nodes are likely to be wasted, for example because the gang keeps failing.
+    task = live.spec_of(attempt.task, attempt.item)
+    if hold_end_ms(state, live, task, item) <= state.now_ms:
+        return "it has gone too long without progress"
+    return ""
 
 
 def _unusable_reason(state: State, attempt: AttemptId) -> str:
@@ -218,7 +256,8 @@ def _unusable_reason(state: State, attempt: AttemptId) -> str:
     if not live.tenant.is_open:
         return "its tenant is disabled"
     task = live.spec_of(name, attempt.item)
-    if item.restarted_from is not None and needs_other_gpus(item.restarted_from, task.resources):
+    resources_before_restart = item.restarted_from
+    if resources_before_restart is not None and needs_other_gpus(resources_before_restart, task.resources):
         return "its replicas now need more or other GPUs"
     if permanent_quota_block(state.tenancy, live.tenant, ask_of(task), task.gang.min_replicas or task.gang.replicas):
         return "it exceeds its tenant's quota"
@@ -229,7 +268,7 @@ def _unusable_reason(state: State, attempt: AttemptId) -> str:
 
 def needs_other_gpus(old: Resources, new: Resources) -> bool:
     """Return whether `new` requests more GPUs than `old`, or excludes a GPU model that `old` allowed."""
-    if new.gpu_types:
+    if new.gpu_types:  # An empty list allows every model.
         allows_old_models = bool(old.gpu_types) and set(old.gpu_types) <= set(new.gpu_types)
         if not allows_old_models:
             return True

@@ -8,6 +8,7 @@ before the first event, so a refused restart stops nothing. The first three even
 failover, the new leader only has to finish stopping the attempt.
 
 `command.spec` is the new workflow file, and `review` describes what it changes. Both are None without a new file.
+`command.item` is the index of the item to restart, or `ALL_ITEMS`.
 """
 
 from __future__ import annotations
@@ -52,7 +53,9 @@ from ffd.core.model import _RESTARTED, TERMINAL, AttemptId, Cause, Item, _is_res
 from ffd.core.spec import _SHELL, Task
 from ffd.errors import Refusal
 
+ALL_ITEMS: Final = -1
 CHECKED_ITEMS_COUNT: Final = 256  # the most items whose expressions a restart evaluates in advance
+NOT_HELD: Final = 0  # the end time of a hold if the task gives up its nodes at once
 Items = dict[AttemptId, Item]  # by the ID of each item's latest attempt
 
 
@@ -65,57 +68,66 @@ def restart(work: StepContext, command: Restart) -> None:
     live = target_workflow(work, command, command.workflow, command.if_round)
     if live is None:
         return
+
     try:
         command = replace(command, task=command.task or _only_active_task(live))
         items = _select_items(live, command)
         review: RestartReview | None = None
-        updated = live.dag.tasks[command.task]
         if command.spec is not None:
             review = review_restart(live, command, command.spec)
-            updated = review.diff.dag.tasks[command.task]
             _check_update(work.state, live, command, review)
         for task in _next_definitions(live, review, items):
             _check_can_start(work.state, live, command, task)
     except Refusal as refusal:
         work.answer(refusal)
         return
+
+    response = _apply_restart(work, live, command, items, review)
+    remember_key(work, command, live)
+    work.answer(response)
+
+
+def _apply_restart(
+    work: StepContext, live: LiveWorkflow, command: Restart, items: Items, review: RestartReview | None
+) -> Restarted:
+    """Emit the events of a restart that has passed all checks, and return the response for the client."""
     row = live.row
     name = command.task
+    old_task = live.dag.tasks[name]
+    new_task = old_task if review is None else review.diff.dag.tasks[name]
+
+    # Predict the consequences for the user before the events change the state.
     warnings = list(_restart_warnings(work, live, command, items))
-    grace_ms = work._program_grace_ms(live.dag.tasks[name])
-    # The time until which the task keeps its nodes, or 0 if it gives them up.
-    held_until_ms = min([restart_keeps_nodes(work.state, live, attempt) for attempt in items], default=0)
-    if needs_other_gpus(live.dag.tasks[name].resources, updated.resources):
-        held_until_ms = 0
+    held_until_ms = min([restart_keeps_nodes(work.state, live, attempt) for attempt in items], default=NOT_HELD)
+    if needs_other_gpus(old_task.resources, new_task.resources):
+        held_until_ms = NOT_HELD
         warnings.append(f"the replicas of {name} now need more or other GPUs, so it returns to the queue")
-    elif items and not held_until_ms:
+    elif items and held_until_ms == NOT_HELD:
         warnings.append(f"{name} has no recovery hold left, so it returns to the queue")
+
     for attempt in items:
         hold_for_restart(work, attempt, command.without)
     if command.pause and row.state != "suspended":
         work.emit(ev.WorkflowSuspended(row.id, command.by, stops_clocks=True))
-    work.emit(
-        ev.TaskRestarted(row.id, name, command.item, command.by, command.without, is_paused=row.state == "suspended")
-    )
+    is_paused = row.state == "suspended"
+    work.emit(ev.TaskRestarted(row.id, name, command.item, command.by, command.without, is_paused=is_paused))
+
     if review is not None:
         warnings += review_warnings(live, name, review)
-        warnings += _update_warnings(live.dag.tasks[name], updated)
+        warnings += _update_warnings(old_task, new_task)
         _switch_definition(work, live, command, review)
-    _interrupt_items(work, command, items, grace_ms)
-    remember_key(work, command, live)
-    paused_until_ms = held_until_ms if row.state == "suspended" else 0
-    work.answer(
-        Restarted(
-            workflow=row.id,
-            handle=row.handle,
-            state=row.state,
-            duplicate=False,
-            task=name,
-            restarted_count=len(items),
-            warnings=tuple(warnings),
-            checkpoints=(),
-            held_until_at_ms=paused_until_ms,
-        )
+    _interrupt_items(work, command, items, grace_ms=work._program_grace_ms(old_task))
+
+    return Restarted(
+        workflow=row.id,
+        handle=row.handle,
+        state=row.state,
+        duplicate=False,
+        task=name,
+        restarted_count=len(items),
+        warnings=tuple(warnings),
+        checkpoints=(),
+        held_until_at_ms=held_until_ms if row.state == "suspended" else NOT_HELD,  # the deadline for `ffd resume`
     )
 
 
@@ -133,10 +145,14 @@ def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, 
     """Switch the workflow to the updated definition, and set the timers of its pending items again."""
     diff = review.diff
     task = live.tasks[command.task]
-    if task.vertex.is_timed:  # The task may have timers, whose deadlines the update can change.
-        for number, item in enumerate(task.items):
+    if task.vertex.is_timed:
+        # The update may change the task's timeouts. An item in backoff keeps the timer that starts its retry.
+        for index, item in enumerate(task.items):
             if item.state != "backoff" and item.state not in TERMINAL:
-                work.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, number, item.number)))
+                work.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, index, item.number)))
+
+    # Flag the tasks that keep results from the old code or inputs, and every task that builds on these results.
+    outdated_tasks = with_downstream(diff.dag, (*review.older_code, *review.outdated_items))
     work.emit(
         ev.WorkflowUpdated(
             workflow=live.row.id,
@@ -150,11 +166,12 @@ def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, 
             code_commit=command.code_commit,
             outdated_items=review.outdated_items,
             outdated_checkpoints=review.outdated_checkpoints,
-            older_code=with_downstream(diff.dag, (*review.older_code, *review.outdated_items)),
+            older_code=outdated_tasks,
             weakened_gates=review.weakened_gates,
             expansions=diff.dag.computed.expansions,
         )
     )
+
     work.contents.clear()  # The cached contents of `files` were rendered from the old definition.
     check_workflow_feasibility(work, live)
     watch_all(work, live)  # Sets the timers from the new definition.
@@ -182,29 +199,37 @@ def _check_restartable(live: LiveWorkflow, command: Restart) -> None:
         raise no_task(handle, name, live.dag.names)
     task = live.tasks[name]
     task_ref = f"{handle}/{name}"
-    ref = task_ref if command.item < 0 else f"{task_ref}[{command.item}]"
     retry_hint = f"once {handle} has ended, run `ffd retry {task_ref}`"
     if can_requeue(live, name):
         retry_hint = f"to rerun what has failed, run `ffd retry {task_ref}`"
+
     if task.vertex.spec.is_workflow:
         hint = f"restart one of its tasks, which `ffd get {handle}` lists"
         raise Refusal(f"{task_ref} is a sub-workflow", field="task", hint=hint)
-    if _SHELL in task.vertex.spec.env:
+    if _SHELL in task.vertex.spec.env:  # `ffd shell` marks its interactive task with this variable.
         raise Refusal(f"{task_ref} is a shell", field="task", hint="exit it, and run `ffd shell` again")
     if live.is_aborted(name):
         raise Refusal(f"{handle} is being stopped", code="conflict", hint=retry_hint)
-    if command.item >= len(task.items) > 0:
+
+    # A task has no items until its dependencies are met. `_select_items` handles that case.
+    selects_one_item = bool(task.items) and command.item >= 0
+    if selects_one_item and command.item >= len(task.items):
         raise Refusal(f"{task_ref} has no item {command.item}", code="not_found", field="item")
-    if command.spec is not None and command.item >= 0 and len(task.items) > 1:
+    if command.spec is not None and selects_one_item and len(task.items) > 1:
         hint = f"restart the whole task, {task_ref}"
         raise Refusal("an updated workflow file applies to all items", field="item", hint=hint)
-    selects_one_item = bool(task.items) and command.item >= 0
     if task.row.state in TERMINAL or (selects_one_item and task.items[command.item].state in TERMINAL):
-        raise Refusal(f"{ref} has already ended", code="conflict", hint=retry_hint)
+        raise Refusal(f"{_target_text(live, command)} has already ended", code="conflict", hint=retry_hint)
+
+
+def _target_text(live: LiveWorkflow, command: Restart) -> str:
+    """Name the task or item that the command selects, such as `sweep.1/train` or `sweep.1/train[2]`."""
+    task_ref = f"{live.handle}/{command.task}"
+    return task_ref if command.item < 0 else f"{task_ref}[{command.item}]"
 
 
 def _select_items(live: LiveWorkflow, command: Restart) -> Items:
-    """Return the selected items that have had an attempt and have not ended. A `command.item` of -1 selects all.
+    """Return the selected items that have had an attempt and have not ended.
 
     Raise `Refusal` if the task cannot be restarted now. The result is empty only when the command updates a task that
     reads another task's checkpoints, because such a task can be idle between two checkpoints.
@@ -212,20 +237,24 @@ def _select_items(live: LiveWorkflow, command: Restart) -> Items:
     _check_restartable(live, command)
     name = command.task
     task = live.tasks[name]
-    task_ref = f"{live.handle}/{name}"
-    ref = task_ref if command.item < 0 else f"{task_ref}[{command.item}]"
+    target = _target_text(live, command)
+
     items: Items = {}
-    for number, item in enumerate(task.items):
-        if command.item not in (-1, number) or item.state in TERMINAL:
+    for index, item in enumerate(task.items):
+        if command.item not in (ALL_ITEMS, index) or item.state in TERMINAL:
             continue
-        if item.number <= task.row.attempts_before:
+        latest_attempt = item.number
+        if latest_attempt <= task.row.attempts_before:
             continue  # It has had no attempt since the task was created or last reset.
-        if item.live is not None and item.live.stop_cause is not None and item.live.stop_cause.kind in FINAL_CAUSES:
-            raise Refusal(f"an attempt of {ref} is finishing", code="conflict", hint="wait until it has ended")
-        items[AttemptId(live.row.id, name, number, item.number)] = item
-    updates_reader = command.spec is not None and bool(task.vertex.producer)  # It may be between two checkpoints.
-    if not items and not updates_reader:
-        raise Refusal(f"{ref} has not started yet", code="conflict", hint=f"run `ffd why {task_ref}` to see why")
+        stop_cause = item.live.stop_cause if item.live is not None else None
+        if stop_cause is not None and stop_cause.kind in FINAL_CAUSES:  # It is cancelled or done, so it cannot rerun.
+            raise Refusal(f"an attempt of {target} is finishing", code="conflict", hint="wait until it has ended")
+        items[AttemptId(live.row.id, name, index, latest_attempt)] = item
+
+    updates_checkpoint_reader = command.spec is not None and bool(task.vertex.producer)
+    if not items and not updates_checkpoint_reader:
+        hint = f"run `ffd why {live.handle}/{name}` to see why"
+        raise Refusal(f"{target} has not started yet", code="conflict", hint=hint)
     return items
 
 
@@ -244,6 +273,7 @@ def _check_update(state: State, live: LiveWorkflow, command: Restart, review: Re
                 code="forbidden",
                 hint=f"ask {any_of((*approvers, 'an administrator'))} to restart the task with this file",
             )
+
     unfinished = [name for name, task in live.tasks.items() if task.row.state not in TERMINAL]
     check_retry_fits(state, review.diff.dag.spec, frozenset(unfinished))
     _check_nothing_is_starting(live, command, unfinished)
@@ -271,16 +301,20 @@ def _next_definitions(live: LiveWorkflow, review: RestartReview | None, items: I
     `CHECKED_ITEMS_COUNT` items are examined.
     """
     if review is not None:
-        live = LiveWorkflow(replace(live.row, params=review.diff.params), review.diff.dag, live.tenant, live.tasks)
+        # Evaluate in a preview of the updated workflow, because the real one must not change before the checks pass.
+        updated_row = replace(live.row, params=review.diff.params)
+        live = LiveWorkflow(updated_row, review.diff.dag, live.tenant, live.tasks)
+
     definitions: list[Task] = []
-    shared_files: dict[str, str] = {}
+    rendered_files_cache: dict[str, str] = {}
     for attempt in islice(items, CHECKED_ITEMS_COUNT):
         vertex = live.dag.vertices[attempt.task]
         try:
             if vertex.spec.request_fields:
-                vertex = vertex.variant(item_request(live, attempt.task, attempt.item))
-            for role in role_tasks(vertex.spec):  # Render only to find errors.
-                render_task_or_role(live, role, vertex.has_expressions, attempt.item, shared_files)
+                computed_request = item_request(live, attempt.task, attempt.item)
+                vertex = vertex.variant(computed_request)
+            for role in role_tasks(vertex.spec):  # Evaluate the other expressions only to find errors.
+                render_task_or_role(live, role, vertex.has_expressions, attempt.item, rendered_files_cache)
         except (ExprError, InvalidScalar) as error:
             message = f"{live.handle}/{attempt.task} could not start again: {error.message}"
             raise Refusal(message, hint=error.hint or "correct the parameter or the expression") from None
@@ -298,12 +332,14 @@ def _check_can_start(state: State, live: LiveWorkflow, command: Restart, task: T
     # The workflow is already counted toward the `workflows` quota, so that quota cannot refuse it.
     if refusal := refuse_by_tenant(state, live.row.project, is_counted=True):
         raise refusal
+
     if len(command.without) > MAX_AVOIDED_COUNT:
         raise Refusal(f"a task can avoid at most {MAX_AVOIDED_COUNT} nodes", code="limit", field="without")
     for node in command.without:
         if node not in state.capacity.nodes:
             hint = did_you_mean(node, list(state.capacity.nodes)[:1_000]) or "run `ffd nodes` to list them"
             raise Refusal(f"there is no node {node[:80]!r}", code="not_found", field="without", hint=hint)
+
     if reason := unschedulable_reason(state, live.tenant, task):
         hint = "request fewer replicas or resources in the file for --with"
         raise Refusal(f"{live.handle}/{task.name} could not start again: {reason}", code="conflict", hint=hint)
@@ -314,6 +350,7 @@ def _check_can_start(state: State, live: LiveWorkflow, command: Restart, task: T
 
 
 def _update_warnings(old: Task, new: Task) -> Iterator[str]:
+    """Yield a warning for each way in which the task's `new` definition may leave it short of nodes."""
     if new.gang.replicas > old.gang.replicas:
         yield f"{new.name} asks for more replicas, and gets them only from nodes that other work leaves free"
     if not (new.retry.max_count or new.retry.window_ms):
@@ -328,9 +365,13 @@ def _restart_warnings(work: StepContext, live: LiveWorkflow, command: Restart, i
         yield f"{name} has no `checkpoint`, so it starts over unless its program finds its own saved state"
     if live.row.code and command.spec is None and not command.pause:
         yield "the task runs the same code as before; to send your edits, use --with FILE"
-    causes = [each.stop_cause for each in attempts if each.stop_cause and not _is_restart(each.stop_cause)]
-    if causes:
-        yield f"an attempt was already stopping ({causes[0].kind}), so it runs again only if that cause is retried"
-    left = [run_time_left_ms(each, work.now_ms) for each in attempts if each.max_run_ms and not each.stop_cause]
-    if left:
-        yield f"{duration_text(min(left) // 1000 * 1000)} of the project's maximum run time is left"
+
+    other_stops = [each.stop_cause for each in attempts if each.stop_cause and not _is_restart(each.stop_cause)]
+    if other_stops:
+        yield f"an attempt was already stopping ({other_stops[0].kind}), so it runs again only if that cause is retried"
+
+    # A restart does not reset the project's limit on run time.
+    time_limited = [attempt for attempt in attempts if attempt.max_run_ms and not attempt.stop_cause]
+    if time_limited:
+        seconds_left = min([run_time_left_ms(attempt, work.now_ms) for attempt in time_limited]) // 1000
+        yield f"{duration_text(seconds_left * 1000)} of the project's maximum run time is left"

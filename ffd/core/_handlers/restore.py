@@ -31,21 +31,34 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
     """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes."""
     state = work.state
     if report.store_id and state.store_identity is None:
-        work.emit(ev.StoreIdentified(report.store_id, state.next_workflow))
+        # The restored database has no ID yet. The runtime needs one to mark the replicas that belong to it.
+        work.emit(ev.StoreIdentified(report.store_id, first_workflow=state.next_workflow))
+
     active = list(state.active_attempts())
+    _skip_used_numbers(work, report, [attempt_id.attempt for attempt_id, _, _ in active])
+    _rerun_uncertain_attempts(work, active, known_to_runtime=set(report.held))
+
+
+def _skip_used_numbers(work: StepContext, report: _CommitsLost, active_attempt_numbers: list[int]) -> None:
+    """Move the counters for workflow IDs, run numbers and attempt numbers past all values that may have been used.
+
+    `report` has the highest values that the daemon found outside the database. The backup may have higher ones, also
+    from an earlier restore: new runs start at `first_number`, and new attempts above `attempt_floor`.
+    """
+    state = work.state
     next_workflow = max(state.next_workflow, report.next_workflow)
-    run_number = max(report.run_number, state.first_number - 1, *state.numbers.values())
-    attempt_number = max(report.attempt_number, state.attempt_floor, *[each.attempt for each, _, _ in active], 0)
+    highest_run = max(report.run_number, state.first_number - 1, *state.numbers.values())
+    highest_attempt = max(report.attempt_number, state.attempt_floor, *active_attempt_numbers, 0)
     work.emit(
         ev.NumbersSkipped(
+            # The time in milliseconds grows faster than workflow IDs, so it also exceeds the IDs that left no trace.
             next_workflow=max(next_workflow + MARGIN_COUNT, MIN_WORKFLOW, work.now_ms),
-            first_number=_next_block(run_number) + 1,
-            attempt_floor=_next_block(attempt_number),  # New attempts get numbers above this.
+            first_number=_next_block(highest_run) + 1,
+            attempt_floor=_next_block(highest_attempt),
             survivors=None,  # All items keep their checkpoint directories.
             lost=report.description,
         )
     )
-    _rerun_uncertain_attempts(work, active, set(report.held))
 
 
 def _rerun_uncertain_attempts(

@@ -25,9 +25,9 @@ OUTDATED_FIELD = "unload_count"  # marks the refusal after which the daemon read
 def next_number(state: State, command: Submit) -> int | Refusal:
     """Return a new workflow's run number, or a refusal if the last number that the daemon read may be outdated."""
     last = state.numbers.get(f"{command.project}/{command.spec.name}")
-    if last is None and command.unload_count != state.unload_count:
-        return Refusal("the workflow's last run number must be read again", code="conflict", field=OUTDATED_FIELD)
-    if last is None:
+    if last is None:  # The name is new or unloaded, so rely on the number that the daemon read from the store.
+        if command.unload_count != state.unload_count:
+            return Refusal("the workflow's last run number must be read again", code="conflict", field=OUTDATED_FIELD)
         last = command.last_number
     return max(last + 1, state.first_number)  # A restore raises `first_number` above the lost runs.
 
@@ -54,12 +54,18 @@ def unload_names(work: StepContext, report: _TooManyNames) -> None:
     Among these names, each project keeps the name with the highest run number. The core therefore still knows every
     project and the highest run number, which it needs to avoid reusing numbers after a data loss.
     """
-    numbers = work.state.numbers  # the last run number of each label (`project/name`), least recently used first
-    oldest = list(islice(numbers, report.count))
-    kept_by_project = {label.rpartition("/")[0]: label for label in sorted(oldest, key=lambda label: numbers[label])}
-    for label in kept_by_project.values():
-        numbers[label] = numbers.pop(label)  # Move it to the end, so that the next call looks at other names.
-    labels = tuple(label for label in oldest if kept_by_project[label.rpartition("/")[0]] != label)
-    if labels:
-        work.emit(NamesUnloaded(labels, work.state.unload_count + 1))
+    last_numbers = work.state.numbers  # by label (`project/name`), least recently used first
+    candidates = list(islice(last_numbers, report.count))
+
+    highest_by_project: dict[str, str] = {}
+    for label in sorted(candidates, key=lambda candidate: last_numbers[candidate]):
+        project = label.rpartition("/")[0]
+        highest_by_project[project] = label  # Higher numbers come later and replace lower ones.
+    for label in highest_by_project.values():
+        last_numbers[label] = last_numbers.pop(label)  # Move it to the end, so that the next call looks at other names.
+
+    to_keep = set(highest_by_project.values())
+    to_unload = tuple(label for label in candidates if label not in to_keep)
+    if to_unload:
+        work.emit(NamesUnloaded(to_unload, work.state.unload_count + 1))
     work.answer(None)

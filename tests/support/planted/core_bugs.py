@@ -70,7 +70,7 @@ BUGS = [
         "a retry does not require a new approval",
         "S28",
         "core/_handlers/control.py",
-        "if tasks[name].approve)",
+        "if new_dag.tasks[name].approve)",
         "if False)",
         golden("rule_11_approve"),
     ),
