@@ -21,27 +21,37 @@ TASKS_PER_WORK_UNIT = 10  # rebuilding this many tasks of a graph costs one unit
 def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) -> None:
     """Add a copy of a sub-workflow for each element of a `foreach` list that is computed at run time.
 
-    `deferred.lists` names the joins, which are the tasks that stand for these sub-workflows. An invalid list fails
-    its join and adds nothing.
+    `deferred.lists` names the joins whose lists are ready to be evaluated. Those that do not fit into this step's
+    work budget stay there for the next step.
     """
     state = work.state
-    room = state.team_items.room(team_of(live.row.project), state.limits.live_tasks_count)
-    evaluator = ListEvaluator(live, used_directories(live), room)
+    max_new_tasks = state.team_items.room(team_of(live.row.project), state.limits.live_tasks_count)
+    evaluator = ListEvaluator(live, used_directories(live), max_new_tasks)
+    _evaluate_lists(work, live, deferred, evaluator)
+    if not evaluator.expansions:  # No list was accepted.
+        return
+
+    new_tasks = tuple(evaluator.tasks)
+    work.emit(ev.CopiesAdded(live.row.id, evaluator.expansions, new_tasks))
+    work.budget -= len(new_tasks) + len(live.tasks) // TASKS_PER_WORK_UNIT
+    is_being_aborted = bool(live.row.verdict)
+    if is_being_aborted:  # Repeat the abort from the first item of the first task, to cover the new tasks.
+        deferred.finalize_from = (0, 0)
+
+
+def _evaluate_lists(work: StepContext, live: LiveWorkflow, deferred: DeferredWork, evaluator: ListEvaluator) -> None:
+    """Take joins from `deferred.lists` and collect their copies in `evaluator`. An invalid list fails its join."""
     for join in tuple(deferred.lists):
-        if work.budget <= len(evaluator.tasks):  # The new tasks use up this step's work limit. The other lists wait.
+        if len(evaluator.tasks) >= work.budget:  # Adding the tasks collected so far takes the rest of this step.
             break
         del deferred.lists[join]
         task = live.tasks[join]
-        if task.row.state != "waiting" or task.unmet or live.is_aborted(join):
-            continue
+        has_unmet_dependencies = bool(task.unmet)
+        if task.row.state != "waiting" or has_unmet_dependencies or live.is_aborted(join):
+            continue  # The entry is out of date, for example because the workflow was cancelled in the meantime.
+
         work.budget -= 1
         try:
             evaluator.add(join)
         except ExprError as error:
             work.emit(ev.TaskEnded(live.row.id, join, "failed", Cause("expression", str(error))))
-    if not evaluator.expansions:
-        return
-    work.emit(ev.CopiesAdded(live.row.id, evaluator.expansions, tuple(evaluator.tasks)))
-    work.budget -= len(evaluator.tasks) + len(live.tasks) // TASKS_PER_WORK_UNIT
-    if live.row.verdict:  # The workflow is being aborted, so repeat the abort to cover the new tasks.
-        deferred.finalize_from = (0, 0)  # Start again at the first item of the first task.

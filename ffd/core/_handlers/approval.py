@@ -33,6 +33,7 @@ def refuse(live: LiveWorkflow, command: Approve) -> Refusal | None:
         return Refusal("specify which task to approve", field="task", hint=hint)
     if name not in live.tasks:
         return no_task(live.handle, name, live.dag.names)
+
     task = live.tasks[name]
     approvers = task.vertex.spec.approve
     if not approvers:
@@ -49,7 +50,8 @@ def refuse(live: LiveWorkflow, command: Approve) -> Refusal | None:
 def late_approval_error(live: LiveWorkflow, command: Approve, now_ms: int) -> Refusal:
     """Return the error for approving a task of a finished workflow.
 
-    If the task was already approved or rejected, the message says by whom and when.
+    If the task was already approved or rejected, the message says by whom and when. Otherwise, a specific error,
+    such as an unknown task name, takes precedence over "has already ended".
     """
     task = live.tasks.get(command.task)
     if task is not None and task.row.approval is not None:
@@ -57,7 +59,8 @@ def late_approval_error(live: LiveWorkflow, command: Approve, now_ms: int) -> Re
         reason = f" ({approval.reason})" if approval.reason else ""
         decision = f"{approval.by} approved {live.handle}/{command.task} {_ago(now_ms - approval.at_ms)}{reason}"
     elif task is not None and task.row.cause is not None and task.row.cause.kind == "rejected":
-        decision = f"{live.handle}/{command.task} was {task.row.cause.message}, {_ago(now_ms - task.row.ended_at_ms)}"
+        rejected_by_whom = task.row.cause.message
+        decision = f"{live.handle}/{command.task} was {rejected_by_whom}, {_ago(now_ms - task.row.ended_at_ms)}"
     else:
         return refuse(live, command) or Refusal(f"{live.handle} has already ended", code="conflict")
     return Refusal(
@@ -66,6 +69,7 @@ def late_approval_error(live: LiveWorkflow, command: Approve, now_ms: int) -> Re
 
 
 def _ago(ms: int) -> str:
+    """Format an age as "... ago", in whole seconds (at least one), or in whole minutes from one hour on."""
     ms = max(ms, 1_000)
     precision_ms = 60_000 if ms >= 3_600_000 else 1_000
     return f"{duration_text(ms - ms % precision_ms)} ago"
@@ -89,22 +93,27 @@ def check_weakened_gates(live: LiveWorkflow, gates: Sequence[str], command: Retr
 
 
 def standing_rejections(live: LiveWorkflow, rerun: Sequence[str], command: Retry) -> tuple[str, ...]:
-    """Return the rejected tasks in `rerun` that must keep blocking their downstream tasks until they are approved.
+    """Return the tasks whose rejection stays in force after a retry. `rerun` names the tasks that the retry resets.
 
-    An approver can lift a rejection with an updated workflow file (`command.mended`), for example to skip the task.
+    Such a task blocks its downstream tasks until it is approved, so that a retry cannot get around a rejection.
+    However, an approver lifts the rejection by retrying with an updated workflow file, for example to skip the task.
     """
+    has_updated_file = bool(command.mended)
     standing = []
     for name in rerun:
         if not is_rejected(live.tasks[name].row):
             continue
-        if command.mended and may_approve(live.dag.tasks[name].approve, command):
+        if has_updated_file and may_approve(live.dag.tasks[name].approve, command):
             continue
         standing.append(name)
     return tuple(standing)
 
 
 def _refuse_by_state(live: LiveWorkflow, task: LiveTask, command: Approve) -> Refusal | None:
-    """Return an error if the task's state does not allow this approval or rejection, or else None."""
+    """Return an error if the task's state does not allow this approval or rejection, or else None.
+
+    A decision can be repeated, but not reversed.
+    """
     row = task.row
     ref = f"{live.handle}/{command.task}"
     if row.approval is not None:
@@ -112,15 +121,18 @@ def _refuse_by_state(live: LiveWorkflow, task: LiveTask, command: Approve) -> Re
             return None
         hint = f"run `ffd cancel {live.handle}` to stop the workflow"
         return Refusal(f"{row.approval.by} has already approved {ref}", code="conflict", hint=hint)
-    if row.state == "unapproved":
+
+    if row.state == "unapproved":  # The task is waiting for this decision.
         if not live.is_aborted(command.task):
             return None
         return Refusal(f"{live.handle} is being stopped, so {ref} will not start", code="conflict")
+
     if row.cause is not None and row.cause.kind == "rejected":
         if command.reject:
             return None
         hint = f"once {live.handle} has ended, run `ffd retry {live.handle}` to request approval again"
         return Refusal(f"{ref} was {row.cause.message}", code="conflict", hint=hint)
+
     if row.state == "waiting":
         hint = f"run `ffd why {ref}` to see which tasks must finish first"
         return Refusal(f"{ref} is not ready for approval yet", code="conflict", hint=hint)

@@ -1,7 +1,11 @@
 """Add and clear the warnings that an item needs its owner's attention (see `_workflow.attention`).
 
 An item has at most one warning of each kind, such as `nan` or `no_progress`. In this module, a *step* is a training
-step that the task's program reports.
+step that the task's program reports. An attempt's *first step* shows where it resumed the training. It is a positive
+number, or one of these values:
+
+    STEP_UNKNOWN (0)            The program has reported a step, but that does not show where it resumed.
+    STEP_NOT_COMPARABLE (-1)    The program does not count its steps from the beginning of the training.
 """
 
 from __future__ import annotations
@@ -33,13 +37,18 @@ def _clear_warning(work: StepContext, attempt: AttemptId, item: Item, kind: str)
 
 
 def attention_checked(work: StepContext, report: reports._AttentionChecked) -> None:
-    """Apply the result of a check by the daemon: clear the warning, add it, or pause the item because of a NaN."""
+    """Apply the result of the daemon's check of an attempt for one kind of problem.
+
+    `report.attention` is the warning to add, or None if the problem is gone. A NaN can also pause the item.
+    """
     found = work.state.find(report.attempt)
     if found is None:
         return
     live, _, item = found
-    if item.number != report.attempt.attempt or item.state in TERMINAL:
+    is_latest_attempt = item.number == report.attempt.attempt
+    if not is_latest_attempt or item.state in TERMINAL:
         return
+
     if report.attention is None:
         _clear_warning(work, report.attempt, item, report.kind)
     elif report.kind == "nan" and pauses_on_nan(live, report.attempt.task, item):
@@ -61,10 +70,13 @@ def _pause(work: StepContext, live: LiveWorkflow, attempt: AttemptId, attention:
     """
     task = live.dag.tasks[attempt.task]
     work.emit(ev.AttentionNeeded(attempt, attention, is_paused=True))
-    hold_for_restart(work, attempt)
+
+    hold_for_restart(work, attempt)  # Lets the next attempt keep the nodes.
     if live.row.state != "suspended":
         work.emit(ev.WorkflowSuspended(live.row.id, by="", stops_clocks=True))
     work.emit(ev.TaskRestarted(live.row.id, attempt.task, attempt.item, by="", is_paused=True))
+
+    # A restart is recorded as a preemption, so the item is queued again without using up a retry.
     cause = Cause("preempted", f"{_RESTARTED} {PAUSED_BY}")
     work.emit(ev.AttemptStopping(attempt, cause, work._program_grace_ms(task)))
 
@@ -75,20 +87,25 @@ def step_seen(work: StepContext, report: reports._StepSeen) -> None:
     if current is None:
         return
     _, _, item, attempt = current
-    number = report.attempt.attempt
-    recorded = item.first_step
     if item.state == "stopping" or not is_new_first_step(item, report.step):
         return
-    if recorded is not None and recorded.attempt == number:
-        first = replace(recorded, step=report.step)
-    else:
-        after_ms = max(0, work.now_ms - (attempt.running_at_ms or work.now_ms))
-        first = _FirstStep(number, report.step, after_ms)
-        if recorded is not None:  # Remember only the latest of the earlier attempts.
-            first = replace(first, previous=replace(recorded, previous=None))
+
+    running_for_ms = max(0, work.now_ms - (attempt.running_at_ms or work.now_ms))
+    first = _updated_first_step(item.first_step, report, running_for_ms)
     work.emit(ev.FirstStepSeen(report.attempt, first))
     _clear_warning(work, report.attempt, item, "no_step")
     _check_repeated_steps(work, report.attempt, item, first)
+
+
+def _updated_first_step(recorded: _FirstStep | None, report: reports._StepSeen, running_for_ms: int) -> _FirstStep:
+    """Return the record that replaces `recorded`, the item's latest first step, now that `report` has arrived."""
+    attempt_number = report.attempt.attempt
+    if recorded is None:
+        return _FirstStep(attempt_number, report.step, after_ms=running_for_ms)
+    if recorded.attempt == attempt_number:  # The attempt corrects its own report, such as `STEP_UNKNOWN`.
+        return replace(recorded, step=report.step)
+    previous = replace(recorded, previous=None)  # Keep just one earlier attempt, to check for repeated steps.
+    return _FirstStep(attempt_number, report.step, after_ms=running_for_ms, previous=previous)
 
 
 def _check_repeated_steps(work: StepContext, attempt: AttemptId, item: Item, first: _FirstStep) -> None:
@@ -100,59 +117,67 @@ def _check_repeated_steps(work: StepContext, attempt: AttemptId, item: Item, fir
     previous = first.previous
     if first.step == STEP_UNKNOWN:
         return
+    is_comparable = first.step > 0
     if previous is None or previous.step != first.step:
         _clear_warning(work, attempt, item, "repeated_steps")
-    elif previous.is_saved and first.step > 0:
+    elif previous.is_saved and is_comparable:
         _add_warning(work, attempt, item, repeat_warning(first.step, previous.attempt, attempt.attempt))
 
 
 def is_new_first_step(item: Item, step: int) -> bool:
     """Return whether `step` should be recorded as the first training step of the item's current attempt.
 
-    The attempt's first report is always recorded. A later one can correct it: `STEP_UNKNOWN` gives way to any other
-    value, and a step number gives way to the report that the program does not count from the start of the training.
+    The attempt's first report is always recorded. A later one replaces it only if it tells more, in this order:
+    `STEP_UNKNOWN`, then a step number, then `STEP_NOT_COMPARABLE`. So step 100 replaces 0, but 101 never replaces 100.
     """
     recorded = item.first_step
     if recorded is None or recorded.attempt != item.number:
         return True
     if recorded.step == STEP_UNKNOWN:
         return step != STEP_UNKNOWN
-    # `STEP_NOT_COMPARABLE`, which is negative, replaces a step number that was recorded earlier.
-    return step < 0 < recorded.step
+    has_step_number = recorded.step > 0
+    is_not_comparable = step < 0
+    return has_step_number and is_not_comparable
 
 
 def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms: int) -> None:
-    """Warn if the attempt has reported no training step within `step_ms`, the task's `timeout.step`.
+    """Warn if the attempt's first training step is overdue. A timer calls this every `step_ms` (`timeout.step`).
 
-    If an earlier attempt reported steps, also allow the time that it took to reach its first step.
+    If an earlier attempt reported steps, its startup time is allowed too. With a timeout of 5 minutes and an earlier
+    first step after 8 minutes, the step is overdue after 13 minutes.
     """
     recorded = item.first_step
-    allowed_ms = step_ms
-    if recorded is not None:
-        if recorded.attempt == attempt.attempt:  # This attempt has already reported a step.
-            return
-        allowed_ms += recorded.after_ms
-    # The timer runs on the monotonic clock, so by the wall clock it can fire a moment early.
-    if recorded is None or work.now_ms - item.since_at_ms >= allowed_ms:
+    if recorded is None:
+        is_overdue = True  # Trust the timer that `step_ms` has passed. The wall clock can be a moment behind it.
+    elif recorded.attempt == attempt.attempt:
+        is_overdue = False  # This attempt has already reported a step.
+    else:
+        running_for_ms = work.now_ms - item.since_at_ms
+        is_overdue = running_for_ms >= step_ms + recorded.after_ms
+    if is_overdue:
         _add_warning(work, attempt, item, no_step_warning(step_ms))
 
 
 def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
-    """Warn if an item that is about to be retried is making no progress.
+    """Warn if an item that is about to run again is making no progress. `cause` is why its attempt ended.
 
-    The daemon's periodic check can miss a crash loop, because the pauses between its attempts are short.
-
-    A preempted item gets a warning only if the runtime says that it saved no checkpoint, and it has none from the SDK.
-    Any other preemption clears that warning.
+    * After a failure, warn if the item has been failing for too long. The daemon's periodic check can miss such a
+      crash loop, because the pauses between its attempts are short.
+    * After a preemption, warn if the attempt's work is lost because nothing was saved. Otherwise, clear that warning.
     """
-    if cause.kind not in REQUEUED_CAUSES:
+    was_preempted = cause.kind in REQUEUED_CAUSES
+    if not was_preempted:
         warning = failure_warning(live.row, item, work.now_ms)
         if warning is not None:
             _add_warning(work, attempt, item, warning)
-    elif cause.message.endswith(NOTHING_SAVED_SUFFIX) and item.checkpoint is None:
+        return
+
+    runtime_saw_no_save = cause.message.endswith(NOTHING_SAVED_SUFFIX)
+    has_sdk_checkpoint = item.checkpoint is not None
+    if runtime_saw_no_save and not has_sdk_checkpoint:
         _add_warning(work, attempt, item, NOTHING_SAVED)
     elif NOTHING_SAVED in item.attention:
-        _clear_warning(work, attempt, item, "no_progress")
+        _clear_warning(work, attempt, item, NOTHING_SAVED.kind)
 
 
 def progress_seen(work: StepContext, event: ev.ProgressSeen) -> None:

@@ -48,17 +48,19 @@ def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ..
 def _claimed_by_registered_path(live: LiveWorkflow, reader: Launch) -> dict[str, str]:
     """Map the registered path of each input artifact of `reader` to the path that its producer claimed.
 
+    A claim ends with its attempt, so the path is computed again from the definition of the producer.
     Omit an artifact if its producer uses no variable such as `$HOME`, or if its path cannot be evaluated.
     """
-    paths = {artifact.path for artifact in reader.inputs}
+    input_paths = {artifact.path for artifact in reader.inputs}
+    producer_names = dict.fromkeys(artifact.task for artifact in reader.inputs)  # in order, without duplicates
     claimed: dict[str, str] = {}
-    for name in dict.fromkeys(artifact.task for artifact in reader.inputs):
+    for name in producer_names:
         producer = live.tasks.get(name)
         if producer is None or not _uses_runtime_variable(producer.vertex.spec):
             continue
         for number, item in enumerate(producer.items):
             for artifact in file_artifacts(producer.vertex.spec, item.outputs or {}):
-                if artifact.path not in paths:
+                if artifact.path not in input_paths:
                     continue
                 with suppress(ExprError):
                     request = _producer_request(live, producer, number, reader)
@@ -70,7 +72,7 @@ def _uses_runtime_variable(task: Task) -> bool:
     """Return whether the path of one of the task's artifacts contains a variable that the runtime expands."""
     literals: list[str] = []
     for name, text in task.env.items():
-        if not name.startswith(ARTIFACT):
+        if not name.startswith(ARTIFACT):  # Each artifact's path is kept in an `env` entry with this prefix.
             continue
         if isinstance(text, str):
             literals.append(text)
@@ -82,18 +84,22 @@ def _uses_runtime_variable(task: Task) -> bool:
 def _producer_request(live: LiveWorkflow, producer: LiveTask, number: int, reader: Launch) -> Launch:
     """Rebuild enough of the launch request of the producer's item `number` to compute its artifact paths.
 
-    All other fields are copied from `reader`, so the result must not be launched.
+    These paths are entries of `env`, and can depend on the working and checkpoint directories. All other fields are
+    copied from `reader`, so the result must not be launched.
     """
     task = producer.vertex_of(number).spec
     has_expressions = producer.vertex.has_expressions
-    _, _, env, _, workdir, checkpoint_path = render_task_or_role(
-        live, replace(task, files={}), has_expressions, number, {}
-    )
+    without_files = replace(task, files={})  # Inline files do not affect the paths, so do not evaluate them.
+    rendered = render_task_or_role(live, without_files, has_expressions, item=number, shared={})
+    _, _, env, _, workdir, checkpoint_path = rendered
+
+    # The pieces tell a `$HOME` in the workflow file, which is expanded, from one in an expression's value.
+    env_pieces = ExprContext(live, task, number).env_pieces(env) if has_expressions else {}
     return replace(
         reader,
         attempt=AttemptId(reader.attempt.workflow, task.name, number, attempt=0),  # The attempt is a placeholder.
         env=env,
-        env_pieces=ExprContext(live, task, number).env_pieces(env) if has_expressions else {},
+        env_pieces=env_pieces,
         workdir=workdir,
         checkpoint_path=checkpoint_path,
         checkpoint_in_run_dir=task.checkpoint is not None and task.checkpoint.is_in_run_dir,

@@ -8,6 +8,7 @@ from ffd.core.events import ResultsDropped
 
 
 def drop_results(work: StepContext, command: DropResults) -> None:
+    """Remove the cached results with these cache keys, and answer with the number that existed."""
     keys = tuple(key for key in command.keys if key in work.state.result_cache)
     if keys:
         work.emit(ResultsDropped(command.project, keys, command.by))

@@ -29,27 +29,34 @@ from ffd.core.spec import STORED_SCHEME
 
 # The number of ranks whose copies are recorded. `ffd._runner.artifacts.failure_store` has the same limit.
 MAX_RANKS_COUNT: Final = 64
+_MAX_SIZE_BYTES: Final = (1 << 63) - 1
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
 def program_failed(work: StepContext, report: reports._ProgramFailed) -> None:
     """Stop an attempt because one replica's program has failed, although the replica is still storing artifacts."""
-    work.answer(None)
+    work.answer(None)  # The sender waits for an acknowledgement, even if the report is out of date.
     current = work.state.current(report.attempt)
     if current is None:
         return
     _, task, item, attempt = current
-    if item.state == "running" and task.vertex.spec.stored_on_failure and report.rank not in attempt.exited:
-        code = report.exit_code
-        signal = report.signal
-        node = attempt.places[report.rank].node
-        cause = Cause("error", exit_status_text(code, signal), report.rank, code, signal, node=node)
-        cause = with_role_name(task.vertex_of(report.attempt.item).spec.gang, cause)
-        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task.vertex.spec)))
+    is_out_of_date = item.state != "running" or report.rank in attempt.exited
+    if is_out_of_date or not task.vertex.spec.stored_on_failure:
+        return
+
+    message = exit_status_text(report.exit_code, report.signal)
+    node = attempt.places[report.rank].node
+    cause = Cause("error", message, report.rank, report.exit_code, report.signal, node=node)
+    gang = task.vertex_of(report.attempt.item).spec.gang
+    cause = with_role_name(gang, cause)
+    work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task.vertex.spec)))
 
 
 def would_retry(state: State, attempt: AttemptId) -> bool:
-    """Return whether a stopping attempt would be retried if it ended now. In doubt, return False."""
+    """Predict, for the task wrapper, whether a stopping attempt would be retried if it ended now.
+
+    The prediction errs toward False: it ignores that progress can earn an extra retry after an infrastructure failure.
+    """
     current = state.current(attempt)
     if current is None:
         return False
@@ -57,25 +64,29 @@ def would_retry(state: State, attempt: AttemptId) -> bool:
     cause = running.stop_cause
     if cause is None or live.is_aborted(attempt.task):
         return False
+
     spec = live.dag.tasks[attempt.task]
     progress = progress_after(spec, item, running, cause, state.policy, state.now_ms)
-    left_ms = window_left_ms(spec, progress, state.now_ms)
-    return will_retry(spec, item, cause, state.limits, has_progressed=False, left_ms=left_ms)
+    retry_window_left_ms = window_left_ms(spec, progress, state.now_ms)
+    return will_retry(spec, item, cause, state.limits, has_progressed=False, left_ms=retry_window_left_ms)
 
 
 def completed_cause(attempt: Attempt, cause: Cause | None) -> Cause | None:
-    """Combine the failure that `program_failed` recorded with `cause`, which describes a replica's later exit.
+    """Return the attempt's final failure cause when the replica that `program_failed` blamed exits after its upload.
 
-    If both have the same exit status, return `cause`, because it can add details, such as that memory ran out. A
-    different status comes from the artifact upload, so return the recorded failure with the log tail of `cause`. Return
-    None unless both are failures of the same replica.
+    `cause` describes a replica's exit, and is None for a success. Return None if this exit has nothing to add, because
+    it is not a failure of the blamed replica.
     """
-    known = attempt.stop_cause
-    if known is None or cause is None or known.kind != "error" or known.rank != cause.rank:
+    program_failure = attempt.stop_cause
+    if program_failure is None or program_failure.kind != "error":  # No failed program stopped the attempt.
         return None
-    if _shell_status(cause) == _shell_status(known):
-        return cause
-    return replace(known, tail=cause.tail)
+    if cause is None or cause.rank != program_failure.rank:
+        return None
+
+    if _shell_status(cause) == _shell_status(program_failure):
+        return cause  # It is the same failure, and the exit can have more details, such as that memory ran out.
+    # The status comes from the upload, which may have been killed. Take only the last lines of the log from it.
+    return replace(program_failure, tail=cause.tail)
 
 
 def _shell_status(cause: Cause) -> int:
@@ -84,34 +95,44 @@ def _shell_status(cause: Cause) -> int:
 
 
 def artifacts_stored(work: StepContext, report: reports._FailureArtifactsStored) -> None:
+    """Acknowledge a replica's report of its uploads, and record them."""
     work.answer(None)
     record_artifacts(work, report.attempt, report.rank, report.values)
 
 
 def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
-    """Record the `store_on_failure` artifacts that a replica uploaded. Ignore duplicates and other projects' blobs.
+    """Record the `store_on_failure` artifacts that the replica `rank` uploaded. Skip duplicates and invalid entries.
 
-    `values` maps artifact names to their URI, size and hash. Only `MAX_RANKS_COUNT` ranks from the gang's lead rank on,
-    and any ranks before it, are recorded.
+    `values` maps artifact names to their URI, size and hash. In a large gang, only the first ranks are recorded.
     """
     current = work.state.current(attempt)
     if current is None:
         return
     live, task, item, _ = current
-    if rank - task.vertex_of(attempt.item).spec.gang.lead_rank >= MAX_RANKS_COUNT:
+    first_counted_rank = task.vertex_of(attempt.item).spec.gang.lead_rank  # The ranks before it are services.
+    if rank >= first_counted_rank + MAX_RANKS_COUNT:
         return
-    prefix = f"{STORED_SCHEME}{live.row.project}/"
-    known = {each.name for each in item.failure_artifacts if (each.attempt, each.rank) == (attempt.attempt, rank)}
+
+    recorded = {each.name for each in item.failure_artifacts if (each.attempt, each.rank) == (attempt.attempt, rank)}
     added = []
     for name in task.vertex.spec.stored_on_failure:
-        value = values.get(name)
-        if name in known or not isinstance(value, dict):
-            continue
-        uri = str(value.get("uri"))
-        size = value.get("size")
-        sha256 = str(value.get("sha256"))
-        is_blob = uri.startswith(prefix) and _DIGEST.fullmatch(uri[len(prefix) :]) and _DIGEST.fullmatch(sha256)
-        if is_blob and type(size) is int and 0 <= size < 1 << 63:
-            added.append(_FailureArtifact(name, attempt.attempt, rank, uri, size, sha256))
+        if name not in recorded and _is_valid_upload(values.get(name), live.row.project):
+            upload = values[name]
+            uri = str(upload["uri"])
+            added.append(_FailureArtifact(name, attempt.attempt, rank, uri, upload["size"], str(upload["sha256"])))
     if added:
         work.emit(ev.FailureArtifactsStored(attempt, tuple(added)))
+
+
+def _is_valid_upload(upload: object, project: str) -> bool:
+    """Return whether `upload`, which a task sent, has a well-formed URI, hash and size of a blob in `project`."""
+    if not isinstance(upload, dict):
+        return False
+    uri = str(upload.get("uri"))
+    project_prefix = f"{STORED_SCHEME}{project}/"
+    if not uri.startswith(project_prefix) or not _DIGEST.fullmatch(uri[len(project_prefix) :]):
+        return False
+    if not _DIGEST.fullmatch(str(upload.get("sha256"))):
+        return False
+    size = upload.get("size")
+    return type(size) is int and 0 <= size <= _MAX_SIZE_BYTES  # `isinstance` would accept a bool.

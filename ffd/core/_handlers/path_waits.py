@@ -15,18 +15,21 @@ from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Cause
 
 
 def claim_paths(work: StepContext, request: effects.Launch) -> str:
-    """Reserve the shared paths that a launch request uses. Return an error message on a conflict, or else "".
+    """Try to reserve the shared paths that a launch request uses. There are three outcomes:
 
-    If every conflicting attempt has ended or is being cancelled, add the request to `path_claims.waiting` and return
-    "". The caller must not send a waiting request.
+    * The paths are free: reserve them and return "".
+    * An attempt that will keep running uses them: return an error message.
+    * They will soon be free: add the request to `path_claims.waiting` and return "". The caller must not send a
+      request that is waiting there, because `launch_waiting` does so later.
     """
     paths = work.state.path_claims
     claims = claims_of(request)
     if not paths.conflict(claims):
         paths.hold(request.attempt, claims)
         return ""
+
     leaving = {holder for holder in paths.holders() if _is_leaving(work, holder)}
-    if message := paths.conflict(claims, leaving):
+    if message := paths.conflict(claims, ignored=leaving):
         return message
     paths.waiting[request.attempt] = request
     return ""
@@ -36,13 +39,14 @@ def launch_waiting(work: StepContext) -> None:
     """Launch the waiting attempts whose paths are now free, and stop any that can no longer get their paths."""
     waiting = work.state.path_claims.waiting
     for attempt, request in list(waiting.items()):
-        del waiting[attempt]
+        del waiting[attempt]  # `claim_paths` puts it back if it has to wait longer.
         current = work.state.current(attempt)
         if current is None:
             continue
         _, _, item, _ = current
-        if item.state != "launching":
+        if item.state != "launching":  # The attempt was stopped while it waited.
             continue
+
         if message := claim_paths(work, request):
             work.emit(ev.AttemptStopping(attempt, Cause("error", message), grace_ms=0))  # No program has started.
         elif attempt not in waiting:

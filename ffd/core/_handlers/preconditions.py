@@ -89,21 +89,28 @@ def refuse_if_full(state: State, task_count: int, project: str = "default") -> R
 
 
 def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
-    """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`."""
+    """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`.
+
+    At the limit, idle tenants do not count, because they can be dropped. A team that has less than an equal share of
+    the limit may also exceed it (see `_quota.teams`). All new tenants are charged to the team of the first path.
+    """
     tenancy = state.tenancy
     bound = state.limits.tenants_count
-    new = tenancy.new_count(*paths)
-    if not new or len(tenancy.nodes) + new <= bound:
+    new_count = tenancy.new_count(*paths)
+    if not new_count or len(tenancy.nodes) + new_count <= bound:
         return None
+
     usage = TeamUsage()
     for path in tenancy.paths_in_use():
         usage.add(team_of(path), 1)
-    # Idle tenants can be dropped to make room. The root tenant belongs to no team, so it is subtracted.
-    needed = tenancy.count_without_idle(*paths) - 1 - usage.total
-    if needed <= usage.room(team_of(paths[0]), bound - 1):
+    root_count = 1  # The root tenant counts toward the limit, but belongs to no team.
+    in_use_now = usage.total + root_count
+    in_use_afterwards = tenancy.count_without_idle(*paths)
+    team_room = usage.room(team_of(paths[0]), bound - root_count)
+    if in_use_afterwards - in_use_now <= team_room:
         return None
     return Refusal(
-        f"adding this tenant would exceed the tenants_count limit ({usage.total + 1} of {bound} in use)",
+        f"adding this tenant would exceed the tenants_count limit ({in_use_now} of {bound} in use)",
         code="limit",
         field="limits.tenants_count",
         hint="use an existing project, or raise limits.tenants_count in the daemon's settings",
@@ -119,7 +126,7 @@ def refuse_by_tenant(state: State, project: str, *, is_counted: bool = False) ->
       which means that the workflow is unfinished and so already counts toward that quota.
     * The tenant does not exist yet, and creating it would exceed `limits.tenants_count`.
     """
-    tenant = nearest(state.tenancy, project)
+    tenant = nearest(state.tenancy, project)  # the project's tenant, or else its closest existing ancestor
     disabled = disabled_by(tenant)
     if disabled is not None:
         return Refusal(
@@ -128,6 +135,7 @@ def refuse_by_tenant(state: State, project: str, *, is_counted: bool = False) ->
             field="project",
             hint=f"enable it with `ffd tenant set {disabled.label} --enable`",
         )
+
     forbidding = forbidding_tenant(state.tenancy, project)
     if forbidding is not None:
         return Refusal(
@@ -136,6 +144,7 @@ def refuse_by_tenant(state: State, project: str, *, is_counted: bool = False) ->
             field="project",
             hint=f"use a project from `ffd tenant ls`, or ask an administrator to run `ffd tenant set {project}`",
         )
+
     block = check_quota(tenant, ONE_WORKFLOW)
     if block is not None and not is_counted:
         return _over_quota(block)

@@ -10,13 +10,11 @@ from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._text import duration_text, some
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core.events import (
-    PriorityChanged,
-)
+from ffd.core.events import PriorityChanged
 
 
 def cap_priority(work: StepContext, live: LiveWorkflow, by: str = "") -> None:
-    """Lower an unfinished workflow's priority to its project's maximum."""
+    """Lower an unfinished workflow's priority to its project's maximum. `by` is the user who caused this."""
     limit = max_priority(live.tenant)
     if live.row.priority > limit:
         work.emit(PriorityChanged(live.row.id, limit, by))
