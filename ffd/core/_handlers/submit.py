@@ -19,6 +19,7 @@ from ffd.core._handlers.run_numbers import next_number
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._quota.admission import permanent_quota_block
 from ffd.core._quota.tenant_rules import max_priority, nearest, user_tenant
+from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._role_request import gang_ask
 from ffd.core._scheduler.fit.feasibility import infeasible_reason, refuse_roles
 from ffd.core._state.apply import State
@@ -39,32 +40,50 @@ def submit(work: StepContext, command: Submit) -> None:
     If the command repeats an earlier submission's idempotency key, respond with the earlier workflow instead.
     """
     state = work.state
-    spec = command.spec
-    scope = key_scope(command)  # identifies the idempotency key; empty if the command has none
-    if scope in state.keys:
-        work.answer(_duplicate_response(state, command, scope))
+    idempotency_key = key_scope(command)  # empty if the command has none
+    if idempotency_key in state.keys:
+        work.answer(_duplicate_response(state, command, idempotency_key))
         return
+
     refusal = _first_refusal(state, command)
     if refusal is not None:
         work.answer(refusal)
         return
-    number = next_number(state, command)
-    if isinstance(number, Refusal):
-        work.answer(number)
+    run_number = next_number(state, command)
+    if isinstance(run_number, Refusal):
+        work.answer(run_number)
         return
-    state.prebuilt = command.draft  # data built in advance, so that the next events are quicker to apply
+
+    requested_priority = command.spec.priority if command.priority is None else command.priority
+    tenant = nearest(state.tenancy, command.project)  # for a new project, its closest existing ancestor
+    workflow = _create_workflow(work, command, run_number, priority=min(requested_priority, max_priority(tenant)))
+    if idempotency_key:
+        work.emit(KeyRemembered(idempotency_key, command.payload_digest, workflow, state.key_slot_for(idempotency_key)))
+    work.emit(WorkflowStarted(workflow))
+
+    dag = state.dags[command.spec_digest]
+    warnings = (*rule_warnings(tenant, dag, requested_priority), *_fit_warnings(state, dag, command.project))
+    work.answer(Accepted(workflow, f"{command.spec.name}.{run_number}", command.project, warnings=warnings))
+
+
+def _create_workflow(work: StepContext, command: Submit, run_number: int, priority: int) -> int:
+    """Emit the events that add the submitted workflow to the state, and return its ID.
+
+    A large workflow arrives with its DAG and tasks already built (`command.draft`), which keeps this step short.
+    `emit` applies each event at once, and takes these objects from `state.prebuilt` instead of building them.
+    """
+    state = work.state
+    spec = command.spec
+    state.prebuilt = command.draft
     if command.spec_digest not in state.dags:  # Workflows with the same definition share one stored copy.
         work.emit(SpecAdded(command.spec_digest, spec))
-    dag = state.dags[command.spec_digest]
+
     workflow = state.next_workflow
-    requested_priority = spec.priority if command.priority is None else command.priority
-    tenant = nearest(state.tenancy, command.project)  # for a new project, its closest existing ancestor
-    priority = min(requested_priority, max_priority(tenant))
     work.emit(
         WorkflowAccepted(
             workflow=workflow,
             name=spec.name,
-            number=number,
+            number=run_number,
             project=command.project,
             spec=command.spec_digest,
             params=command.params,
@@ -82,11 +101,7 @@ def submit(work: StepContext, command: Submit) -> None:
         )
     )
     state.prebuilt = None
-    if scope:
-        work.emit(KeyRemembered(scope, command.payload_digest, workflow, state.key_slot_for(scope)))
-    work.emit(WorkflowStarted(workflow))
-    warnings = (*rule_warnings(tenant, dag, requested_priority), *_fit_warnings(state, dag, command.project))
-    work.answer(Accepted(workflow, f"{spec.name}.{number}", command.project, warnings=warnings))
+    return workflow
 
 
 def check_fit(state: State, command: Submit) -> None:
@@ -111,15 +126,11 @@ def _fit_warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     """
     tenant = state.tenancy.tenant(project)
     warnings = []
-    for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT):
-        if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
+    for resources, gang, tasks in islice(dag.requests(), WARNINGS_COUNT):
+        if gang.replicas == 1 and resources == NOTHING and not tenant.has_quota:
             continue  # One replica that requests no resources can run anywhere.
-        quota = permanent_quota_block(state.tenancy, tenant, gang_ask(ask, gang), gang.min_replicas or gang.replicas)
-        reason = ""
-        if quota:
-            reason = quota.text()
-        elif state.nodes:
-            reason = infeasible_reason(state, tasks[0])
+
+        reason = _why_never_runs(state, tenant, tasks[0])
         if reason:
             names = some([task.name for task in tasks])
             noun = "tasks" if len(tasks) > 1 else "task"
@@ -129,28 +140,43 @@ def _fit_warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     return tuple(warnings)
 
 
-def _needs_filled_gpus(state: State, task: Task) -> bool:
-    """Return whether the task can only run by using GPUs whose memory programs outside ffd have filled.
+def _why_never_runs(state: State, tenant: Tenant, task: Task) -> str:
+    """Explain why the quotas or nodes rule out the task even on an idle cluster. Return "" if they do not."""
+    request = gang_ask(task.resources, task.gang)
+    fewest_replicas = task.gang.min_replicas or task.gang.replicas
+    blocking_quota = permanent_quota_block(state.tenancy, tenant, request, fewest_replicas)
+    if blocking_quota is not None:
+        return blocking_quota.text()
+    if not state.nodes:
+        return ""  # No nodes are known yet, so it is too early to tell.
+    return infeasible_reason(state, task)
 
-    Compare the gang at its smallest size with all other GPUs, busy or idle. Amounts are in thousandths of a GPU
-    (millis).
+
+def _needs_filled_gpus(state: State, task: Task) -> bool:
+    """Return whether the task cannot avoid "filled" GPUs, whose memory is taken by programs outside ffd.
+
+    For example, if 2 of the cluster's 8 GPUs are filled, a task that needs at least 7 cannot avoid them.
+    Amounts are in thousandths of a GPU (millis).
     """
     if not state.capacity.filled:
         return False
+
     gang = task.gang
-    needed_millis = (gang.min_replicas or gang.replicas) * task.resources.held_gpu_millis
     if gang.roles:
         needed_millis = sum(role.replicas * role.resources.held_gpu_millis for role in gang.roles)
+    else:
+        needed_millis = (gang.min_replicas or gang.replicas) * task.resources.held_gpu_millis
     unfilled_count = sum(node.gpu_count - len(node.filled_gpus) for node in state.nodes)
     return task.resources.gpu_count > 0 and needed_millis > unfilled_count * WHOLE_MILLIS
 
 
-def _duplicate_response(state: State, command: Submit, scope: str) -> Accepted | Refusal:
-    """Return the workflow that the idempotency key `scope` created, or a refusal if the key was for another request."""
-    conflict = refuse_reuse(state, command, scope)
+def _duplicate_response(state: State, command: Submit, idempotency_key: str) -> Accepted | Refusal:
+    """Return the workflow that was submitted with this key before, or a refusal if that was a different request."""
+    conflict = refuse_reuse(state, command, idempotency_key)
     if conflict is not None:
         return conflict
-    _, workflow = state.keys[scope]
+
+    _payload_digest, workflow = state.keys[idempotency_key]
     live = state.workflows.get(workflow)
     handle = live.row.handle if live else ""  # if the workflow has ended, the daemon looks up the handle by ID
     return Accepted(workflow, handle, command.project, duplicate=True)
@@ -160,7 +186,13 @@ def _first_refusal(state: State, command: Submit) -> Refusal | None:
     """Check a submission's priority, the daemon's limits, the tenant and the gang roles. Return the first refusal."""
     if command.priority is not None and not 0 <= command.priority <= 1000:
         return Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority")
-    full = refuse_if_full(state, len(command.spec.tasks) + len(command.spec.finally_tasks), command.project)
-    charged_tenant = user_tenant(state.tenancy, command.project, command.by)
-    refusal = full or refuse_by_tenant(state, command.project) or refuse_if_too_many_tenants(state, charged_tenant)
-    return refusal or refuse_roles(state, command.spec)
+
+    task_count = len(command.spec.tasks) + len(command.spec.finally_tasks)
+    # With `user_fair_share`, each user gets a tenant below the project, which also counts toward the limit on tenants.
+    user_tenant_path = user_tenant(state.tenancy, command.project, command.by)
+    return (
+        refuse_if_full(state, task_count, command.project)
+        or refuse_by_tenant(state, command.project)
+        or refuse_if_too_many_tenants(state, user_tenant_path)
+        or refuse_roles(state, command.spec)
+    )

@@ -2,6 +2,9 @@
 
 Each handler responds with `TenantSet`, or with a `Refusal` and no change. These commands never stop running work. If a
 tenant's usage exceeds its new quota, no new work starts until the usage falls.
+
+A tenant is *declared* if an operator has configured it. Other tenants exist only because their path was used, for
+example by a submission, and have the default settings (`UNDECLARED`). The root tenant's path is "".
 """
 
 from __future__ import annotations
@@ -48,53 +51,66 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
     if refusal is not None:
         work.answer(refusal)
         return
-    path = command.tenant
+
     tenant = work.state.tenancy.nodes.get(command.tenant)
-    row = tenant.row if tenant else UNDECLARED  # `UNDECLARED` holds the default settings.
-    weight_millis = row.weight_millis if command.weight_millis is None else command.weight_millis
-    enabled = row.enabled if command.enabled is None else command.enabled
-    declared = tenant is not None and tenant.declared  # configured by an operator, not just created by a submission
-    if not declared or (weight_millis, enabled) != (row.weight_millis, row.enabled):
-        work.emit(TenantChanged(path, weight_millis, enabled, command.by))
-    if command.parent is not None and _parent_path(work, path) != command.parent:
-        work.emit(TenantMoved(path, command.parent, command.by))
-    _update_rules(work, command, row)
+    old_settings = tenant.row if tenant else UNDECLARED
+    _update_weight_and_enabled(work, command, old_settings, is_declared=tenant is not None and tenant.declared)
+    if command.parent is not None and _parent_path(work, command.tenant) != command.parent:
+        work.emit(TenantMoved(command.tenant, command.parent, command.by))
+    _update_rules(work, command, old_settings)
+
     if command.max_priority is not None or command.parent is not None:
         for live in work.state.workflows.values():
             cap_priority(work, live, command.by)
     _respond_with_success(work, command)
 
 
-def _update_rules(work: StepContext, command: SetTenant, row: TenantRow) -> None:
-    """Record the command's `TENANT_RULES`, such as `max_priority`, if one differs from the old settings in `row`."""
+def _update_weight_and_enabled(work: StepContext, command: SetTenant, old: TenantRow, *, is_declared: bool) -> None:
+    """Emit `TenantChanged` if either setting changes. An undeclared tenant always gets the event, which declares it."""
+    weight_millis = old.weight_millis if command.weight_millis is None else command.weight_millis
+    enabled = old.enabled if command.enabled is None else command.enabled
+    if not is_declared or weight_millis != old.weight_millis or enabled != old.enabled:
+        work.emit(TenantChanged(command.tenant, weight_millis, enabled, command.by))
+
+
+def _update_rules(work: StepContext, command: SetTenant, old: TenantRow) -> None:
+    """If the command changes one of the `TENANT_RULES`, such as `max_priority`, emit an event with all of them."""
     rules = {}
     for name in TENANT_RULES:
         requested = getattr(command, name)
-        rules[name] = getattr(row, name) if requested is None else requested
-    if any(getattr(row, name) != value for name, value in rules.items()):
+        rules[name] = getattr(old, name) if requested is None else requested
+    if any(getattr(old, name) != value for name, value in rules.items()):
         work.emit(TenantRulesChanged(tenant=command.tenant, by=command.by, **rules))
 
 
 def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
     """Return a refusal if the command has an invalid value or would create too many tenants, or else None."""
-    weight = command.weight_millis
+    path = command.tenant
     parent = command.parent
-    refusal = refuse_path(command.tenant)
-    if refusal is None and parent is not None:
-        refusal = refuse_path(parent, "parent") or _refuse_loop(work, command.tenant, parent)
-    if refusal is not None:
-        return refusal
-    if weight is not None and not 1 <= weight <= WEIGHT_MILLIS_MAX:
-        message = f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight / 1000:g}"
-        return Refusal(message, field="weight")
-    highest_priority = UNDECLARED.max_priority  # The default setting allows every priority.
-    for name, most in (("max_priority", highest_priority), ("max_run_ms", RUN_MS_MAX)):
-        value = getattr(command, name)
-        if value is not None and not 0 <= value <= most:
-            return Refusal(f"{name} must be from 0 to {most}, got {value}", field=name)
     if parent is None:
-        return refuse_if_too_many_tenants(work.state, command.tenant)
-    return refuse_if_too_many_tenants(work.state, command.tenant, parent)
+        return refuse_path(path) or _refuse_out_of_range(command) or refuse_if_too_many_tenants(work.state, path)
+    return (
+        refuse_path(path)
+        or refuse_path(parent, field="parent")
+        or _refuse_loop(work, path, parent)
+        or _refuse_out_of_range(command)
+        or refuse_if_too_many_tenants(work.state, path, parent)  # A missing parent would be created too.
+    )
+
+
+def _refuse_out_of_range(command: SetTenant) -> Refusal | None:
+    """Return a refusal if one of the command's numbers is outside its allowed range, or else None."""
+    weight_millis = command.weight_millis  # in thousandths
+    if weight_millis is not None and not 1 <= weight_millis <= WEIGHT_MILLIS_MAX:
+        message = f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight_millis / 1000:g}"
+        return Refusal(message, field="weight")
+
+    highest_priority = UNDECLARED.max_priority  # The default setting allows every priority.
+    for name, maximum in (("max_priority", highest_priority), ("max_run_ms", RUN_MS_MAX)):
+        value = getattr(command, name)
+        if value is not None and not 0 <= value <= maximum:
+            return Refusal(f"{name} must be from 0 to {maximum}, got {value}", field=name)
+    return None
 
 
 def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
@@ -107,10 +123,11 @@ def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
 
 
 def _parent_path(work: StepContext, path: str) -> str | None:
-    node = work.state.tenancy.nodes.get(path)
-    if node is None or node.parent is None:
+    """Return the path of a tenant's current parent, or None for the root or an unknown tenant."""
+    tenant = work.state.tenancy.nodes.get(path)
+    if tenant is None or tenant.parent is None:
         return None
-    return node.parent.path
+    return tenant.parent.path
 
 
 def set_quota(work: StepContext, command: SetQuota) -> None:
@@ -123,13 +140,15 @@ def set_quota(work: StepContext, command: SetQuota) -> None:
     if refusal is not None:
         work.answer(refusal)
         return
-    node = state.tenancy.nodes.get(path)
-    before = node.row.quotas if node else {}
+
+    tenant = state.tenancy.nodes.get(path)
+    before = tenant.row.quotas if tenant else {}
     try:
         after = quotas_after(before, command)
     except Refusal as error:
         work.answer(error)
         return
+
     for resource in sorted({**before, **after}):
         if before.get(resource) != after.get(resource):
             work.emit(QuotaChanged(path, resource, after.get(resource), command.by))
@@ -137,7 +156,11 @@ def set_quota(work: StepContext, command: SetQuota) -> None:
 
 
 def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota]:
-    """Return the quotas that result from applying the command to `before`. Raise `Refusal` if they are invalid."""
+    """Return the quotas that result from applying the command to `before`. Raise `Refusal` if they are invalid.
+
+    `command.changes` maps each resource to the fields to set, or to None to remove its quota. For example,
+    {"gpus": {"nominal": 8}} keeps the borrowing and lending limits. With `command.replace`, nothing old is kept.
+    """
     after = {} if command.replace else dict(before)
     for resource, fields in command.changes.items():
         if resource not in RESOURCES and not MODEL_RESOURCE.fullmatch(resource):
@@ -146,8 +169,9 @@ def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota
             after.pop(resource, None)
         else:
             old = after.get(resource)
-            known: dict[str, Any] = {name: getattr(old, name) for name in FIELDS} if old else {}
-            after[resource] = _build_quota(resource, {**known, **fields})
+            old_fields: dict[str, Any] = {name: getattr(old, name) for name in FIELDS} if old else {}
+            after[resource] = _build_quota(resource, {**old_fields, **fields})
+
     if len(after) > QUOTAS_COUNT:
         raise Refusal(f"a tenant can have quotas for at most {QUOTAS_COUNT} resources", code="limit", field="quotas")
     return after
@@ -171,6 +195,7 @@ def _build_quota(resource: str, fields: dict[str, int | None]) -> Quota:
             raise Refusal(
                 f"{resource}.{name} must be from 0 to {AMOUNT_MAX}, got {value}", field=f"quotas.{resource}.{name}"
             )
+
     nominal, borrow_max, lend_max = (fields.get(name) for name in FIELDS)
     if nominal is None:
         raise Refusal(f"the {resource} quota needs a nominal amount", field=f"quotas.{resource}.nominal")
@@ -196,14 +221,15 @@ def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
 
 
 def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
-    """Return a refusal if the tenant is the root, is unknown, is in use or has configured descendants."""
+    """Return a refusal if the tenant is the root, is unknown, is in use or has declared descendants."""
     tenants = work.state.tenancy.nodes
     tenant = tenants.get(path)
     if path == "":
         return Refusal("the root tenant / cannot be removed", field="tenant")
     if tenant is None:
         return Refusal(f"tenant {path!r} not found", code="not_found", field="tenant")
-    if tenant.usage:
+
+    if tenant.usage:  # Usage includes the number of active workflows, even if they hold no resources.
         count = tenant.usage.get("workflows", 0)
         return Refusal(
             f"cannot remove tenant {path}: it has {count} active workflow{'' if count == 1 else 's'}",
@@ -211,7 +237,8 @@ def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
             field="tenant",
             hint=f"block new workflows with `ffd tenant set {path} --disable`, and try again when none are active",
         )
-    # `declared` means configured by an operator, and `chain()[1:]` lists a tenant's ancestors.
+
+    # `chain()[1:]` lists a tenant's ancestors.
     descendants = sorted(other.path for other in tenants.values() if other.declared and tenant in other.chain()[1:])
     if descendants:
         return Refusal(
@@ -224,13 +251,10 @@ def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
 
 
 def note_usage(work: StepContext) -> None:
-    """Periodically store the tenants' past resource usage, so that fair-share history survives a restart.
-
-    Do nothing if fair share ignores past usage, or if the last snapshot is recent enough.
-    """
-    usage = work.state.tenancy.decay_snapshot()
-    if usage:
-        work.emit(UsageNoted(work.state.now_ms, usage))
+    """Periodically store the tenants' average past usage, so that fair-share history survives a restart."""
+    average_usage = work.state.tenancy.decay_snapshot()  # None if fair share ignores the past, or no snapshot is due
+    if average_usage:
+        work.emit(UsageNoted(work.state.now_ms, average_usage))
 
 
 def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
@@ -246,17 +270,17 @@ def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
 
 def _respond_if_duplicate(work: StepContext, command: AnyTenantCommand) -> bool:
     """Return whether the command's idempotency key was used before. If so, also respond to the command."""
-    scope = key_scope(command)
-    if scope not in work.state.keys:
+    key = key_scope(command)
+    if key not in work.state.keys:
         return False
-    work.answer(refuse_reuse(work.state, command, scope) or TenantSet(command.tenant, duplicate=True))
+    work.answer(refuse_reuse(work.state, command, key) or TenantSet(command.tenant, duplicate=True))
     return True
 
 
 def _respond_with_success(work: StepContext, command: AnyTenantCommand) -> None:
     """Remember the command's idempotency key, if it has one, and respond with success."""
-    scope = key_scope(command)
-    if scope:
+    key = key_scope(command)
+    if key:
         no_workflow = 0  # A key normally records the ID of the workflow that its command concerned.
-        work.emit(KeyRemembered(scope, command.payload_digest, no_workflow, work.state.key_slot_for(scope)))
+        work.emit(KeyRemembered(key, command.payload_digest, no_workflow, work.state.key_slot_for(key)))
     work.answer(TenantSet(command.tenant))

@@ -16,6 +16,9 @@ unlimited pool.
 
 In function arguments, `ask` is the resource request of each replica. If a gang's roles need different resources
 (unequal roles), it is a `RoleRequest`, which describes all roles. GPU amounts are in thousandths of a GPU (millis).
+
+A GPU counts toward two quotas: `gpus`, and that of its model, such as `gpus/h100`. Functions that check quotas return
+a `QuotaBlock` (a "block") to refuse a request, and None to allow it.
 """
 
 from __future__ import annotations
@@ -33,6 +36,7 @@ from ffd.core.spec import Resources
 
 _MAX_OTHER_MODELS: Final = 16  # combinations of GPU models that a gang with unequal roles tries instead
 _MAX_MODEL_COMBINATIONS: Final = 256
+_NO_MODEL: Final = ""  # stands in for the GPU model if there is none to choose; no model's quota applies to it
 
 
 class QuotaBlock(msgspec.Struct, frozen=True):
@@ -71,13 +75,13 @@ class QuotaBlock(msgspec.Struct, frozen=True):
     def text(self) -> str:
         """Describe the blocking quota, e.g. `tenant research uses 60 of its quota of 64 gpus, and the task needs 8`."""
         used, bound, ask = (amount_text(self.resource, n) for n in (self.used, self.bound, self.ask))
-        kept = ""
+        reserved_note = ""
         if self.kept:
-            kept = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)"
+            reserved_note = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)"
         owner = f"tenant {self.tenant}" if self.tenant else "the root tenant"
         if self.is_permanent:
             return f"{owner} has a quota of {bound} {self.resource}, and the task needs {ask}"
-        return f"{owner} uses {used} of its quota of {bound} {self.resource}{kept}, and the task needs {ask}"
+        return f"{owner} uses {used} of its quota of {bound} {self.resource}{reserved_note}, and the task needs {ask}"
 
 
 def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
@@ -94,32 +98,36 @@ def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
 def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
     """Return the first quota, from the tenant up to the root, that has no room for the `requested` amount.
 
-    Withheld quota is idle quota that a tenant does not lend, and a tenant's `reserve` is the total that its children
-    withhold. The reserve counts as used only if the request comes through a child that would borrow.
+    A tenant *withholds* the idle quota that it does not lend, and its `reserve` is the total that its children
+    withhold. A borrower must leave the reserve free (rule 2). The request itself can shrink the reserve: if a child
+    withholds 16 GPUs and requests 10, its parent is checked with a reserve that is 10 lower.
     """
     if resource not in tenant.quota_resources:
-        return None
-    # Both values describe the child visited before: whether it would borrow, and how much its withheld quota would
-    # change if the request were admitted.
-    borrows = True
-    withheld_change = 0
+        return None  # No level has a quota for this resource.
+
+    # Each level tells its parent what admitting the request would mean.
+    borrows = True  # At the first level, the tenant's own work must leave its children's reserve free.
+    reserve_change = 0
     for node in tenant.chain():
         used = node.usage.get(resource, 0)
         quota = node.row.quotas.get(resource)
-        reserve = node.reserve.get(resource, 0) + withheld_change
-        if quota is None:
+        reserve = node.reserve.get(resource, 0) + reserve_change
+
+        if quota is None:  # This level borrows everything, and withholds only what its children do.
             borrows = True
-            withheld_change = reserve - node.withheld(resource)
-            continue
-        bound = quota.bound  # the nominal quota plus the borrowing limit, or None for no limit
-        withheld = reserve if borrows else 0
-        if bound is not None and used + requested + withheld > bound:
-            return QuotaBlock(
-                node.path, resource, used, quota.nominal, bound, requested, withheld, is_pool=node is not tenant
-            )
-        borrows = used + requested > quota.nominal
-        # A tenant withholds its own idle unlent quota or its children's total, whichever is larger.
-        withheld_change = max(reserve, quota.unlent - used - requested) - node.withheld(resource)
+            would_withhold = reserve
+        else:
+            limit = quota.bound  # the nominal quota plus the borrowing limit, or None for no limit
+            withheld = reserve if borrows else 0
+            if limit is not None and used + requested + withheld > limit:
+                return QuotaBlock(
+                    node.path, resource, used, quota.nominal, limit, requested, withheld, is_pool=node is not tenant
+                )
+            borrows = used + requested > quota.nominal
+            idle_unlent = quota.unlent - used - requested
+            would_withhold = max(reserve, idle_unlent)  # not the sum: the children's quota is part of this level's
+
+        reserve_change = would_withhold - node.withheld(resource)
     return None
 
 
@@ -135,27 +143,29 @@ def allowed_models(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas
         return None
     if type(ask) is RoleRequest:
         return _model_limits(tenancy, tenant, ask, replicas)
-    listed = tenancy.models_for(ask)
-    allowed = tuple(model for model in listed if model_block(tenant, ask, replicas, model) is None)
-    return None if allowed == listed else allowed
+    candidates = tenancy.models_for(ask)
+    allowed = tuple(model for model in candidates if model_block(tenant, ask, replicas, model) is None)
+    return None if allowed == candidates else allowed
 
 
 def _model_limits(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> ModelLimits | None:
     """Return how much of each GPU model a gang with roles may use, or None if no model's quota restricts it."""
-    groups = [group for group in groups_of(ask, replicas) if group.ask.gpu_count]
-    total = sum([group.ask.held_gpu_millis * len(group.ranks) for group in groups])
-    models = dict.fromkeys([model for group in groups for model in tenancy.models_for(group.ask)])
-    limits = {model: _quota_left(tenant, MODEL_PREFIX + model, total) for model in models}
-    if all(millis == total for millis in limits.values()):
-        return None
+    gpu_groups = [group for group in groups_of(ask, replicas) if group.ask.gpu_count]  # replicas with equal requests
+    gang_millis = sum([group.ask.held_gpu_millis * len(group.ranks) for group in gpu_groups])
+    distinct_models = dict.fromkeys([model for group in gpu_groups for model in tenancy.models_for(group.ask)])
+
+    limits = {model: _quota_left(tenant, MODEL_PREFIX + model, up_to=gang_millis) for model in distinct_models}
+    if all(millis == gang_millis for millis in limits.values()):
+        return None  # Each model has enough quota for the whole gang.
     return ModelLimits(limits)
 
 
-def _quota_left(tenant: Tenant, resource: str, most: int) -> int:
-    """Return the largest amount of a resource, up to `most`, that the tenant may allocate."""
-    if _check_resource(tenant, resource, most) is None:
-        return most
-    return bisect_left(range(1, most), True, key=lambda amount: _check_resource(tenant, resource, amount) is not None)
+def _quota_left(tenant: Tenant, resource: str, up_to: int) -> int:
+    """Return the largest amount of a resource that the tenant may allocate, but no more than `up_to`."""
+    if _check_resource(tenant, resource, up_to) is None:
+        return up_to
+    # Search for the first blocked amount. The range starts at 1, so that amount's index is the last allowed amount.
+    return bisect_left(range(1, up_to), True, key=lambda amount: _check_resource(tenant, resource, amount) is not None)
 
 
 def model_combinations(
@@ -168,42 +178,62 @@ def model_combinations(
 
     Return (combinations, None), or ([], a blocking quota) if every combination is forbidden.
     """
-    found: list[dict[str, int]] = [{}]
+    # Start with nothing chosen, and extend the combinations by one group at a time.
+    combinations: list[dict[str, int]] = [{}]
     for group in groups_of(ask, replicas):
         if not group.ask.gpu_count:
             continue
-        extended: dict[tuple[tuple[str, int], ...], dict[str, int]] = {}
-        first_block: QuotaBlock | None = None
-        for partial in found:
-            for model in tenancy.models_for(group.ask) or ("",):
-                millis = {**partial, model: partial.get(model, 0) + group.ask.held_gpu_millis * len(group.ranks)}
-                block = check(MODEL_PREFIX + model, millis[model]) if check is not None else None
-                first_block = first_block or block
-                if block is None:
-                    extended[tuple(sorted(millis.items()))] = millis
-        if not extended:
+        models = tenancy.models_for(group.ask) or (_NO_MODEL,)
+        group_millis = group.ask.held_gpu_millis * len(group.ranks)
+        combinations, first_block = _extend_combinations(combinations, models, group_millis, check)
+        if not combinations:
             return [], first_block
-        found = list(extended.values())[:_MAX_MODEL_COMBINATIONS]
-    return found, None
+    return combinations, None
+
+
+def _extend_combinations(
+    combinations: list[dict[str, int]],
+    models: tuple[str, ...],
+    millis: int,
+    check: Callable[[str, int], QuotaBlock | None] | None,
+) -> tuple[list[dict[str, int]], QuotaBlock | None]:
+    """Add `millis` of one of the GPU `models` to each combination, in every possible way.
+
+    Adding 1000 of h100 or l4 to {"h100": 8000} gives {"h100": 9000} and {"h100": 8000, "l4": 1000}.
+    Return the distinct results that `check` allows, and the first quota that blocked a result, if any.
+    """
+    allowed: dict[tuple[tuple[str, int], ...], dict[str, int]] = {}  # keyed by content, to drop duplicates
+    first_block: QuotaBlock | None = None
+    for combination in combinations:
+        for model in models:
+            extended = {**combination, model: combination.get(model, 0) + millis}
+            block = check(MODEL_PREFIX + model, extended[model]) if check is not None else None
+            if block is None:
+                allowed[tuple(sorted(extended.items()))] = extended
+            elif first_block is None:
+                first_block = block
+    return list(allowed.values())[:_MAX_MODEL_COMBINATIONS], first_block
 
 
 def _usage_with(ask: Resources, replicas: int, millis_by_model: dict[str, int]) -> Amounts:
     """Return a gang's total resources if it uses these amounts of each GPU model."""
-    by_model = {MODEL_PREFIX + model: millis for model, millis in millis_by_model.items() if model}
+    by_model = {MODEL_PREFIX + model: millis for model, millis in millis_by_model.items() if model != _NO_MODEL}
     return {**amounts(ask, replicas), **by_model}
 
 
 def possible_usages(tenancy: TenantTree, ask: Resources, replicas: int, models: tuple[str, ...]) -> list[Amounts]:
     """List the total resources that a pending gang would use with each choice among the GPU `models`.
 
-    Without `models`, there is one result, which names no model.
-
-    Unequal roles can use several models at once. If `models` is a `ModelLimits`, which gives the allowed amount of each
-    model, there is one result with those amounts. Otherwise there is one for each of the `model_combinations`.
+    For 8 GPUs and the models h100 and l4, one entry has 8000 of `gpus/h100` and the other has 8000 of `gpus/l4`.
+    Both also have the amounts that do not depend on the model, such as `gpus`.
     """
-    if type(ask) is not RoleRequest or not models:
-        return [amounts_on(ask, replicas, (model,)) for model in models or ("",)]
-    if isinstance(models, ModelLimits):
+    if not models:
+        return [amounts_on(ask, replicas, (_NO_MODEL,))]
+    if type(ask) is not RoleRequest:
+        return [amounts_on(ask, replicas, (model,)) for model in models]
+
+    # Unequal roles can use several models at once.
+    if isinstance(models, ModelLimits):  # The caller has limited each model's amount. Assume that all of it is used.
         return [_usage_with(ask, replicas, models.millis)]
     combinations, _ = model_combinations(tenancy, ask, replicas)
     return [_usage_with(ask, replicas, millis) for millis in combinations]
@@ -222,9 +252,12 @@ def check_gang(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: in
     block = check_quota(tenant, amounts(ask, replicas))
     if block is not None:
         return block
-    if type(ask) is RoleRequest and tenant.has_quota:
+
+    if type(ask) is RoleRequest and tenant.has_quota:  # Unequal roles need one allowed combination of models.
         _, block = model_combinations(tenancy, ask, replicas, lambda name, n: _check_resource(tenant, name, n))
         return block
+
+    # Equal replicas need one allowed model. If there is none, report the quota of the preferred model.
     is_every_model_blocked = allowed_models(tenancy, tenant, ask, replicas) == ()
     if not is_every_model_blocked:
         return None
@@ -241,7 +274,9 @@ def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, r
         block = exceeded_limit(tenant, resource, requested[resource])
         if block is not None:
             return block
-    if type(ask) is RoleRequest:
+
+    # The totals fit, which leaves the quotas of the GPU models.
+    if type(ask) is RoleRequest:  # Unequal roles need one allowed combination of models.
         _, block = model_combinations(tenancy, ask, replicas, lambda name, n: exceeded_limit(tenant, name, n))
         return block
     if not ask.gpu_count:
@@ -283,17 +318,21 @@ def other_models(
 ) -> list[tuple[str, ...]]:
     """List the GPU models to try next for a gang that could not get quota for the model `blocked`.
 
-    `allowed` is the result of `allowed_models`. Each entry of the list is a `models` argument for one placement search.
-    A gang with unequal roles may still use some of `blocked`, and the entries that use the least come first.
+    `allowed` is the result of `allowed_models`, where None allows all models. Each entry of the list is for one
+    placement search. If h100 is blocked, the list could be [("a100",), ("l4",)].
     """
     if type(ask) is not RoleRequest:
-        return [(model,) for model in allowed or tenancy.models_for(ask) if model != blocked]
-    limits = allowed.millis if isinstance(allowed, ModelLimits) else None
-    replicas = sum([count for _, count in ask.parts])
-    combinations = model_combinations(tenancy, ask, replicas)[0]  # each maps GPU models to amounts
-    choices: list[tuple[str, ...]] = [
-        ModelLimits(millis)
-        for millis in sorted(combinations, key=lambda millis: millis.get(blocked, 0))
-        if limits is None or all(amount <= limits.get(model, 0) for model, amount in millis.items())
-    ]
+        candidates = allowed or tenancy.models_for(ask)
+        return [(model,) for model in candidates if model != blocked]
+
+    # Unequal roles can mix models, so a smaller amount of the blocked model may still fit. Try the smallest first.
+    replicas = sum([replica_count for _request, replica_count in ask.parts])
+    combinations, _ = model_combinations(tenancy, ask, replicas)  # each maps GPU models to amounts
+    combinations.sort(key=lambda combination: combination.get(blocked, 0))
+
+    quota_left = allowed.millis if isinstance(allowed, ModelLimits) else None
+    choices: list[tuple[str, ...]] = []
+    for millis_by_model in combinations:
+        if quota_left is None or all(millis <= quota_left.get(model, 0) for model, millis in millis_by_model.items()):
+            choices.append(ModelLimits(millis_by_model))
     return choices[:_MAX_OTHER_MODELS]

@@ -2,6 +2,10 @@
 
 After each step, `take_rows` encodes the rows that changed. After a restart, or when a finished workflow is needed
 again, `load` decodes the rows and rebuilds all indexes from them. The row types are defined in `core.model`.
+
+A `LiveWorkflow` (`live`) or `LiveTask` is the in-memory form: the stored `row`, plus counters that must be rebuilt.
+An item's `live` is its active attempt, if any, and its `number` is its latest attempt number. *Meta* rows hold
+daemon-wide state, such as nodes and tenants. A *slot* is one of the places that `max_parallel` allows.
 """
 
 from __future__ import annotations
@@ -92,10 +96,10 @@ class PersistentState(IndexedState):
         for name, task in live.tasks.items():
             if task.row != Task():
                 rows.tasks[(workflow, name)] = _encode(task.row)
-            untouched = task.untouched()
-            for number, item in enumerate(task.items):
-                if item != untouched:
-                    rows.items[(workflow, name, number)] = _encode(item)
+            initial_item = task.untouched()
+            for index, item in enumerate(task.items):
+                if item != initial_item:
+                    rows.items[(workflow, name, index)] = _encode(item)
         rows.specs[live.row.spec] = _encode(self.dags[live.row.spec].spec)
         return rows
 
@@ -107,28 +111,39 @@ class PersistentState(IndexedState):
         state = cls(limits, policy)
         for name, blob in rows.meta.items():
             state._load_meta(name, blob)
-        # Older formats keep all nodes in the row `nodes`. Newer ones have a row for each node.
-        if not state.nodes:
-            inventory = [name for name in sorted(rows.meta) if name.startswith("inventory/") and rows.meta[name]]
-            state.nodes = tuple(_decode_node(rows.meta[name]) for name in inventory)
+        state._load_nodes(rows.meta)
         state._load_idempotency_keys(rows.meta)
         state._load_duration_estimates(rows.meta)
-        results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
-        state.result_cache.load({name.removeprefix("result/"): blob for name, blob in results.items()})
-        # Load the workflows, and then account for the resources that their active attempts hold.
+        state._load_cached_results(rows.meta)
+
+        # Load the workflows. Then count what their active attempts hold, first on the nodes and then for the tenants.
         state.adopt(rows)
         state._restore_allocations()
         state._set_nodes(state.nodes)
         state._charge_active_attempts()
+
         state._load_tenants(rows.meta)
         state.ready_queue.rebuild()
         return state
+
+    def _load_nodes(self, meta: dict[str, bytes]) -> None:
+        """Load the cluster's nodes, each from its own row. The row of a removed node is empty."""
+        if self.nodes:
+            return  # Storage format 1 has all nodes in one row, which `_load_meta` has read.
+        row_names = [name for name in sorted(meta) if name.startswith("inventory/") and meta[name]]
+        self.nodes = tuple(_decode_node(meta[name]) for name in row_names)
+
+    def _load_cached_results(self, meta: dict[str, bytes]) -> None:
+        """Load the result cache, skipping the empty rows that removed results leave behind."""
+        results = {name: blob for name, blob in meta.items() if blob and name.startswith("result/")}
+        self.result_cache.load({name.removeprefix("result/"): blob for name, blob in results.items()})
 
     def _load_idempotency_keys(self, meta: dict[str, bytes]) -> None:
         """Load the idempotency keys in their original order, because the oldest are evicted first."""
         keys = [(_decode_key(blob), name) for name, blob in meta.items() if name.startswith("key/")]
         for (sequence, scope, payload_digest, workflow), name in sorted(keys):
-            self._add_idempotency_key(sequence, scope, payload_digest, workflow, int(name.removeprefix("key/")))
+            row_number = int(name.removeprefix("key/"))
+            self._add_idempotency_key(sequence, scope, payload_digest, workflow, row_number)
 
     def _load_duration_estimates(self, meta: dict[str, bytes]) -> None:
         """Load the task durations that were learned from earlier runs."""
@@ -142,31 +157,32 @@ class PersistentState(IndexedState):
         """Count the loaded active attempts in their tenants' usage and in the statistics of typical requests."""
         for attempt_id, attempt, live in self.active_attempts():
             request = self.resources_of(attempt_id, live)
-            self.capacity.mix.observe(request, len(attempt.places))
-            self.tenancy.charge(live.tenant, amounts_on(request, len(attempt.places), attempt.models))
+            replicas = len(attempt.places)
+            self.capacity.mix.observe(request, replicas)
+            self.tenancy.charge(live.tenant, amounts_on(request, replicas, attempt.models))
 
     def _load_tenants(self, meta: dict[str, bytes]) -> None:
         """Load the tenants' configuration, and the past usage that counts toward their fair share."""
-        tenants = [name for name in sorted(meta) if name.startswith("tenant/")]
-        declared = {name.removeprefix("tenant/"): _decode_tenant(meta[name]) for name in tenants}
-        self.tenancy.declare({path: row for path, row in declared.items() if row is not None})
+        row_names = [name for name in sorted(meta) if name.startswith("tenant/")]
+        settings = {name.removeprefix("tenant/"): _decode_tenant(meta[name]) for name in row_names}  # None if removed
+        self.tenancy.declare({path: row for path, row in settings.items() if row is not None})
         if "past" in meta:
             self.tenancy.load_decay_snapshot(*_decode_past_usage(meta["past"]))
 
     def _load_meta(self, name: str, blob: bytes) -> None:
         """Load one row of daemon-wide state, named `KIND` or `KIND/KEY`. Ignore the kinds that `load` reads later."""
-        kind, _, rest = name.partition("/")
+        kind, _, key = name.partition("/")
         if kind == "next_workflow":
             self.next_workflow = msgspec.msgpack.decode(blob, type=int)
-        elif kind == "first_number":
+        elif kind == "first_number":  # the lowest run number that a new workflow may get
             self.first_number = msgspec.msgpack.decode(blob, type=int)
-        elif kind == "restore":
+        elif kind == "restore":  # the latest restore from a backup
             self.set_restore(*msgspec.msgpack.decode(blob, type=tuple[int, int, tuple[AttemptId, ...] | None]))
         elif kind == "store":
             self.store_identity = msgspec.msgpack.decode(blob, type=tuple[str, int])
-        elif kind == "number":
-            self.numbers[rest] = msgspec.msgpack.decode(blob, type=int)
-        elif kind == "unload_count":
+        elif kind == "number":  # the last run number of the "project/name" in `key`
+            self.numbers[key] = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "unload_count":  # how often rarely used run numbers were moved out of memory
             self.unload_count = msgspec.msgpack.decode(blob, type=int)
         elif kind == "nodes":
             decoded = _decode_nodes(blob)
@@ -176,27 +192,29 @@ class PersistentState(IndexedState):
             else:
                 self.nodes = decoded
                 self.has_node_rows = False
-        elif kind == "node":
-            self.health.set(rest, _decode_mark(blob))
-            self._sync_node_health(rest)
+        elif kind == "node":  # the health of the node `key`
+            self.health.set(key, _decode_mark(blob))
+            self._sync_node_health(key)
         elif kind == "usage":
-            self.usage.load(rest, blob)
+            self.usage.load(key, blob)
         elif kind == "failures":
-            self.failures.load(rest, blob)
+            self.failures.load(key, blob)
 
     def set_restore(self, restored_below: int, attempt_floor: int, survivors: tuple[AttemptId, ...] | None) -> None:
         """Record the latest restore from a backup, so that the numbers of lost attempts are not used again.
 
         Workflows with IDs below `restored_below` number their new attempts above `attempt_floor`. `survivors` lists the
-        attempts whose items keep their checkpoint directories. None means that all items keep them.
+        attempts whose items keep their checkpoint directories. None means that all items keep them, which is the case
+        for every restore after storage format 7.
         """
         self.restored_below = restored_below
         self.attempt_floor = attempt_floor
         self.restore_keeps_checkpoints = survivors is None
-        items: dict[tuple[int, str], list[int]] = {}
+
+        items_by_task: dict[tuple[int, str], list[int]] = {}
         for attempt in survivors or ():
-            items.setdefault((attempt.workflow, attempt.task), []).append(attempt.item)
-        self.survivors = {task: tuple(numbers) for task, numbers in items.items()}
+            items_by_task.setdefault((attempt.workflow, attempt.task), []).append(attempt.item)
+        self.survivors = {task: tuple(indices) for task, indices in items_by_task.items()}
 
     def adopt(self, rows: Rows) -> None:
         """Load stored workflows into memory, during recovery or to retry a finished workflow."""
@@ -215,46 +233,54 @@ class PersistentState(IndexedState):
                 self.dags[digest] = Dag(decode_spec(blob))
         for workflow in sorted(rows.workflows):
             self._add_workflow(_decode_workflow(rows.workflows[workflow]))
+
         for (workflow, name), blob in rows.tasks.items():
-            if name not in self.workflows[workflow].tasks:
+            live = self.workflows[workflow]
+            if name not in live.tasks:
                 continue  # an updated workflow file removed this task
-            task = self.workflows[workflow].tasks[name]
+            task = live.tasks[name]
             task.row = _decode_task(blob)
             task.make_items(task.row.item_count)
-            # `_add_workflow` has already counted one item for each task.
-            self._count_live_items(self.workflows[workflow].row, max(1, len(task.items)) - 1)
+            # The daemon limits the items in memory. `_add_workflow` has already counted one for each task.
+            uncounted_items = max(0, len(task.items) - 1)
+            self._count_live_items(live.row, uncounted_items)
 
     def adopt_items(self, rows: dict[tuple[int, str, int], bytes]) -> None:
         """Load item rows, keyed by (workflow ID, task name, item index), into the tasks from `adopt_tasks`.
 
         Ignore the rows that a manual retry left behind when it removed or reset their task.
         """
-        for (workflow, name, number), blob in rows.items():
+        for (workflow, name, index), blob in rows.items():
             if name not in self.workflows[workflow].tasks:
                 continue
             task = self.workflows[workflow].tasks[name]
             item = _decode_item(blob)
-            # The row predates the task's reset if its attempt number or its round (manual retry number) is too low.
-            is_obsolete = item.number < task.row.attempts_before or item.round < task.row.since_round
-            if number < len(task.items) and not is_obsolete:
-                task.set_item(number, item)
+
+            # A reset records the task's highest attempt number and the new round. Later rows have at least these.
+            predates_reset = item.number < task.row.attempts_before or item.round < task.row.since_round
+            still_exists = index < len(task.items)  # A fan-out can have fewer items after a reset.
+            if still_exists and not predates_reset:
+                task.set_item(index, item)
 
     def take_over(self, workflow: int, loaded: PersistentState) -> LiveWorkflow:
         """Move a finished workflow into this state so that it can be retried.
 
         `loaded` is the temporary state into which the workflow was read from the store (see `core._state.reload`).
         """
-        other = loaded.workflows.pop(workflow)
-        row = other.row
-        tasks = other.tasks
-        dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
-        # A workflow with an updated file or with computed lists has a DAG of its own.
-        if row.mended or other.dag.computed.templates:
-            dag = other.dag
-        if dag is not other.dag:  # share the DAG that is already in memory
+        finished = loaded.workflows.pop(workflow)
+        row = finished.row
+        tasks = finished.tasks
+
+        # Workflows with the same definition share one DAG, unless their graph has changed since submission.
+        shared_dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
+        has_updated_file = bool(row.mended)
+        grows_at_run_time = bool(finished.dag.computed.templates)
+        dag = finished.dag if has_updated_file or grows_at_run_time else shared_dag
+        if dag is not finished.dag:  # The tasks still point into the temporary state's copy.
             for name, task in tasks.items():
                 task.vertex = dag.vertices[name]
-        # `_add_workflow` counts one item for each task, so add only the rest.
+
+        # The daemon limits the items in memory. `_add_workflow` counts one for each task, so add only the rest.
         self._count_live_items(row, loaded.item_count - len(tasks))
         live = self._add_workflow(row, tasks, dag)
         self._recount_dependencies(live)
@@ -264,19 +290,26 @@ class PersistentState(IndexedState):
         """Remove a finished workflow from memory."""
         self._clear_lookup_cache()
         live = self.workflows.pop(workflow)
-        series = self.series[live.series]
-        del series[workflow]
-        if not series:
+        runs_with_same_name = self.series[live.series]
+        del runs_with_same_name[workflow]
+        if not runs_with_same_name:
             del self.series[live.series]
         self.deferred_work.pop(workflow, None)
+
+        # Stop counting it toward the daemon's limits, where each task counts as at least one item.
         self.team_workflows.add(team_of(live.row.project), -1)
-        self._count_live_items(live.row, -sum([len(task.items) or 1 for task in live.tasks.values()]))
+        item_count = sum([len(task.items) or 1 for task in live.tasks.values()])
+        self._count_live_items(live.row, -item_count)
+
+        # Freeing many objects at once would stall the daemon, so `deferred_frees` does it in batches.
         for task in live.tasks.values():
-            # Freeing many objects at once would stall the daemon, so `deferred_frees` does it in batches.
             if len(task.items) > 1:
                 self.deferred_frees.add(task.items)
         self.deferred_frees.add(tuple(live.tasks.values()))
-        digest = live.row.spec
+        self._release_shared_dag(digest=live.row.spec)
+
+    def _release_shared_dag(self, digest: str) -> None:
+        """Note that one workflow fewer uses the definition with this digest. Free its DAG after the last one."""
         self.dag_users[digest] -= 1
         if not self.dag_users[digest]:
             dag = self.dags.pop(digest)
@@ -289,24 +322,36 @@ class PersistentState(IndexedState):
         self._recount_dependencies(live)
         for name, task in live.tasks.items():
             self.count_items(live, name, task)
-        ready: dict[str, list[int]] = {}
+        self._enqueue_ready_items(live)
+
+    def _enqueue_ready_items(self, live: LiveWorkflow) -> None:
+        """Put a loaded workflow's ready items back into the scheduler's queue, which is not stored."""
+        to_enqueue: dict[str, list[int]] = {}
         for name, task in live.tasks.items():
-            ready[name] = [number for number, item in enumerate(task.items) if item.state == "ready"]
-        if live.dag.has_bounds:  # Under `max_parallel`, work that already had its turn goes first.
+            to_enqueue[name] = [index for index, item in enumerate(task.items) if item.state == "ready"]
+
+        uses_max_parallel = live.dag.has_bounds
+        if uses_max_parallel:
+            # Sub-workflow copies and items that had a slot get it back, before the remaining items can take it.
             live.restore_copy_slots()
-            ready = {name: self._restore_slots(live, name, numbers) for name, numbers in ready.items()}
-        for name, numbers in ready.items():
-            if numbers:
-                self._queue(live, name, numbers)
+            to_enqueue = {name: self._enqueue_slot_holders(live, name, indices) for name, indices in to_enqueue.items()}
+
+        for name, indices in to_enqueue.items():
+            if indices:
+                self._queue(live, name, indices)
 
     def _recount_dependencies(self, live: LiveWorkflow) -> None:
         """Recompute a workflow's counts of unfinished tasks and unmet dependencies. Reset its `max_parallel` usage."""
         live.clear_slots()
-        live.fingerprints = None
+        live.fingerprints = None  # These inputs of the cache keys are recomputed on demand.
         self._count_dependencies(live)
 
     def _count_dependencies(self, live: LiveWorkflow) -> None:
-        """Count the workflow's unfinished tasks, and each task's unfinished and unmet dependencies."""
+        """Count the workflow's unfinished tasks, and each task's unfinished and unmet dependencies.
+
+        A dependency is met once it has ended with an outcome that the task accepts. Start as if nothing had run, and
+        then subtract the tasks that have ended.
+        """
         live.main_left = len(live.dag.main_names)
         live.finally_left = len(live.dag.finally_names)
         for task in live.tasks.values():
@@ -320,86 +365,106 @@ class PersistentState(IndexedState):
         task.left = len(task.items)
         task.failed = 0
         task.cancelled = 0
-        for number, item in enumerate(task.items):
+        for index, item in enumerate(task.items):
             if item.state in TERMINAL:
-                if not task.awaits_retry(item):
+                if not task.awaits_retry(item):  # An item that `ffd retry` is about to rerun counts as unfinished.
                     self._count_ended_item(task, item.state)
             elif item.live is not None:
-                live.take_slot(name, number)
+                live.take_slot(name, index)
 
-    def _restore_slots(self, live: LiveWorkflow, name: str, numbers: list[int]) -> list[int]:
-        """Requeue the task instances (items) that `max_parallel` had already let into the queue before a restart.
+    def _enqueue_slot_holders(self, live: LiveWorkflow, name: str, ready_indices: list[int]) -> list[int]:
+        """Enqueue the ready items of task `name` whose rows show that they had a `max_parallel` slot.
 
-        Return the indices of the other items in `numbers`, which must still wait for their turn.
+        Their queue timers are already running, so they should not wait for a slot again. Return the other indices.
         """
         remaining = []
-        for number in numbers:
-            had_slot = live.tasks[name].items[number].queued_at_ms >= 0
+        for index in ready_indices:
+            had_slot = live.tasks[name].items[index].queued_at_ms >= 0
             if had_slot and live.has_free_slot(name):
-                live.take_slot(name, number)
-                self._push(live, [(name, [number])])
+                live.take_slot(name, index)
+                self._push(live, items_by_task=[(name, [index])])
             else:
-                remaining.append(number)
+                remaining.append(index)
         return remaining
 
     def _restore_deferred_work(self, live: LiveWorkflow) -> None:
         """Rebuild a loaded workflow's list of postponed work, because that list is not stored.
 
-        Large workflows are processed in batches, so a restart can interrupt these operations:
-
-        * Requeueing task instances after a manual retry.
-        * Starting or skipping tasks whose dependencies have ended.
-        * Cancelling the remaining tasks of an aborted workflow.
+        Large workflows are processed in batches, so a restart can interrupt the three operations below. Each one starts
+        over and skips what is already done.
         """
-        tasks = live.tasks
-        # Find the tasks that need not wait: all dependencies are met, or one ended with an unwanted outcome.
-        resolved: dict[str, None] = {}
-        for name, task in tasks.items():
-            if task.row.state == "open" and task.row.again_round == live.row.round:
-                # A manual retry reruns this task's unsuccessful items. Check them again from item 0.
-                self.deferred_work_for(live).retries.append((name, 0))
-            if task.row.state in TERMINAL:
-                resolved.update((child, None) for child, ends in task.vertex.children if task.outcome not in ends)
-            elif not task.unmet:
-                resolved[name] = None
-        waiting = [name for name in resolved if tasks[name].row.state == "waiting" and not live.is_aborted(name)]
-        # `finally` tasks wait until all main tasks have ended, which sets `finalizing`.
-        to_evaluate = [name for name in waiting if live.row.finalizing or not live.is_finally(name)]
+        # Requeueing the unsuccessful items of a task after a manual retry.
+        for name, task in live.tasks.items():
+            is_retried_this_round = task.row.again_round == live.row.round
+            if task.row.state == "open" and is_retried_this_round:
+                self.deferred_work_for(live).retries.append((name, 0))  # from item 0
+
+        # Starting or skipping the tasks whose dependencies have ended.
+        to_evaluate = _tasks_to_start_or_skip(live)
         if to_evaluate:
             self.deferred_work_for(live).evaluations.extend(to_evaluate)
-        if any(live.is_aborted(name) and task.row.state not in TERMINAL for name, task in tasks.items()):
-            # Resume cancelling at the first item of the first task.
-            self.deferred_work_for(live).finalize_from = (0, 0)
+
+        # Cancelling the remaining tasks of an aborted workflow.
+        if any(live.is_aborted(name) and task.row.state not in TERMINAL for name, task in live.tasks.items()):
+            self.deferred_work_for(live).finalize_from = (0, 0)  # from task 0, item 0
 
     def _restore_allocations(self) -> None:
-        """Rebuild the indexes of the attempts that hold resources and of the recovering gangs, after a restart."""
+        """Rebuild two indexes after a restart: the attempts that hold resources, and the items with a recovery hold."""
         for workflow, live in self.workflows.items():
             for name, task in live.tasks.items():
-                for number, item in enumerate(task.items):
+                for index, item in enumerate(task.items):
                     if item.live is not None:
-                        attempt = AttemptId(workflow, name, number, item.number)
+                        attempt = AttemptId(workflow, name, index, item.number)
                         self.allocations.add(attempt, live)
                         if item.state == "stopping":
-                            self.allocations.stop(attempt)
+                            self.allocations.stop(attempt)  # Mark its resources as soon to be free.
                     elif item.recovery is not None:
-                        self.recovering[workflow, task.vertex.order, number] = None
+                        self.recovering[workflow, task.vertex.order, index] = None  # The dict is an ordered set.
+
+
+def _tasks_to_start_or_skip(live: LiveWorkflow) -> list[str]:
+    """Return the waiting tasks that have nothing left to wait for.
+
+    Either all of a task's dependencies are met, or one has ended with an outcome that the task does not accept.
+    """
+    decided: dict[str, None] = {}  # an ordered set
+    for name, task in live.tasks.items():
+        if task.row.state in TERMINAL:
+            for downstream, accepted_outcomes in task.vertex.children:
+                if task.outcome not in accepted_outcomes:
+                    decided[downstream] = None
+        elif not task.unmet:
+            decided[name] = None
+
+    waiting = [name for name in decided if live.tasks[name].row.state == "waiting" and not live.is_aborted(name)]
+    main_tasks_have_ended = live.row.finalizing  # `finally` tasks wait for this too.
+    return [name for name in waiting if main_tasks_have_ended or not live.is_finally(name)]
 
 
 def own_period_ms(live: LiveWorkflow, state: str) -> int:
-    """Return the workflow's `ttl` if it ends in `state`, or 0 if the daemon's retention period applies."""
+    """Return how long to keep the workflow if it ends in `state`, or 0 if the daemon's retention period applies.
+
+    A `ttl` from `ffd set`, which is in the row, overrides that of the workflow file.
+    """
     if state == "succeeded":
         return live.row.ttl_ms or live.dag.spec.ttl_success_ms
     return live.row.ttl_ms or live.dag.spec.ttl_failure_ms
 
 
 def listing(live: LiveWorkflow) -> Listing:
-    """Return the workflow fields that the store can search by, such as the project, name and state."""
+    """Return the workflow fields that the store can search by, such as the project, name and state.
+
+    `keep_ms` tells the retention job how long to keep the workflow after its end. 0 means the daemon's default.
+    """
     row = live.row
     ended = row.state in TERMINAL
-    keep_ms = own_period_ms(live, row.state)  # how long to keep it after its end; 0 means the daemon's default
-    # After `ffd rm`, it expires 1 ms after the removal event. Deletion then waits until that event is exported too.
     if row.removed_at_ms:
-        keep_ms = max(0, row.removed_at_ms - row.ended_at_ms) + 1
+        # `ffd rm` makes it expire just after the removal, so that deletion waits for the removal event to be exported.
+        end_to_removal_ms = max(0, row.removed_at_ms - row.ended_at_ms)
+        keep_ms = end_to_removal_ms + 1
+    else:
+        keep_ms = own_period_ms(live, row.state)
+
     return Listing(
         workflow=row.id,
         project=row.project,
