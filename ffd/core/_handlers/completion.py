@@ -647,7 +647,7 @@ def _workflow_result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
     if row.verdict:  # An abort has already decided the outcome.
         return row.verdict, row.cause
     cause = row.cause  # the first failure of a task without `allow_failure`
-    if cause is None and row.round:  # Rounds count from 1.
+    if cause is None:
         cause = skipped_rejection(live)
     if cause is None:
         return "succeeded", None
