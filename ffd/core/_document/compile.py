@@ -2,6 +2,10 @@
 
 Compilation is deterministic and does no I/O. Its cost is linear in the size of the file and bounded by
 `DocumentLimits`. `_Compiler.compile` and `_Compiler.build` show the order of the passes.
+
+The passes add errors and warnings to `faults` and continue, so that the user sees many at once. `len(faults)` counts
+only the errors. A `Path` locates a value in the file, as in `("tasks", "train", "env")`. The `Raw` types hold the
+fields as written, with `UNSET` for an omitted field. The *main file* is the submitted one, not a sub-workflow's.
 """
 
 from __future__ import annotations
@@ -51,6 +55,7 @@ from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
 
 PROJECT_LEVELS = 8
 _DEFAULT_PRIORITY = 500
+_TASK_SECTIONS = ("tasks", "finally", "on_exit")
 
 
 def compile_document(
@@ -81,7 +86,7 @@ def compile_document(
     try:
         return compiler.run(default_name)
     except LimitExceeded as error:
-        faults = Diagnostics(compiler.locate, 1)  # Drop the earlier errors, and report only this one.
+        faults = Diagnostics(compiler.locate, limit_count=1)  # Drop the earlier errors, and report only this one.
         faults.add(error.path, error.message, hint=error.hint, code="limit", key=True)
         return Compiled(None, faults.sorted())
 
@@ -100,11 +105,10 @@ def compile_raw(
     """
     limits = limits or DocumentLimits()
     locate = locate or Nowhere()
-    compiler = _Compiler(None, Diagnostics(locate, 1, is_strict=True), limits, locate)
+    compiler = _Compiler(None, Diagnostics(locate, limit_count=1, is_strict=True), limits, locate)
     try:
         if raw.storage is not UNSET:  # Every task gets a copy of `storage`, which counts toward the size limit.
-            tasks_count = sum(len(group) for group in (raw.tasks, raw.finally_, raw.on_exit) if group is not UNSET)
-            compiler.budget.add("expanded_bytes", len(msgspec.json.encode(raw.storage)) * tasks_count)
+            compiler.budget.add("expanded_bytes", len(msgspec.json.encode(raw.storage)) * _count_tasks(raw))
         return compiler.build(raw, default_name)
     except (TooManyErrors, LimitExceeded):
         return None
@@ -115,19 +119,18 @@ def check_task_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -
 
     Call this first to avoid computing source positions for an oversized file.
     """
-    faults = Diagnostics(locate, 1)  # holds at most one error
+    faults = Diagnostics(locate, limit_count=1)
     compiler = _Compiler(None, faults, limits, locate)
-    groups = (raw.tasks, raw.finally_, raw.on_exit)
-    compiler.too_many_tasks(sum(len(group) for group in groups if group is not UNSET))
+    compiler.report_if_too_many_tasks(_count_tasks(raw))
     return faults.sorted()
 
 
-class _Compiler:
-    """The compiler of one workflow file. Each sub-workflow file gets its own instance.
+def _count_tasks(raw: RawDocument) -> int:
+    return sum(len(section) for section in (raw.tasks, raw.finally_, raw.on_exit) if section is not UNSET)
 
-    `faults` collects errors and warnings. `place.trail` is empty only for the main file. `budget` limits the total size
-    of all files. `by_params` records whether the result can depend on `given`, the submitted parameter values.
-    """
+
+class _Compiler:
+    """The compiler of one workflow file. Each sub-workflow file gets its own instance."""
 
     def __init__(
         self,
@@ -145,6 +148,7 @@ class _Compiler:
         self.locate = locate  # finds source positions
         self.given = given or Given()  # the submitted parameter values
         self.place = place or Place(Library())  # the file's path, and the files that it can include
+        self.is_main_file = not self.place.trail  # `trail` lists the files that include this one
         self.budget = budget or Budget(limits)  # limits the total size of all files
         self.by_params = False  # whether the result can depend on `given`
         self.main_code: MainCode | None = None  # the main file's `code` field
@@ -175,16 +179,19 @@ class _Compiler:
             hint = "a workflow needs at least one task, e.g. tasks: {hello: {run: echo hello}}"
             self.faults.add((), f"expected a map with `tasks`, got {quote(self.mapping)}", hint=hint)
             return None
-        groups = [self.mapping.get(group) for group in ("tasks", "finally", "on_exit")]
-        if self.too_many_tasks(sum(len(group) for group in groups if isinstance(group, dict))):
+
+        sections = [self.mapping.get(name) for name in _TASK_SECTIONS]
+        if self.report_if_too_many_tasks(sum(len(section) for section in sections if isinstance(section, dict))):
             return None
-        is_main_file = not self.place.trail
-        if is_main_file:  # Check the size limits once, for this file and all that it includes.
+        if self.is_main_file:  # Check the size limits once, for this file and all that it includes.
             self.budget.add("expanded_bytes", self.budget.document_size(self.mapping))
             count_subworkflows(self.mapping, self.given, self.place, self.budget)
+
+        # Fill in the fields that are fixed at submission, such as `gpus: ${{ params.count }}`.
         evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits, self.budget)
         self.mapping = evaluator.evaluate_document()
         self.by_params = evaluator.has_expressions  # The result can then depend on the submitted parameters.
+
         raw = read_document(self._apply_defaults(), self.faults)
         if raw is None:
             return None
@@ -196,61 +203,98 @@ class _Compiler:
         Errors go to `self.faults`, and the result is valid only if there are none. Return None if an error prevents the
         remaining passes. `default_name` is the workflow's name if the file has no `name`.
         """
-        is_main_file = not self.place.trail
-        finals = self._finals(raw)  # the tasks under `finally`
-        if self.too_many_tasks(len(raw.tasks) + len(finals)):
+        raw_finals = self._finally_section(raw)
+        final_path = self._final_path(raw)
+        if self.report_if_too_many_tasks(len(raw.tasks) + len(raw_finals)):
             return None
-        known = self._task_names(raw, finals)
-        storage = None if raw.storage is UNSET else read_volume(raw.storage, ("storage",), self.faults)
-        reader = TaskReader(self.faults, self.limits, known, storage)
-        reader.has_code = raw.code is not UNSET
+
+        # Compile each task on its own. The reader collects the dependencies and expressions of all of them.
+        reader = self._task_reader(raw, raw_finals)
         tasks = self._read_tasks(raw.tasks, ("tasks",), reader)
-        final_tasks = self._read_tasks(finals, self._final_path(raw), reader)
-        reader.texts._check_count()  # the limit on expressions
-        # Warn about failures that another task handles, but that would still fail the workflow.
+        final_tasks = self._read_tasks(raw_finals, final_path, reader)
+
+        # Check the tasks as a whole.
+        reader.texts._check_expression_count()
         reader.check_failures(raw.tasks, ("tasks",))
-        reader.check_failures(finals, self._final_path(raw))
+        reader.check_failures(raw_finals, final_path)
         if reader.edges_count > self.limits.edges_count:
             message = f"the workflow has more than {self.limits.edges_count} dependencies (limit edges_count)"
             self.faults.add((), message, code="limit")
             return None
-        self._check_graph(tasks, final_tasks, self._final_path(raw))
+        self._check_graph(tasks, final_tasks, final_path)
         self._read_code(raw)
         check_caches(tasks, ("tasks",), self.faults, has_code=self.main_code is not None)
+
+        return self._build_from_tasks(raw, default_name, tasks, final_tasks, reader.texts)
+
+    def _build_from_tasks(
+        self,
+        raw: RawDocument,
+        default_name: str,
+        tasks: tuple[Task, ...],
+        final_tasks: tuple[Task, ...],
+        texts: TextReader,
+    ) -> Spec | None:
+        """Combine the compiled tasks with the file's other fields and its sub-workflows, and type-check the result.
+
+        `texts.sites` lists the tasks' expressions with their positions. Return None if a sub-workflow has errors.
+        """
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
-        results = ResultReader({} if raw.outputs is UNSET else raw.outputs, self.faults, self.limits)
-        # A site is an expression together with its place in the file.
-        sites = [*reader.texts.sites, *results.sites]
+        workflow_outputs = ResultReader({} if raw.outputs is UNSET else raw.outputs, self.faults, self.limits)
+        expressions = [*texts.sites, *workflow_outputs.sites]
+
         # Mark the tasks that run for each of another task's checkpoints.
-        tasks = link_readers(tasks, sites, ("tasks",), self.faults)
-        final_tasks = link_readers(final_tasks, sites, self._final_path(raw), self.faults)
-        self._reject_final_subworkflows(raw, finals)
+        tasks = link_readers(tasks, expressions, ("tasks",), self.faults)
+        final_tasks = link_readers(final_tasks, expressions, self._final_path(raw), self.faults)
+
+        # Compile the included files first, because type-checking needs the types of their outputs.
+        self._reject_final_subworkflows(raw)
         subworkflow_reader = self._subworkflow_reader(raw, params)
         subworkflows: dict[str, Subworkflow] = {}
         if subworkflow_reader is not None:
             errors_before = len(self.faults)
-            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, sites)
+            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, expressions)
             self.by_params |= subworkflow_reader.by_params
             if len(self.faults) > errors_before:
-                return None  # Avoid follow-on errors in expressions that read the sub-workflows' outputs.
+                return None
+
         spec = self._assemble_spec(raw, default_name, tasks, final_tasks, params)
-        self._check_header(raw, reader.texts)
-        check_expressions(spec, reader.texts.sites, self.faults, self.limits)
-        with_results = results.add_to(spec)
-        if not is_main_file:  # Only a parent workflow can read the top-level `outputs`.
-            spec = with_results
+        self._check_description_and_labels(raw, texts)
+        check_expressions(spec, texts.sites, self.faults, self.limits)
+        spec = self._with_workflow_outputs(spec, workflow_outputs)
         if subworkflow_reader is not None and not len(self.faults):
-            subworkflow_reader.check_deferred_params(spec, subworkflows)
+            subworkflow_reader.check_deferred_params(spec, subworkflows)  # the `with` values computed at run time
+        return self._with_generated_tasks(spec, subworkflows)
+
+    def _with_workflow_outputs(self, spec: Spec, outputs: ResultReader) -> Spec:
+        """Type-check the file's top-level `outputs`, and add them to `spec` if it has a parent that can read them."""
+        spec_with_outputs = outputs.add_to(spec)  # also reports their errors, so the main file needs this call too
+        if self.is_main_file:
+            return spec
+        return spec_with_outputs
+
+    def _with_generated_tasks(self, spec: Spec, subworkflows: dict[str, Subworkflow]) -> Spec:
+        """Add the tasks of the sub-workflows, and the tasks that resolve the packages of Python environments.
+
+        Both steps need a valid `spec`, so they are skipped after an error.
+        """
         if subworkflows and not len(self.faults):
             spec = inline_subworkflows(spec, subworkflows, self.faults, self.limits, self.budget)
-        if is_main_file and not len(self.faults):
-            # Resolving Python environments can add tasks, so the limit on tasks is checked again.
+        if self.is_main_file and not len(self.faults):  # The main file now has the tasks of all files.
             spec = add_resolvers(spec)
-            self.too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
+            self.report_if_too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
         return spec
 
+    def _task_reader(self, raw: RawDocument, raw_finals: dict[str, RawTask]) -> TaskReader:
+        """Validate the task names and `storage`, and return a reader for the main tasks and the `finally` tasks."""
+        is_final_by_name = self._task_names(raw, raw_finals)
+        storage = None if raw.storage is UNSET else read_volume(raw.storage, ("storage",), self.faults)
+        reader = TaskReader(self.faults, self.limits, is_final_by_name, storage)
+        reader.has_code = raw.code is not UNSET
+        return reader
+
     def _check_graph(self, tasks: tuple[Task, ...], final_tasks: tuple[Task, ...], final_path: Path) -> None:
-        """Check the tasks' dependencies and staging. `final_tasks` is the `finally` section at `final_path`."""
+        """Check how tasks depend on each other and pass artifacts. `final_path` locates the `finally` section."""
         check_cycles(tasks, ("tasks",), self.faults)
         check_cycles(final_tasks, final_path, self.faults)
         # Warn about tasks that need both the success and the failure of the same task.
@@ -265,27 +309,30 @@ class _Compiler:
         code = read_code(raw.code, self.faults)
         if code is None:
             return
-        is_main_file = not self.place.trail
-        if is_main_file:
+        if self.is_main_file:
             self.main_code = MainCode.of(code, self.place.file)
         else:
             check_subworkflow_code(code, self.place.file, self.main_code, self.faults)
 
     def _task_names(self, raw: RawDocument, finals: dict[str, RawTask]) -> dict[str, bool]:
         """Validate the task names, and map each name to whether its task is under `finally`."""
-        known = dict.fromkeys(self._section_names("tasks", raw.tasks), False)
+        is_final_by_name = dict.fromkeys(self._section_names("tasks", raw.tasks), False)
         section = "on_exit" if raw.finally_ is UNSET else "finally"
         for name in self._section_names(section, finals):
-            if name in known:
+            if name in is_final_by_name:
                 message = f"a task named `{name}` is already defined under `tasks`"
                 self.faults.add(self._final_path(raw, name), message, key=True)
-            known.setdefault(name, True)
-        if not raw.tasks and not known:
+            else:
+                is_final_by_name[name] = True
+        if not raw.tasks and not is_final_by_name:
             self.faults.add(("tasks",), "expected at least one task, got an empty map")
-        return known
+        return is_final_by_name
 
-    def _reject_final_subworkflows(self, raw: RawDocument, finals: dict[str, RawTask]) -> None:
-        """Report an error for each task in `finals`, the `finally` section, that has `use`."""
+    def _reject_final_subworkflows(self, raw: RawDocument) -> None:
+        """Report an error for each task that has `use` under `finally` or its alias `on_exit`."""
+        finals = raw.on_exit if raw.finally_ is UNSET else raw.finally_
+        if finals is UNSET:
+            return
         for name, task in finals.items():
             if task.use is UNSET or task.roles is not UNSET:  # `use` beside `roles` gets its own error.
                 continue
@@ -319,7 +366,7 @@ class _Compiler:
         faults = Diagnostics(text.locate, self.limits.faults_count)
         compiler = _Compiler(text.mapping, faults, self.limits, text.locate, given, document.place, self.budget)
         compiler.main_code = self.main_code
-        return compiler.run("workflow")
+        return compiler.run(default_name="workflow")
 
     # --- defaults -----------------------------------------------------------------------------------------------------
 
@@ -329,16 +376,18 @@ class _Compiler:
         A later error in an inherited value is reported at that value's position under `defaults`.
         """
         mapping = self.mapping
-        defaults = mapping.get("defaults")
         if "defaults" not in mapping:
             return mapping
+
+        defaults = mapping["defaults"]
         merged = {key: value for key, value in mapping.items() if key != "defaults"}
         if not self._check_defaults(defaults) or not isinstance(defaults, dict):
             return merged
-        for group in ("tasks", "finally", "on_exit"):
+
+        for group in _TASK_SECTIONS:
             if isinstance(mapping.get(group), dict):
                 merged[group] = {name: with_defaults(defaults, task) for name, task in mapping[group].items()}
-        self.faults.origin = self._origin
+        self.faults.origin = self._where_written
         return merged
 
     def _check_defaults(self, defaults: Any) -> bool:
@@ -351,20 +400,26 @@ class _Compiler:
                 self.faults.add(("defaults", field), message, key=True)
         return raw is not None and len(self.faults) == errors_before
 
-    def _origin(self, path: Path) -> Path:
-        """Return where a task's value was written: under `defaults` if it is inherited, or else at `path`."""
-        # A path is (section, task, field, ...). A task can inherit a whole field, or a single key within a field.
-        # The task does not have the field at all:
-        if len(path) > 2 and path[0] in ("tasks", "finally", "on_exit") and not has_path(self.mapping, path[:3]):
-            return ("defaults", *path[2:])
-        # The task has the field, but only `defaults` has this key:
-        if len(path) > 3 and not has_path(self.mapping, path) and has_path(self.mapping, ("defaults", *path[2:])):
-            return ("defaults", *path[2:])
+    def _where_written(self, path: Path) -> Path:
+        """Return where a task's value was written: under `defaults` if it is inherited, or else at `path`.
+
+        For example, `("tasks", "train", "env", "SEED")` gives `("defaults", "env", "SEED")` if `train` inherits `SEED`.
+        """
+        if len(path) < 3:  # too short for (section, task, field)
+            return path
+        field_path = path[:3]
+        defaults_path: Path = ("defaults", *path[2:])
+
+        if path[0] in _TASK_SECTIONS and not has_path(self.mapping, field_path):
+            return defaults_path  # The task inherits the whole field.
+        is_inside_field = len(path) > len(field_path)
+        if is_inside_field and not has_path(self.mapping, path) and has_path(self.mapping, defaults_path):
+            return defaults_path  # The task has the field, but inherits this key of it.
         return path
 
     # --- tasks --------------------------------------------------------------------------------------------------------
 
-    def too_many_tasks(self, count: int) -> bool:
+    def report_if_too_many_tasks(self, count: int) -> bool:
         """Return whether `count` exceeds the limit on tasks, and report an error if it does."""
         if count > self.limits.tasks_count:
             limit = f"{self.limits.tasks_count} (limit tasks_count)"
@@ -372,7 +427,7 @@ class _Compiler:
             self.faults.add(("tasks",), message, code="limit", key=True)
         return count > self.limits.tasks_count
 
-    def _finals(self, raw: RawDocument) -> dict[str, RawTask]:
+    def _finally_section(self, raw: RawDocument) -> dict[str, RawTask]:
         """Return the tasks under `finally` or its alias `on_exit`. Report an error if the file has both."""
         if raw.on_exit is not UNSET and raw.finally_ is not UNSET:
             message = "`on_exit` is an alias for `finally`: use only one of them"
@@ -407,14 +462,14 @@ class _Compiler:
 
     def _read_tasks(self, tasks: dict[str, RawTask], path: Path, reader: TaskReader) -> tuple[Task, ...]:
         """Compile the tasks of the section at `path`, such as `tasks` or `finally`."""
-        lines = self.locate.lines(path)
+        line_by_name = self.locate.lines(path)
         compiled = []
-        checkpoint = self.budget.checkpoint
+        raise_if_cancelled = self.budget.checkpoint
         roles = RoleReader(reader, self.budget)
         for name, raw in tasks.items():
-            checkpoint()  # The caller can interrupt a long compilation here.
+            raise_if_cancelled()
             read = reader.read if raw.roles is UNSET else roles.read
-            compiled.append(read(name, raw, (*path, name), lines.get(name, 0)))
+            compiled.append(read(name, raw, (*path, name), line_by_name.get(name, 0)))
         return tuple(compiled)
 
     # -------------------------------------------------------------------------------------------- workflow-level fields
@@ -463,7 +518,7 @@ class _Compiler:
             self.faults.add(("project",), f"expected {path}, got {quote(project)}", hint=hint)
         return project
 
-    def _check_header(self, raw: RawDocument, texts: TextReader) -> None:
+    def _check_description_and_labels(self, raw: RawDocument, texts: TextReader) -> None:
         """Validate the text of the workflow's description and label values."""
         if raw.description is not UNSET:
             texts.check(raw.description, ("description",))
@@ -472,7 +527,7 @@ class _Compiler:
                 texts.check(value, ("labels", key))
 
     def _labels(self, raw: RawDocument) -> dict[str, str]:
-        labels = {} if raw.labels is UNSET else raw.labels  # `_check_header` validates the values.
+        labels = {} if raw.labels is UNSET else raw.labels  # `_check_description_and_labels` validates the values.
         return {key: self.faults.text_of(value, ("labels", key)) for key, value in labels.items()}
 
     def _ttl(self, raw: RawDocument) -> tuple[int, int]:

@@ -2,6 +2,11 @@
 
 This is a hot path, since a workflow can have 100,000 tasks. Equal structs are shared, and omitted fields are skipped.
 Expressions are only collected here (see `interpolation.py`). `expressions.py` checks them later.
+
+`name` is the name of the task that is being compiled. `path` locates a value in the file, as in
+`("tasks", "train", "env")`. An omitted field is `UNSET`. Errors and warnings go to `faults`, where `key=True` points
+the message at a field's key instead of its value. A *site* is an expression with its position. `texts.sites` collects
+the sites of the whole file, and those of the current task start at the index `first_site`.
 """
 
 from __future__ import annotations
@@ -55,10 +60,10 @@ _SECRET_HINT = (
     "a secret's name has only lowercase letters, digits, dots and dashes, and no underscores; "
     "never put the secret's value in a workflow file"
 )
-_RESOURCES = Resources()
-_GANG = Gang()
-_RETRY = Retry()
-_TIMEOUTS = Timeouts()
+_DEFAULT_RESOURCES = Resources()
+_DEFAULT_GANG = Gang()
+_DEFAULT_RETRY = Retry()
+_DEFAULT_TIMEOUTS = Timeouts()
 SDK_DEADLINE = "FFD_SDK_DEADLINE_S"  # How long the SDK waits for the daemon. Users may set no other FFD_*.
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)")  # A shell variable reference.
 _TEMPLATE = re.compile(r"[\w.-]{1,63}", re.ASCII)
@@ -81,10 +86,6 @@ def _with_not_confidential(env: dict[str, Text], secrets: dict[str, str | RawSec
 class TaskReader:
     """A compiler for the tasks of one workflow file.
 
-    In its methods, `name` is the task's name and `path` locates a value in the file. Errors and warnings go to
-    `faults`. Each expression is appended to `texts.sites`, and `first_site` is the index there of the current task's
-    first expression.
-
     Args:
         known: Maps every task name to whether the task is under `finally`.
         storage: The volume that every task mounts, if any.
@@ -101,50 +102,50 @@ class TaskReader:
         self.has_code = False  # Whether the workflow file has `code`.
         self.is_service = False  # Whether the task being read is a gang role with `service: true`.
         self._storage = storage
-        self._volumes = () if storage is None else (storage,)  # Shared by tasks without `volumes`.
+        self._storage_only = () if storage is None else (storage,)  # Shared by tasks without `volumes`.
         self._resources = ResourceReader(faults, limits)
         self._needs: dict[tuple[str, NeedOutcome], Need] = {}  # One instance of each distinct dependency.
 
     def read(self, name: str, raw: RawTask, path: Path, line: int) -> Task:
         """Compile one task. An invalid field is reported and left at its default instead of raising an exception."""
-        first_site = len(self.texts.sites)  # The expressions from this index on will belong to this task.
+        first_site = len(self.texts.sites)
+
+        # Whether the task runs, and for which items.
         when = "" if raw.when is UNSET else self._when(name, raw.when, path)
         foreach = None if raw.foreach is UNSET else self._foreach(name, raw.foreach, (*path, "foreach"))
         matrix = _EMPTY if raw.matrix is UNSET else self._matrix(raw.matrix, (*path, "matrix"))
-        kind, script, bindings, argv, function, with_ = self._action(name, raw, path)
-        env = _EMPTY if raw.env is UNSET else self._env(name, raw.env, (*path, "env"))
-        outputs = _EMPTY if raw.outputs is UNSET else self._outputs(raw.outputs, (*path, "outputs"))
-        if raw.artifacts is not UNSET:
-            artifacts = read_artifacts(name, raw.artifacts, (*path, "artifacts"), self.texts)
-            env = {**env, **artifacts}
-            outputs = self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
-        env = self._with_reserved_entries(env, name, raw, path)
+
+        # What it runs, and with which variables and files.
+        kind, script, bindings, argv, function, with_ = self._program(name, raw, path)
+        env, outputs, artifact_env = self._env_and_outputs(name, raw, path)
         files = _EMPTY if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
         file_names = _EMPTY if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
         workdir = "" if raw.workdir is UNSET else self.texts.text(name, raw.workdir, (*path, "workdir"))
+
+        # How it is retried, cached and scheduled.
         checkpoint = None if raw.checkpoint is UNSET else self._checkpoint(name, raw.checkpoint, (*path, "checkpoint"))
-        retry = _RETRY if raw.retry is UNSET else self._retry(name, raw.retry, checkpoint, (*path, "retry"))
+        retry = _DEFAULT_RETRY if raw.retry is UNSET else self._retry(name, raw.retry, checkpoint, (*path, "retry"))
         cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
         if foreach is not None or matrix:
-            self._check_fanout(foreach, matrix, path)
-            if raw.artifacts is not UNSET:
-                has_own_dir = self.has_code or raw.inputs is not UNSET
-                warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts, has_own_dir)
+            self._check_item_count(foreach, matrix, path)
+            self._warn_if_items_share_artifacts(raw, artifact_env, workdir, path)
         elif raw.max_parallel is not UNSET:
-            self._warn_max_parallel((*path, "max_parallel"))
-        is_plain = raw.resources is UNSET and raw.gang is UNSET
-        resources, gang, request_fields = (_RESOURCES, _GANG, _EMPTY) if is_plain else self._request(name, raw, path)
-        task = Task(
+            self._warn_of_unused_max_parallel((*path, "max_parallel"))
+        resources, gang, request_fields = self._resources_and_gang(name, raw, path)
+
+        needs = self._dependencies(name, raw.needs, path, first_site)  # also from the expressions read above
+        image = "" if raw.image is UNSET else self._image(raw.image, (*path, "image"))
+        task = Task(  # The positional arguments, which are faster, have the names of their fields.
             name,
             kind,
-            self._dependencies(name, raw.needs, path, first_site),
+            needs,
             when,
             script,
             bindings,
             argv,
             function,
             with_,
-            "" if raw.image is UNSET else self._image(raw.image, (*path, "image")),
+            image,
             env,
             files,
             workdir,
@@ -152,20 +153,20 @@ class TaskReader:
             gang,
             matrix,
             foreach,
-            0 if raw.max_parallel is UNSET else raw.max_parallel,
-            retry,
-            _TIMEOUTS if raw.timeout is UNSET else self._resources.timeouts(raw.timeout, (*path, "timeout")),
-            outputs,
-            checkpoint,
-            line,
-            raw.allow_failure is True,
-            file_names,
-            self._volumes if raw.volumes is UNSET else self._with_storage(raw.volumes, (*path, "volumes")),
-            "" if raw.template is UNSET else self._template(raw.template, (*path, "template")),
-            _EMPTY if raw.secrets is UNSET else self._secrets(raw.secrets, env, (*path, "secrets")),
-            cache,
-            () if raw.approve is UNSET else self._approve(name, raw.approve, (*path, "approve")),
-            raw.preemptible is not False,
+            max_parallel=0 if raw.max_parallel is UNSET else raw.max_parallel,
+            retry=retry,
+            timeouts=self._timeouts(raw, path),
+            outputs=outputs,
+            checkpoint=checkpoint,
+            line=line,
+            allow_failure=raw.allow_failure is True,
+            file_names=file_names,
+            volumes=self._storage_only if raw.volumes is UNSET else self._with_storage(raw.volumes, (*path, "volumes")),
+            template="" if raw.template is UNSET else self._template(raw.template, (*path, "template")),
+            secrets=_EMPTY if raw.secrets is UNSET else self._secrets(raw.secrets, env, (*path, "secrets")),
+            cache=cache,
+            approve=() if raw.approve is UNSET else self._approve(name, raw.approve, (*path, "approve")),
+            preemptible=raw.preemptible is not False,
             request_fields=request_fields,
             stored_on_failure=stored_on_failure(raw.artifacts),
             written_needs=self._written_needs(raw, first_site),
@@ -173,9 +174,25 @@ class TaskReader:
             pause_on_nan=raw.metrics is not UNSET and raw.metrics.pause_on_nan is True,
             read_only_inputs=read_only_inputs(raw),
         )
-        if kind == "sbatch":
+        if kind == "sbatch":  # A Slurm job script has rules of its own for the other fields.
             return as_sbatch_task(task, raw, path, self.faults)
         return task
+
+    def _env_and_outputs(
+        self, name: str, raw: RawTask, path: Path
+    ) -> tuple[dict[str, Text], dict[str, Any], dict[str, Text]]:
+        """Return the task's whole environment, its output types by name, and its artifacts' variables alone.
+
+        An artifact `model` adds the variable `FFD_ARTIFACT_model`, which holds its location, and the output `model`.
+        """
+        env = _EMPTY if raw.env is UNSET else self._env(name, raw.env, (*path, "env"))
+        outputs = _EMPTY if raw.outputs is UNSET else self._outputs(raw.outputs, (*path, "outputs"))
+        artifact_env: dict[str, Text] = _EMPTY
+        if raw.artifacts is not UNSET:
+            artifact_env = read_artifacts(name, raw.artifacts, (*path, "artifacts"), self.texts)
+            env = {**env, **artifact_env}
+            outputs = self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
+        return self._with_reserved_entries(env, name, raw, path), outputs, artifact_env
 
     def _with_reserved_entries(self, env: dict[str, Text], name: str, raw: RawTask, path: Path) -> dict[str, Text]:
         """Return `env` with the task fields, such as `inputs`, that are stored there under reserved names."""
@@ -191,31 +208,41 @@ class TaskReader:
             env = {**env, _INHERIT_ENV: "1" if raw.inherit_env else "0"}
         return env
 
-    def _request(self, name: str, raw: RawTask, path: Path) -> tuple[Resources, Gang, dict[str, Text]]:
-        """Compile `resources` and `gang`. Return their constant parts, and the fields that are evaluated per item."""
-        raw, fields = split_request_fields(name, raw, path, self.texts)
-        resources = _RESOURCES
+    def _resources_and_gang(self, name: str, raw: RawTask, path: Path) -> tuple[Resources, Gang, dict[str, Text]]:
+        """Compile `resources` and `gang`. Return their constant parts, and the fields that are evaluated per item.
+
+        For example, with `{cpus: 4, gpus: "${{ item }}"}`, `Resources` has the CPUs and the last result has `gpus`.
+        """
+        if raw.resources is UNSET and raw.gang is UNSET:
+            return _DEFAULT_RESOURCES, _DEFAULT_GANG, _EMPTY
+
+        # Replace the per-item expressions with placeholders, such as `gpus: 1`, so that the rest can be validated.
+        raw, per_item_fields = split_request_fields(name, raw, path, self.texts)
+        resources = _DEFAULT_RESOURCES
         if raw.resources is not UNSET:
             resources = self._resources.resources(raw.resources, (*path, "resources"))
-        gang = _GANG
+        gang = _DEFAULT_GANG
         if raw.gang is not UNSET:
             gang = self._resources.gang(name, raw.gang, (*path, "gang"), self.known)
         if resources.has_gpus:
+            # The replicas of a service without a launcher work independently, so they are checked like a single one.
             are_independent = self.is_service and gang.launcher == "none"
-            self._resources.warn_of_unusable_gpus(resources, _GANG if are_independent else gang, path)
-        # Clear the values that are evaluated later for each item.
-        if "gpus" in fields:
+            self._resources.warn_of_unusable_gpus(resources, _DEFAULT_GANG if are_independent else gang, path)
+
+        # Remove the GPU placeholders. `is_cpu_only` hides the node's GPUs from an item that requests `gpus: 0`.
+        if "gpus" in per_item_fields:
             resources = replace(resources, gpu_count=0, is_cpu_only=True)
-        if "gpu_type" in fields:
+        if "gpu_type" in per_item_fields:
             resources = replace(resources, gpu_types=())
         if resources.is_cpu_only and self._selects_own_gpus(raw, path):
             resources = replace(resources, is_cpu_only=False)
-        return resources, gang, fields or _EMPTY
+        return resources, gang, per_item_fields or _EMPTY
 
     def _selects_own_gpus(self, raw: RawTask, path: Path) -> bool:
-        """Return whether the task sets CUDA_VISIBLE_DEVICES in a place where it overrides `gpus: 0`.
+        """Return whether the task's CUDA_VISIBLE_DEVICES overrides `gpus: 0`, which would otherwise hide all GPUs.
 
-        A value from `defaults` does not. Nor does a value that a gang role with its own `gpus` inherits from its task.
+        The more specific setting wins, and the variable wins a tie. A gang role is more specific than its task.
+        A variable from `defaults` never wins. `faults.origin` gives the path at which a value was written.
         """
         if raw.env is UNSET or "CUDA_VISIBLE_DEVICES" not in raw.env:
             return False
@@ -227,10 +254,43 @@ class TaskReader:
 
     # --------------------------------------------------------------------------------------- run, command, call and use
 
-    def _action(
+    def _program(
         self, name: str, raw: RawTask, path: Path
     ) -> tuple[TaskKind, str, dict[str, str], tuple[Text, ...], str, dict[str, Any]]:
-        """Compile what the task runs. Return (kind, script, script variables, argv, function, `with` arguments)."""
+        """Compile what the task runs, and return the `Task` fields (kind, script, bindings, argv, function, with_).
+
+        The fields that the kind does not use are empty. `bindings` maps generated shell variables to the expressions
+        that they replace in `script`.
+        """
+        self._check_program_fields(raw, path)
+
+        kind: TaskKind = "run"
+        script = ""
+        bindings: dict[str, str] = _EMPTY
+        argv: tuple[Text, ...] = ()
+        function = ""
+        with_ = _EMPTY
+        if raw.command is not UNSET:
+            kind = "command"
+            argv = self._argv(name, raw, path)
+        elif raw.call is not UNSET:
+            kind = "call"
+            function = raw.call
+            if not _CALL.fullmatch(function):
+                self.faults.add((*path, "call"), f"expected module:function, got {quote(function)}")
+            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
+        elif raw.use is not UNSET:  # The task is an empty script until its sub-workflow is inlined.
+            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
+        elif raw.sbatch is not UNSET:
+            kind = "sbatch"
+            words = [self.texts.text(name, word, (*path, "sbatch", index)) for index, word in enumerate(raw.sbatch)]
+            argv = tuple(words)
+        elif raw.run is not UNSET:
+            script, bindings = self.texts.script(name, raw.run, (*path, "run"))
+        return kind, script, bindings, argv, function, with_
+
+    def _check_program_fields(self, raw: RawTask, path: Path) -> None:
+        """Check that the task has exactly one thing to run, and no option that belongs to another kind of task."""
         actions = [field for field in _ACTIONS if getattr(raw, field) is not UNSET]
         if len(actions) != 1:
             self._report_action_count(actions, path)
@@ -240,23 +300,6 @@ class TaskReader:
             self.faults.add((*path, "with"), "`with` can only be used together with `call` or `use`", key=True)
         if raw.share_run_dir is not UNSET and raw.use is UNSET:
             self.faults.add((*path, "share_run_dir"), "`share_run_dir` can only be used with `use`", key=True)
-        if raw.command is not UNSET:
-            return "command", "", _EMPTY, self._argv(name, raw, path), "", _EMPTY
-        if raw.call is not UNSET:
-            if not _CALL.fullmatch(raw.call):
-                self.faults.add((*path, "call"), f"expected module:function, got {quote(raw.call)}")
-            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
-            return "call", "", _EMPTY, (), raw.call, with_
-        if raw.use is not UNSET:  # Return a placeholder until the sub-workflow is inlined.
-            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
-            return "run", "", _EMPTY, (), "", with_
-        if raw.sbatch is not UNSET:
-            words = [self.texts.text(name, word, (*path, "sbatch", index)) for index, word in enumerate(raw.sbatch)]
-            return "sbatch", "", _EMPTY, tuple(words), "", _EMPTY
-        if raw.run is UNSET:
-            return "run", "", _EMPTY, (), "", _EMPTY
-        script, bindings = self.texts.script(name, raw.run, (*path, "run"))
-        return "run", script, bindings, (), "", _EMPTY
 
     def _report_action_count(self, actions: list[str], path: Path) -> None:
         """Report that a task has nothing to run, or several things. `actions` lists the `_ACTIONS` that it sets."""
@@ -271,6 +314,7 @@ class TaskReader:
             self.faults.add(path, "the task has nothing to run", hint=hint, code="no_action", key=True)
 
     def _argv(self, name: str, raw: RawTask, path: Path) -> tuple[Text, ...]:
+        """Compile `command`, followed by `args`, into one argument list."""
         command = raw.command if raw.command is not UNSET else []
         if not command:
             self.faults.add((*path, "command"), "expected a program and its arguments, got an empty list")
@@ -282,7 +326,7 @@ class TaskReader:
     # --- the other fields ---------------------------------------------------------------------------------------------
 
     def _when(self, name: str, value: str | bool, path: Path) -> str:
-        """Return the source of the `when` condition, and record an expression for type checking."""
+        """Return the text of the `when` condition, which is evaluated once per task, and record it for type checks."""
         if isinstance(value, bool):
             return "true" if value else "false"
         source = self.texts.expression(value, (*path, "when"))
@@ -319,7 +363,7 @@ class TaskReader:
             self._check_name(key, "matrix key", (*path, key))
         return {key: self._literal_list(values, (*path, key)) for key, values in value.items()}
 
-    def _check_fanout(self, foreach: Any, matrix: dict[str, tuple[Any, ...]], path: Path) -> None:
+    def _check_item_count(self, foreach: Any, matrix: dict[str, tuple[Any, ...]], path: Path) -> None:
         """Report a fan-out with too many items. A `foreach` expression counts as one value here."""
         count = len(foreach) if isinstance(foreach, tuple) else 1
         for values in matrix.values():
@@ -330,10 +374,25 @@ class TaskReader:
                 path, f"the task fans out to {count} items, but the maximum is {limit}", code="limit", key=True
             )
 
-    def _warn_max_parallel(self, path: Path) -> None:
-        if self.faults.origin(path) == path:  # A value inherited from `defaults` is meant for fan-out tasks.
+    def _warn_if_items_share_artifacts(
+        self, raw: RawTask, artifact_env: dict[str, Text], workdir: Text, path: Path
+    ) -> None:
+        """Warn if a fan-out's items would overwrite each other's artifacts, whose locations are in `artifact_env`."""
+        if raw.artifacts is not UNSET:
+            each_item_has_own_dir = self.has_code or raw.inputs is not UNSET
+            warn_of_shared_path(artifact_env, workdir, (*path, "artifacts"), self.texts, each_item_has_own_dir)
+
+    def _warn_of_unused_max_parallel(self, path: Path) -> None:
+        if not self._is_inherited(path):  # A value inherited from `defaults` is meant for fan-out tasks.
             message = "`max_parallel` has no effect: the task has neither `foreach` nor `matrix`"
             self.faults.add(path, message, key=True, warning=True)
+
+    def _is_inherited(self, path: Path) -> bool:
+        """Return whether the value at `path` was written elsewhere, such as under `defaults`."""
+        return self.faults.origin(path) != path
+
+    def _timeouts(self, raw: RawTask, path: Path) -> Timeouts:
+        return _DEFAULT_TIMEOUTS if raw.timeout is UNSET else self._resources.timeouts(raw.timeout, (*path, "timeout"))
 
     def _with_storage(self, volumes: list[RawVolume], path: Path) -> tuple[Volume, ...]:
         return read_volumes(self._storage, volumes, path, self.faults)
@@ -373,7 +432,7 @@ class TaskReader:
         is_under_finally = self.known.get(name)
         if not is_under_finally:
             return read_cache(name, value, path, self.texts)
-        if value is not False and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
+        if value is not False and not self._is_inherited(path):  # `defaults` are meant for the main tasks.
             self.faults.add(path, "`cache` is not allowed under `finally`, because those tasks always run", key=True)
         return None
 
@@ -381,7 +440,7 @@ class TaskReader:
         """Validate and return the distinct approvers. A task under `finally` cannot have any."""
         is_under_finally = self.known.get(name)
         if is_under_finally:
-            if value and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
+            if value and not self._is_inherited(path):  # `defaults` are meant for the main tasks.
                 self.faults.add(
                     path, "`approve` is not allowed under `finally`, because those tasks always run", key=True
                 )
@@ -400,7 +459,7 @@ class TaskReader:
             self.faults.add(path, f"{quote(key)} is reserved: choose a name that does not start with FFD_", key=True)
 
     def _env(self, name: str, value: dict[str, Scalar], path: Path) -> dict[str, Text]:
-        """Compile `env`. Warn if a value refers to another shell variable, which would not be expanded."""
+        """Compile `env`. A value can extend its own variable, as in `PATH: /opt/bin:$PATH`. Warn about any other."""
         for key in value:
             self._check_variable(key, (*path, key))
             others = [variable for variable in _VARIABLE.findall(str(value[key])) if variable != key]
@@ -411,6 +470,7 @@ class TaskReader:
         return {key: self.texts.text(name, child, (*path, key)) for key, child in value.items()}
 
     def _files(self, name: str, value: dict[str, str], path: Path) -> dict[str, Text]:
+        """Compile `files`, which maps paths to contents. A path with an expression is validated at launch instead."""
         for key in value:
             if "${{" not in key and not is_file_path(key):
                 message = f"expected a path inside the working directory, such as conf/train.yaml, got {quote(key)}"
@@ -425,12 +485,9 @@ class TaskReader:
     def _retry(self, name: str, value: int | RawRetry, checkpoint: Checkpoint | None, path: Path) -> Retry:
         retry = self._resources.retry(value, path)
         if retry.window_ms and checkpoint is None:
-            self._report_window_without_checkpoint(name, (*path, "window"))
+            message = f"`retry.window` limits the time without a new checkpoint, but task `{name}` has no `checkpoint`"
+            self.faults.add((*path, "window"), message, hint="add `checkpoint`, or use `retry.max` instead")
         return retry
-
-    def _report_window_without_checkpoint(self, name: str, path: Path) -> None:
-        message = f"`retry.window` limits the time without a new checkpoint, but task `{name}` has no `checkpoint`"
-        self.faults.add(path, message, hint="add `checkpoint`, or use `retry.max` instead")
 
     def _checkpoint(self, name: str, value: Any, path: Path) -> Checkpoint | None:
         """Compile `checkpoint`, which is a Boolean or a map of options. Return None if it is false."""
@@ -438,19 +495,21 @@ class TaskReader:
             return None
         if value is True:
             return Checkpoint()
+
         grace_ms = Checkpoint().grace_ms
         if value.grace is not UNSET:
             try:
                 grace_ms = duration_ms(value.grace)
             except InvalidScalar as error:
                 self.faults.add((*path, "grace"), error.message, hint=error.hint)
-        each = ""
+        each = ""  # a pattern such as `step-*`, which matches the individual checkpoints
         if value.each is not UNSET:
             each = read_pattern(value.each, (*path, "each"), self.faults)
         if value.path is UNSET:
             return Checkpoint("", grace_ms, each=each)
+
         location = self.texts.text(name, value.path, (*path, "path"))
-        # A template's parts alternate between literal text and expressions.
+        # Look for shell variables only outside `${{ }}`. A template's even parts are its literal text.
         literal = location if isinstance(location, str) else " ".join(location.parts[::2])
         if "$" in _RUN_DIR_PREFIX.sub("", literal):
             message = "`checkpoint.path` expands only a leading $FFD_RUN_DIR, so this `$` is part of the name"
@@ -468,7 +527,7 @@ class TaskReader:
         return value
 
     def _with_artifacts(self, outputs: dict[str, Any], artifacts: Mapping[str, Any], path: Path) -> dict[str, Any]:
-        """Return the task's outputs with an additional `json` output for each artifact."""
+        """Return `outputs` with a `json` output for each artifact, which describes it to downstream tasks."""
         for key in artifacts:
             if key in outputs:
                 message = f"`{key}` is declared as both an output and an artifact: rename one of them"
@@ -484,46 +543,52 @@ class TaskReader:
     # ----------------------------------------------------------------------------------------------------- dependencies
 
     def _dependencies(
-        self, name: str, raw: list[str] | dict[str, NeedOutcome] | UnsetType, path: Path, first_site: int
+        self, name: str, needs: list[str] | dict[str, NeedOutcome] | UnsetType, path: Path, first_site: int
     ) -> tuple[Need, ...]:
-        """Return the task's declared dependencies, followed by those inferred from expressions, without duplicates.
+        """Return the dependencies in `needs`, followed by those inferred from expressions, without duplicates.
 
-        `raw` is the task's `needs`. Its expressions start at the index `first_site` of `texts.sites`.
+        For example, `needs: [a]` and `${{ tasks.b.outputs.x }}` require the success of both `a` and `b`.
+        The dependencies count toward `edges_count`, the workflow's total.
         """
-        if first_site == len(self.texts.sites):  # Fast path for a task without expressions.
-            if raw is UNSET:
+        has_expressions = first_site != len(self.texts.sites)
+        if not has_expressions:  # Fast paths for no dependency, and for a single valid one.
+            if needs is UNSET:
                 return ()
-            if (
-                isinstance(raw, list)
-                and len(raw) == 1
-                and self.known.get(raw[0]) is self.known[name]  # Both are main tasks, or both `finally` tasks.
-                and raw[0] != name
-            ):
+            if isinstance(needs, list) and len(needs) == 1 and self._can_depend_on(name, needs[0]):
                 self.edges_count += 1
-                return (self._shared_need(raw[0], "success"),)
-        outcomes: dict[str, NeedOutcome] = {}
-        if isinstance(raw, dict):
-            outcomes.update(raw)
-        elif raw is not UNSET:
-            outcomes = dict.fromkeys(raw, "success")
+                return (self._shared_need(needs[0], "success"),)
+
+        outcomes: dict[str, NeedOutcome] = {}  # how each parent task must end
+        if isinstance(needs, dict):
+            outcomes.update(needs)
+        elif needs is not UNSET:
+            outcomes = dict.fromkeys(needs, "success")
         if outcomes:
-            self._check_needs(name, raw, path)
+            self._check_needs(name, needs, path)
+
         for site in self.texts.sites[first_site:]:
-            for reference in references(site.source):
+            for reference in references(site.source):  # such as "tasks.b.outputs.x"
                 root, _, rest = reference.partition(".")
                 if root == "tasks":
-                    self._infer_dependency(name, rest.partition(".")[0], site, outcomes)
+                    referenced_task = rest.partition(".")[0]
+                    self._infer_dependency(name, referenced_task, site, outcomes)
         self.edges_count += len(outcomes)
-        outcomes.pop(name, None)  # A dependency on the task itself has already been reported.
+
+        # Leave out the task itself and unknown tasks, which `_check_needs` has reported.
+        outcomes.pop(name, None)
         return tuple(
             [self._shared_need(parent, outcome) for parent, outcome in outcomes.items() if parent in self.known]
         )
 
-    def _written_needs(self, raw: RawTask, first_site: int) -> tuple[str, ...]:
-        """Return the dependencies that the author listed in `needs`, whose files can become part of a cache key.
+    def _can_depend_on(self, name: str, parent: str) -> bool:
+        """Return whether `parent` is another task in the same section, `tasks` or `finally`, as the task `name`."""
+        return self.known.get(parent) is self.known[name] and parent != name
 
-        Return () if no key can use them, because the task has neither `cache` nor an expression that it could pass to a
-        cached sub-workflow.
+    def _written_needs(self, raw: RawTask, first_site: int) -> tuple[str, ...]:
+        """Return the names listed in `needs`, without the inferred dependencies, if a cache key may need them.
+
+        A task may read the files of a task that it lists, so those files can become part of its cache key. That matters
+        only if it has `cache`, or an expression that it could pass to a cached sub-workflow. Otherwise, return ().
         """
         has_expressions = first_site != len(self.texts.sites)
         if raw.needs is UNSET or (raw.cache is UNSET and not has_expressions):
@@ -531,6 +596,7 @@ class TaskReader:
         return tuple(raw.needs)
 
     def _shared_need(self, task: str, outcome: NeedOutcome) -> Need:
+        """Return `Need(task, outcome)`, reusing an equal instance to save memory."""
         need = self._needs.get((task, outcome))
         if need is None:
             need = self._needs[(task, outcome)] = Need(task, outcome)
@@ -540,24 +606,25 @@ class TaskReader:
         """Warn if a task's failure is handled by another task but would still fail the workflow.
 
         A handler such as `needs: {train: failed}` does not make the workflow succeed unless `train` also sets
-        `allow_failure`. Users often expect that it does.
+        `allow_failure`. Users often expect that it does. `raws` holds the tasks of the section at `path`.
         """
         hint = "set `allow_failure: true` to let the workflow succeed, or `allow_failure: false` to hide this warning"
-        for name in dict.fromkeys(name for name, outcome in self._needs if outcome in ("failed", "done")):
+        tasks_with_handler = dict.fromkeys(name for name, outcome in self._needs if outcome in ("failed", "done"))
+        for name in tasks_with_handler:
+            # A task with `use` cannot set `allow_failure`, so the warning would not help.
             if name in raws and raws[name].allow_failure is UNSET and raws[name].use is UNSET:
                 message = f"if `{name}` fails, the workflow fails even though another task handles the failure"
                 self.faults.add((*path, name), message, hint=hint, code="failure", key=True, warning=True)
 
-    def _check_needs(self, name: str, raw: Any, path: Path) -> None:
+    def _check_needs(self, name: str, needs: Any, path: Path) -> None:
         """Report each entry of `needs` that is unknown, names the task itself, or links a main and a `finally` task."""
         in_finally = self.known[name]
-        for index, parent in enumerate(raw):
-            parent_in_finally = self.known.get(parent)
-            if parent_in_finally is in_finally and parent != name:
+        for index, parent in enumerate(needs):
+            if self._can_depend_on(name, parent):
                 continue
-            need_path = (*path, "needs", parent if isinstance(raw, dict) else index)
-            is_key = isinstance(raw, dict)
-            if parent_in_finally is None:
+            is_key = isinstance(needs, dict)  # `needs` is a list of names, or a map from names to outcomes.
+            need_path = (*path, "needs", parent if is_key else index)
+            if parent not in self.known:
                 message = f"unknown task {quote(parent)}"
                 self.faults.add(
                     need_path, message, hint=partial(nearest, parent, self.known), code="unknown_task", key=is_key
@@ -585,5 +652,5 @@ class TaskReader:
         elif parent_in_finally and not in_finally:
             message = f"cannot refer to `{parent}`, because it is a `finally` task and starts after this task ends"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="expression")
-        elif parent_in_finally is in_finally:
+        elif self._can_depend_on(name, parent):
             outcomes.setdefault(parent, "success")
