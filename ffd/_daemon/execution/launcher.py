@@ -3,6 +3,9 @@
 The requests for one attempt are sent in order, so a stop never overtakes its launch. Different attempts are handled
 concurrently. No request is sent after this daemon's leader lease has expired (invariant S13 in docs/invariants.md). The
 runtime reports the outcomes separately, and `watcher` receives them.
+
+Besides `Launch` and `Stop`, there is a third request. `Settled` means that the attempt's outcome is stored, so the
+runtime can forget the attempt (delete its records). Each `failpoints.reach` call lets tests inject a fault.
 """
 
 from __future__ import annotations
@@ -72,11 +75,11 @@ class Launcher:
         self.secrets: LaunchSecrets | None = None  # set by the leader term
         self.submitter_envs: SubmitterEnvs | None = None  # set by the leader term
         self._queues: dict[AttemptId, EffectQueue] = {}  # bounded by the number of active attempts
-        self._ready: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
-        self._idle: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
+        self._ready_attempts: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
+        self._idle_workers: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
         self._to_forget: list[AttemptId] = []  # finished attempts whose records the runtime can delete
         self._forget_wakeup = asyncio.Event()
-        self._has_logged_full_disk = False
+        self._is_disk_full = False
 
     @property
     def degraded(self) -> str:
@@ -87,7 +90,7 @@ class Launcher:
 
     def __len__(self) -> int:
         """Return the number of attempts that are waiting for a worker."""
-        return len(self._ready)
+        return len(self._ready_attempts)
 
     def tasks(self) -> list[Callable[[], Awaitable[None]]]:
         """Return the launcher's background loops: the workers, and one loop that cleans up finished attempts.
@@ -106,56 +109,55 @@ class Launcher:
     # ------------------------------------------------------------------------------------------------------ effects
 
     def perform(self, order: AttemptEffect) -> None:
-        """Queue a request for the runtime, such as launching or stopping an attempt, and return immediately.
-
-        If `order` is `Settled`, the attempt's outcome is stored. The runtime is then told to delete its records of
-        the attempt, after any requests that are still queued for it.
-        """
+        """Queue a request to launch, stop or forget (`Settled`) an attempt, and return immediately."""
         queue = self._queues.get(order.attempt)
-        if queue is None:
+        if queue is None:  # The attempt has no earlier request to wait for.
             if type(order) is Settled:
                 self._schedule_forget(order.attempt)
-                return
-            self._queues[order.attempt] = EffectQueue(order)
-            self._enqueue(order.attempt)
+            else:
+                self._queues[order.attempt] = EffectQueue(order)
+                self._offer_to_workers(order.attempt)
             return
+
         queue.orders.append(order)
         if queue.alarm is not None:
             # An earlier request failed and waits for its retry timer. Retry now, so as not to delay the new request.
             queue.alarm.cancel()
-            self._resume(order.attempt)
+            self._retry_now(order.attempt)
 
     def _schedule_forget(self, attempt: AttemptId) -> None:
         """Add a finished attempt to the next batch that `_run_cleanup` sends to the runtime."""
         self._to_forget.append(attempt)
         self._forget_wakeup.set()
 
-    def _enqueue(self, attempt: AttemptId) -> None:
+    def _offer_to_workers(self, attempt: AttemptId) -> None:
         """Queue an attempt for the workers, and wake one idle worker."""
-        self._ready.append(attempt)
-        while self._idle:
-            worker = self._idle.popleft()
-            if not worker.done():
-                worker.set_result(None)
+        self._ready_attempts.append(attempt)
+        while self._idle_workers:
+            wakeup = self._idle_workers.popleft()
+            if not wakeup.done():  # Skip a worker that was cancelled while it waited.
+                wakeup.set_result(None)
                 return
 
-    def _resume(self, attempt: AttemptId) -> None:
+    def _retry_now(self, attempt: AttemptId) -> None:
         """End an attempt's retry delay, and queue it for the workers again."""
         self._queues[attempt].alarm = None
-        self._enqueue(attempt)
+        self._offer_to_workers(attempt)
 
     # ------------------------------------------------------------------------------------------------------ workers
 
     async def _run_worker(self) -> None:
         """Run one worker, which sends queued launch and stop requests to the runtime for one attempt at a time."""
-        last_yield_ms = 0.0
+        last_yield_ms = 0.0  # when this worker last let other asyncio tasks run
         while True:
-            while not self._ready:
-                waiter = asyncio.get_running_loop().create_future()
-                self._idle.append(waiter)
-                await waiter
+            while not self._ready_attempts:
+                wakeup = asyncio.get_running_loop().create_future()
+                self._idle_workers.append(wakeup)
+                await wakeup
                 last_yield_ms = self._deps.clock.monotonic_ms()
-            await self._send_queued(self._ready.popleft())
+
+            await self._send_queued(self._ready_attempts.popleft())
+
             # A runtime call may return without suspending, so a busy worker could otherwise starve the event loop.
             if self._deps.clock.monotonic_ms() - last_yield_ms > YIELD_INTERVAL_MS:
                 await anyio.lowlevel.checkpoint()
@@ -169,41 +171,52 @@ class Launcher:
         """
         queue = self._queues[attempt]
         while queue.orders:
-            failure = await capture_error(partial(self._execute, queue.orders[0]))
-            if failure is None:
+            request = queue.orders[0]
+            if isinstance(request, Launch):
+                error = await capture_error(partial(self._launch, request))
+            elif isinstance(request, Stop):
+                error = await capture_error(partial(self._stop, request))
+            else:
+                self._schedule_forget(attempt)
+                error = None
+
+            if error is None:
                 queue.orders.popleft()
-            elif isinstance(failure, PluginError | Fenced):
-                raise failure
-            elif not self._abandon_request(attempt, queue, failure):
-                self._note_disk_state(queue, failure)
-                self._schedule_retry(attempt, queue, failure)
-                return
+            elif isinstance(error, PluginError | Fenced):
+                raise error
+            else:
+                self._handle_failure(attempt, queue, error)
+                if queue.alarm is not None:
+                    return  # The retry timer will offer the attempt to the workers again.
         del self._queues[attempt]
 
-    def _abandon_request(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> bool:
-        """Remove the failed request at the front of `queue`, unless it should be retried. Return True if removed.
-
-        * If the runtime was unavailable, the request is removed only if a newer request supersedes it.
-        * Any other `error` is logged. A launch is then replaced by a stop, to clean up the replicas that did start.
-        """
-        if isinstance(error, Unavailable):
-            is_superseded = len(queue.orders) > 1
-            if is_superseded:
-                queue.orders.popleft()
-            return is_superseded
-        self._deps.log.error("a runtime call raised an unexpected exception", attempt=attempt.label(), exc_info=error)
+    def _handle_failure(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
+        """Drop, replace or schedule a retry of the first request in `queue`, which has failed with `error`."""
         request = queue.orders[0]
-        if not isinstance(request, Launch):
-            return False
-        # Stop all replicas with a grace period of 0, and give the failed launch as the reason.
-        queue.orders[0] = Stop(attempt, len(request.places), 0, "launch", request.project)
-        return True
+        if isinstance(error, Unavailable):
+            if len(queue.orders) > 1:
+                # A newer request makes this one obsolete. For example, a launch is pointless if a stop follows it.
+                queue.orders.popleft()
+                return
+        else:
+            self._deps.log.error(
+                "a runtime call raised an unexpected exception", attempt=attempt.label(), exc_info=error
+            )
+            if isinstance(request, Launch):
+                # Give up on the launch, and stop any replicas that did start.
+                queue.orders[0] = Stop(
+                    attempt, ranks=len(request.places), grace_ms=0, reason="launch", project=request.project
+                )
+                return
+
+        self._note_disk_state(queue, error)
+        self._schedule_retry(attempt, queue, error)
 
     def _note_disk_state(self, queue: EffectQueue, error: Exception) -> None:
         """Record in `queue.is_full` whether a full disk caused `error`. Log only the first such error of an outage."""
         queue.is_full = isinstance(error, Unavailable) and error.code == "storage_full"
-        if queue.is_full and not self._has_logged_full_disk:
-            self._has_logged_full_disk = True
+        if queue.is_full and not self._is_disk_full:
+            self._is_disk_full = True
             self._deps.log.error("storage is full; tasks cannot start until space is freed", reason=str(error))
 
     def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
@@ -215,7 +228,7 @@ class Launcher:
             # Nothing is broken: the attempt is waiting for its turn in the runtime, so ask again soon.
             delay_ms = min(delay_ms, QUEUED_RETRY_MAX_MS)
         at_ms = self._deps.clock.monotonic_ms() + delay_ms
-        queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._resume(attempt))
+        queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._retry_now(attempt))
         self._metrics.retries.labels("runtime").inc()
         self._deps.log.debug("the runtime is unavailable; retrying", attempt=attempt.label(), reason=str(error))
 
@@ -224,40 +237,37 @@ class Launcher:
 
         A queue's `is_full` marks such a failure. Its `alarm` is the retry timer, which is cut short here.
         """
-        self._has_logged_full_disk = False
+        self._is_disk_full = False
         for attempt, queue in self._queues.items():
             if queue.is_full and queue.alarm is not None:
                 queue.alarm.cancel()
-                self._resume(attempt)
+                self._retry_now(attempt)
 
-    async def _execute(self, effect: AttemptEffect) -> None:
-        """Send one request to the runtime, first waiting until this daemon's leader lease is valid."""
-        if type(effect) is Settled:  # The attempt's outcome is stored, so the runtime can delete its records.
-            self._schedule_forget(effect.attempt)
-            return
-        # A failpoint lets tests inject a fault at this exact place.
-        if type(effect) is Launch:
-            await self._deps.failpoints.reach("launch.before")
-        else:
-            await self._deps.failpoints.reach("stop.before")
-        if isinstance(effect, Launch) and self.secrets is not None and uses_secrets(effect):
-            effect = await self.secrets.add_values(effect)
-        if isinstance(effect, Launch) and self.submitter_envs is not None:
-            effect = self.submitter_envs.add_to(effect)
-        # Check the lease last, because it can expire while the secrets are being fetched.
+    async def _launch(self, request: Launch) -> None:
+        """Ask the runtime to start an attempt, with its secrets and the submitter's environment variables added."""
+        await self._deps.failpoints.reach("launch.before")
+        if self.secrets is not None and uses_secrets(request):
+            request = await self.secrets.add_values(request)
+        if self.submitter_envs is not None:
+            request = self.submitter_envs.add_to(request)
+
+        # Only the leader may launch. Check its lease last, because it can expire while the secrets are being fetched.
         if not self._lease_guard.is_valid():
             await self._lease_guard.wait_until_valid()
-        if isinstance(effect, Launch):
-            self._metrics.launches.inc()
-            await self._runtime.launch(effect, partial(self._credentials, effect.attempt))
-            # A successful launch shows that the disk has space again.
-            if self._has_logged_full_disk:
-                self._resume_after_full_disk()
-            await self._deps.failpoints.reach("launch.after")
-        elif isinstance(effect, Stop):
-            self._metrics.stops.inc()
-            # This adapter passes only the arguments that the runtime's `stop` accepts.
-            await optional.stop(self._runtime, effect)
+        self._metrics.launches.inc()
+        await self._runtime.launch(request, partial(self._credentials, request.attempt))
+
+        if self._is_disk_full:  # This launch succeeded, so the disk has space again.
+            self._resume_after_full_disk()
+        await self._deps.failpoints.reach("launch.after")
+
+    async def _stop(self, request: Stop) -> None:
+        """Ask the runtime to stop an attempt, first waiting until this daemon's leader lease is valid."""
+        await self._deps.failpoints.reach("stop.before")
+        if not self._lease_guard.is_valid():
+            await self._lease_guard.wait_until_valid()
+        self._metrics.stops.inc()
+        await optional.stop(self._runtime, request)  # passes only the arguments that this runtime's `stop` accepts
 
     def _credentials(self, attempt: AttemptId) -> dict[str, str]:
         """Return the environment variables that an attempt needs to call the daemon."""
@@ -271,7 +281,7 @@ class Launcher:
     # ---------------------------------------------------------------------------------------------- attempt cleanup
 
     async def _run_cleanup(self) -> None:
-        """Tell the runtime to delete its records of finished attempts once the store has saved their outcomes.
+        """Ask the runtime to delete its records of finished attempts once the store has saved their outcomes.
 
         This loop sends the attempts in batches and runs until cancelled.
         """
@@ -280,13 +290,14 @@ class Launcher:
             while not self._to_forget:
                 self._forget_wakeup.clear()
                 await self._forget_wakeup.wait()
-            await self._deps.clock.sleep_ms(FORGET_MS)
+            await self._deps.clock.sleep_ms(FORGET_MS)  # Let more attempts join the batch.
             batch = self._to_forget[:FORGET_COUNT]
             self._to_forget = self._to_forget[FORGET_COUNT:]
+
             await self._deps.failpoints.reach("forget.before")
             try:
                 await self._runtime.forget(batch)
                 backoff.reset()
-            except Unavailable:
+            except Unavailable:  # Put the batch back, and retry after a delay.
                 self._to_forget = [*batch, *self._to_forget]
                 await self._deps.clock.sleep_ms(backoff.next_ms())

@@ -33,9 +33,9 @@ def _json_bytes(value: Any) -> int:
 
 
 def _submission_bytes(command: Submit) -> int:
-    """Return the size of a submission's parameters and of its encoded workflow definition (`draft.row`)."""
+    """Return the size of a submission's parameters and of its encoded workflow definition."""
     size_bytes = _json_bytes(command.params)
-    # A submission without a `draft` has a small definition (see `_api.submit.submission_compiler.SMALL_SPEC_BYTES`).
+    # The API encodes a large definition in advance, as `draft.row`. Any other definition is small enough to ignore.
     if command.draft:
         size_bytes += len(command.draft.row)
     return size_bytes

@@ -33,26 +33,26 @@ class Commits:
         self.stepped = number
         self.durable = number
         self._is_storage_full = False
-        self._closed: FfdError | None = None  # the error for waiters once the leader term has ended
+        self._close_error: FfdError | None = None  # the error for waiters once the leader term has ended
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()  # sorted by commit number
-        self._idle = asyncio.Event()  # set unless a worker thread is modifying the state
-        self._idle.set()
+        self._readable = asyncio.Event()  # set unless a worker thread is modifying the state
+        self._readable.set()
 
     async def step_in_thread(self, step: Callable[[], T]) -> T:
         """Run a long state update in a worker thread so that it does not block the event loop.
 
-        `_idle` is cleared meanwhile, which makes API handlers wait before they read the state.
+        Meanwhile, `wait_readable` blocks, so that API handlers do not see a half-updated state.
         """
-        self._idle.clear()
+        self._readable.clear()
         try:
             return await anyio.to_thread.run_sync(step)
         finally:
-            self._idle.set()
+            self._readable.set()
 
     async def wait_readable(self) -> None:
         """Wait until no worker thread is modifying the state. The state is then safe to read until the next `await`."""
-        while not self._idle.is_set():
-            await self._idle.wait()
+        while not self._readable.is_set():
+            await self._readable.wait()
 
     async def wait_durable(self) -> bool:
         """Wait until the store has saved all state changes made so far, then return True.
@@ -60,23 +60,26 @@ class Commits:
         Return False without waiting if the storage is full, because the wait could last indefinitely. If this daemon
         stops being the leader during the wait, raise the error that was passed to `close`.
         """
-        number = self.stepped
-        while self.durable < number:
-            if self._closed is not None:
-                raise copy_of(self._closed)
+        awaited_number = self.stepped
+        while self.durable < awaited_number:
+            if self._close_error is not None:
+                raise copy_of(self._close_error)
             if self._is_storage_full:
                 return False
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.append((number, waiter))
-            await waiter
+            self._waiting.append((awaited_number, waiter))
+            await waiter  # woken by `mark_durable`, `mark_storage_full` or `close`
         return True
 
     def mark_durable(self, number: int) -> None:
         """Mark commit `number` as durable and wake the readers that are waiting for it."""
         self.durable = number
         self._is_storage_full = False
-        while self._waiting and self._waiting[0][0] <= number:
-            _, waiter = self._waiting.popleft()
+        while self._waiting:
+            awaited_number, waiter = self._waiting[0]
+            if awaited_number > number:
+                break  # The remaining readers all wait for later commits.
+            self._waiting.popleft()
             _wake(waiter)
 
     def mark_storage_full(self) -> None:
@@ -86,7 +89,7 @@ class Commits:
 
     def close(self, reason: FfdError) -> None:
         """Make blocked `wait_durable` calls raise `reason`, because this daemon is no longer the leader."""
-        self._closed = reason
+        self._close_error = reason
         self._wake_all()
 
     def _wake_all(self) -> None:

@@ -12,6 +12,8 @@ Two pipelined tasks implement group commit. Batches grow under load, while an id
 While commit N is in flight, inputs accumulate in the inbox. Once there are enough of them, the controller processes
 them and queues the result as commit N+1. The in-memory state can therefore be ahead of the store, so readers use
 `commits` to wait for the store to catch up.
+
+Each `failpoints.reach` call marks a place where tests can inject a fault.
 """
 
 from __future__ import annotations
@@ -34,7 +36,8 @@ from ffd._daemon.write_path.records import rows_of
 from ffd.core._decision import Decision
 from ffd.core._state.apply import State
 from ffd.core._step import step
-from ffd.core.commands import Retry
+from ffd.core.commands import AnyCommand, Retry
+from ffd.core.reports import AnyReport
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Batch
 
@@ -58,11 +61,23 @@ def _is_large_retry(entry: Entry) -> bool:
     """
     if type(entry.given) is not Retry:
         return False
-    # The command carries the stored workflow. A large one has already been loaded into a `State`.
-    loaded = entry.given.rows
-    if not isinstance(loaded, State):
+    # The command carries the finished workflow: a small one as stored rows, and a large one already decoded.
+    stored = entry.given.rows
+    if not isinstance(stored, State):
         return False
-    return any(len(live.tasks) > MAX_INLINE_RETRY_TASKS for live in loaded.workflows.values())
+    return any(len(workflow.tasks) > MAX_INLINE_RETRY_TASKS for workflow in stored.workflows.values())
+
+
+def _attached_records(entries: list[Entry], decision: Decision) -> dict[str, bytes]:
+    """Return the encoded records, such as audit entries, that must be stored in the same commit as `decision`.
+
+    They come from each entry's `attachment`, a callback that receives the core's response to that entry.
+    """
+    records: dict[str, bytes] = {}
+    for index, answer in decision.answers:
+        if attachment := entries[index].attachment:
+            records |= rows_of(attachment(answer))
+    return records
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -80,6 +95,26 @@ class Prepared(msgspec.Struct, frozen=True):
     decision: Decision
     batch: Batch | None
     step_ms: float
+
+
+class _StepTimer:
+    """A stopwatch for the CPU time of one step, and for the scheduler's part of that time."""
+
+    def __init__(self, cpu_ms: Callable[[], float]) -> None:
+        self._cpu_ms = cpu_ms
+        self._started_ms = cpu_ms()
+        self._scheduler_started_ms: float | None = None
+        self.scheduler_ms = 0.0
+
+    def on_scheduling(self) -> None:
+        """Measure `scheduler_ms`. The core calls this twice: before and after it runs the scheduler."""
+        if self._scheduler_started_ms is None:
+            self._scheduler_started_ms = self._cpu_ms()
+        else:
+            self.scheduler_ms = self._cpu_ms() - self._scheduler_started_ms
+
+    def elapsed_ms(self) -> float:
+        return self._cpu_ms() - self._started_ms
 
 
 class BatchSizer:
@@ -114,6 +149,7 @@ class BatchSizer:
     @property
     def min_inputs_while_busy(self) -> int:
         """The smallest batch of inputs that is worth processing while the store is still writing the previous batch."""
+        # Every step also runs the scheduler, so collect at least as much work as that overhead.
         worthwhile_ms = max(GATHER_MS, self._scheduler_ms)
         count = min(self.max_inputs, self._inputs_in(worthwhile_ms))
         return max(1, count)
@@ -164,21 +200,23 @@ class Controller:
         self.degraded = ""  # why commits are failing, if they are
         self.suspects: list[Entry] = []  # the inputs of the current step, which stay here if the core raises
         self._is_storage_full = False
+
         self._deps = parts
         self._epoch = epoch
         self._commits = commits
         self._inbox = inbox
         self._metrics = metrics
-        self._release = release
+        self._execute_decision = release
         self._on_silent_step = on_silent_step
         self._batch_sizer = BatchSizer(parts.settings.limits.batch_count)
         self._cpu_ms = cpu_clock(parts.clock)
         self._backoff = Backoff(parts.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
-        self._unacknowledged: list[Prepared] = []  # unacknowledged decisions: at most one in flight and one queued
-        self._queued: Prepared | None = None  # the queued decision
+
+        self._unfinished: list[Prepared] = []  # not yet executed or answered: at most one in flight, one in the slot
+        self._slot: Prepared | None = None  # the next decision for `commit_all`
         self._slot_filled = asyncio.Event()
         self._slot_freed = asyncio.Event()
-        self._committing = anyio.CancelScope()
+        self._commit_scope = anyio.CancelScope()
         self._stalls_at_ms: float | None = None  # when the commit in progress counts as stalled
         self._stall_alarm: Alarm | None = None  # one alarm serves many commits, because setting one is slow
 
@@ -191,7 +229,7 @@ class Controller:
 
     def close(self, reason: FfdError) -> None:
         """Fail all unanswered requests with `reason` when the leader term ends."""
-        for prepared in self._unacknowledged:  # processed, but not yet committed
+        for prepared in self._unfinished:  # processed, but not yet committed
             for entry in prepared.entries:
                 resolve_waiter(entry.waiter, reason)
         for entry in self.suspects:  # the batch on which the core raised an exception, if any
@@ -205,7 +243,7 @@ class Controller:
 
         Call this when the daemon steps down as the leader, so that a slow store cannot block it.
         """
-        self._committing.deadline = anyio.current_time() + CLOSE_COMMIT_S
+        self._commit_scope.deadline = anyio.current_time() + CLOSE_COMMIT_S
 
     # ------------------------------------------------------------------------------------------------------ stepping
 
@@ -215,20 +253,27 @@ class Controller:
         Runs until cancelled or until the core raises an exception.
         """
         while True:
-            size = self._batch_sizer._size_for(len(self._inbox))
-            entries = await self._inbox.take(size, self._batch_sizer.min_inputs_while_busy, self._is_store_idle)
-            await self._deps.failpoints.reach("step.before")  # Tests can inject a fault here.
+            entries = await self._inbox.take(
+                most=self._batch_sizer._size_for(len(self._inbox)),
+                gather=self._batch_sizer.min_inputs_while_busy,
+                is_free=self._is_store_idle,
+            )
+
+            await self._deps.failpoints.reach("step.before")
             if any(map(_is_large_retry, entries)):
                 prepared = await self._commits.step_in_thread(partial(self.prepare, entries))
             else:
                 prepared = self.prepare(entries)
-            if prepared is not None:
-                self._fill_slot(prepared)
-                await self._inbox.wait_for_input()  # first, so that this task is not woken while it has nothing to do
-                await self._wait_for_free_slot()
-            else:
-                self._on_silent_step()  # The step left nothing to store, execute or answer.
+
+            if prepared is None:  # There is nothing to store, execute or answer.
+                self._on_silent_step()
                 await anyio.lowlevel.checkpoint()  # Let other asyncio tasks run.
+                continue
+
+            self._fill_slot(prepared)
+            # The next step needs both an input and a free slot. Waiting in this order saves a wake-up when idle.
+            await self._inbox.wait_for_input()
+            await self._wait_for_free_slot()
 
     def _is_store_idle(self) -> bool:
         """Return whether no write to the store is in progress or queued.
@@ -236,7 +281,7 @@ class Controller:
         While the store is busy, the controller lets a few more inputs accumulate. Processing each input immediately
         would create extra commits that delay all later inputs.
         """
-        return not self._unacknowledged
+        return not self._unfinished
 
     async def hand_over(self, prepared: Prepared) -> None:
         """Queue the result of processing a batch for `commit_all` to store, and wait until `commit_all` picks it up.
@@ -247,71 +292,74 @@ class Controller:
         await self._wait_for_free_slot()
 
     def _fill_slot(self, prepared: Prepared) -> None:
-        """Queue the result of a step for `commit_all` to store. The previous result must have left the queue."""
-        self._queued = prepared
+        """Queue the result of a step for `commit_all` to store. The slot must be empty."""
+        self._slot = prepared
         self._slot_filled.set()
 
     async def _wait_for_free_slot(self) -> None:
-        while self._queued is not None:
+        while self._slot is not None:
             self._slot_freed.clear()
             await self._slot_freed.wait()
 
     def prepare(self, entries: list[Entry], first_number: int = 0) -> Prepared | None:
         """Apply a batch of commands and reports to the in-memory state, and return the result to write to the store.
 
-        Returns None if there is nothing to store, execute or send to clients. The commit's number is at least
-        `first_number`, which lets a new leader skip the numbers of lost commits.
-
-        An exception indicates a bug in ffd. The in-memory state is then unusable, and `self.suspects` holds the batch
-        so that the input that triggered the bug can be found.
+        Returns None if there is nothing to store, execute or send to clients. `first_number` is the lowest number that
+        the commit may get. It is used after a restore from a backup, so that no commit number is used twice.
         """
         clock = self._deps.clock
         started_ms = clock.monotonic_ms()
         now_ms = clock.wall_ms()
-        self.suspects = entries
-        # Only a step without postponed work or a large retry is used to estimate the batch size.
-        is_typical = not self.state.deferred_work and not any(map(_is_large_retry, entries))
+        self.suspects = entries  # kept if a bug raises below, so that the faulty input can be found
+        has_bulk_work = bool(self.state.deferred_work) or any(map(_is_large_retry, entries))
 
         inputs = [entry.given for entry in entries]
-        started_cpu_ms = self._cpu_ms()
-        scheduler_times_ms: list[float] = []  # the CPU clock before and after the scheduler's run
-        decision = step(
-            self.state,
-            inputs,
-            now_ms,
-            _has_backlog=len(self._inbox) > 0,
-            _may_schedule=self._deps.lifetime != "maintenance",  # A daemon started for maintenance starts no task.
-            _on_scheduling=lambda: scheduler_times_ms.append(self._cpu_ms()),
-        )
-        # An input's attachment returns records, such as an audit entry, that belong in the same commit.
-        records: dict[str, bytes] = {}
-        for index, answer in decision.answers:
-            if attachment := entries[index].attachment:
-                records |= rows_of(attachment(answer))
+        timer = _StepTimer(self._cpu_ms)
+        decision = self._run_core(inputs, now_ms, timer)
+        records = _attached_records(entries, decision)
         decision.rows.meta.update(records)
         self.suspects = []
         step_ms = clock.monotonic_ms() - started_ms
 
-        if is_typical and not self.state.deferred_work:  # This step may itself have postponed work.
-            step_cpu_ms = self._cpu_ms() - started_cpu_ms
-            scheduler_cpu_ms = scheduler_times_ms[1] - scheduler_times_ms[0]
-            self._batch_sizer.took(len(entries), step_cpu_ms, scheduler_cpu_ms)
+        # Learn the cost of an ordinary input. Ignore a step that continued or began bulk work, such as a huge fan-out.
+        if not has_bulk_work and not self.state.deferred_work:
+            self._batch_sizer.took(len(entries), timer.elapsed_ms(), timer.scheduler_ms)
 
-        batch = None
         if decision.events or records:
-            previous = self._commits.stepped
-            number = max(previous + 1, first_number)
-            self._commits.stepped = number
-            batch = Batch(self._epoch, number, now_ms, decision.events, decision.rows, decision.listings)
-            # If commit numbers were skipped, the store must be told which commit precedes this one.
-            if number > previous + 1:
-                batch = msgspec.structs.replace(batch, follows=previous)
-        elif not decision.effects and not decision.answers:
+            batch = self._next_commit(decision, now_ms, first_number)
+        elif decision.effects or decision.answers:
+            batch = None  # There is nothing to store, but these must still wait for the earlier commits.
+        else:
             self._record_step(len(entries), step_ms)
             return None
         prepared = Prepared(entries, decision, batch, step_ms)
-        self._unacknowledged.append(prepared)
+        self._unfinished.append(prepared)
         return prepared
+
+    def _run_core(self, inputs: list[AnyCommand | AnyReport], now_ms: int, timer: _StepTimer) -> Decision:
+        """Let the core apply `inputs` to the state and schedule tasks. After an exception, the state is unusable."""
+        return step(
+            self.state,
+            inputs,
+            now_ms,
+            _has_backlog=len(self._inbox) > 0,  # While inputs wait, the scheduler postpones most preemption searches.
+            _may_schedule=self._deps.lifetime != "maintenance",  # A daemon started for maintenance starts no task.
+            _on_scheduling=timer.on_scheduling,
+        )
+
+    def _next_commit(self, decision: Decision, now_ms: int, min_number: int) -> Batch:
+        """Assign the next commit number, at least `min_number`, to `decision` and return the data to store.
+
+        The store expects consecutive numbers. A commit that jumps from 7 to 1,000 therefore declares `follows=7`.
+        """
+        previous_number = self._commits.stepped
+        number = max(previous_number + 1, min_number)
+        self._commits.stepped = number
+
+        batch = Batch(self._epoch, number, now_ms, decision.events, decision.rows, decision.listings)
+        if number > previous_number + 1:
+            batch = msgspec.structs.replace(batch, follows=previous_number)
+        return batch
 
     # ---------------------------------------------------------------------------------------------------- committing
 
@@ -321,28 +369,32 @@ class Controller:
         Raises Fenced if another daemon has become the leader, CommitRejected if the store cannot take a batch, or
         PluginError if the store has failed permanently.
         """
-        with anyio.CancelScope() as self._committing:  # shielded during each write, so that it can finish
+        # `_try_commit` uses this scope to protect a write in progress from cancellation.
+        with anyio.CancelScope() as self._commit_scope:
             await self._commit_queued()
 
     async def _commit_queued(self) -> None:
         """Store each queued decision, then start its effects and respond to its clients.
 
-        Runs until cancelled, or raises `CommitRejected` if the store refuses a batch. Tests inject faults at the
-        failpoints.
+        Runs until cancelled, or raises `CommitRejected` if the store refuses a batch.
         """
         while True:
-            prepared = await self._take_queued()
+            prepared = await self._take_from_slot()
+
             commit_ms = 0.0
-            if prepared.batch is not None:
+            if prepared.batch is not None:  # Some decisions have nothing to store.
                 await self._deps.failpoints.reach("commit.before")
                 try:
                     commit_ms = await self._commit(prepared.batch)
                 except Refusal as refusal:
-                    self._unacknowledged.remove(prepared)
+                    # The `poison` module will retry or reject these inputs, so `close` must not fail them.
+                    self._unfinished.remove(prepared)
                     raise CommitRejected(refusal, prepared.entries) from refusal
                 await self._deps.failpoints.reach("commit.after")
+
             await self._deps.failpoints.reach("effects.before")
             self._finish(prepared)
+
             self._record_step(len(prepared.entries), prepared.step_ms)  # record metrics last to keep latency low
             if prepared.batch is not None:
                 self._backoff.reset()
@@ -350,13 +402,13 @@ class Controller:
                 if self.degraded:
                     self._resume_normal_operation(prepared.batch)
 
-    async def _take_queued(self) -> Prepared:
+    async def _take_from_slot(self) -> Prepared:
         """Wait for a queued decision and return it, freeing the slot for the next one."""
-        while self._queued is None:
+        while self._slot is None:
             self._slot_filled.clear()
             await self._slot_filled.wait()
-        prepared = self._queued
-        self._queued = None
+        prepared = self._slot
+        self._slot = None
         self._slot_freed.set()
         return prepared
 
@@ -367,10 +419,12 @@ class Controller:
         """
         clock = self._deps.clock
         started_ms = clock.monotonic_ms()
-        # A timer reports an outage if the commit hangs. A timer that is left from an earlier commit is reused.
+
+        # Report an outage if the commit hangs. An earlier commit's alarm, if still set, adopts the new deadline.
         self._stalls_at_ms = started_ms + STALL_MS
         if not self._stall_alarm:
-            self._stall_alarm = clock.call_at(self._stalls_at_ms, self._on_stall)
+            self._stall_alarm = clock.call_at(self._stalls_at_ms, self._check_for_stall)
+
         try:
             while not await self._try_commit(batch):
                 self._metrics.retries.labels("commit").inc()
@@ -382,7 +436,7 @@ class Controller:
 
     async def _try_commit(self, batch: Batch) -> bool:
         """Try once to commit `batch`. If the store is unavailable or full, record the reason and return False."""
-        self._committing.shield = True  # Cancelling this task must not interrupt the write.
+        self._commit_scope.shield = True  # Cancelling this task must not interrupt the write.
         try:
             await self._deps.store.commit(batch)
             return True
@@ -394,20 +448,20 @@ class Controller:
                 raise
             self._become_read_only(error)
         finally:
-            self._committing.shield = False
+            self._commit_scope.shield = False
         return False
 
-    def _on_stall(self) -> None:
+    def _check_for_stall(self) -> None:
         """Report a store outage if the current commit has taken `STALL_MS`.
 
         This is the callback of the timer that `_commit` sets. The timer is not cancelled when a commit ends. If a later
         commit is in progress and still has time, set the timer again for that commit's deadline.
         """
         self._stall_alarm = None
-        if self._stalls_at_ms is None:
+        if self._stalls_at_ms is None:  # No commit is in progress.
             return
         if self._deps.clock.monotonic_ms() < self._stalls_at_ms - 1:  # an alarm can fire slightly early
-            self._stall_alarm = self._deps.clock.call_at(self._stalls_at_ms, self._on_stall)
+            self._stall_alarm = self._deps.clock.call_at(self._stalls_at_ms, self._check_for_stall)
         elif not self.degraded:
             self.degraded = f"cannot commit changes: the store has not responded for {STALL_MS / 1000:g} s"
             self._deps.log.warning("the store has not confirmed a commit", waited_ms=STALL_MS)
@@ -430,7 +484,7 @@ class Controller:
             message = "the store is available again"
         self.degraded = ""
         self._is_storage_full = False
-        self._inbox.refuse_commands(None)
+        self._inbox.refuse_commands(None)  # Accept commands again.
         self._deps.log.info(message, commit=batch.number)
 
     def _become_read_only(self, error: Refusal) -> None:
@@ -452,10 +506,10 @@ class Controller:
 
         The actions go first because allocated GPUs stay idle until their tasks are launched.
         """
-        self._unacknowledged.remove(prepared)
-        # Execute the effects and publish the events.
-        self._release(prepared.decision, prepared.batch)
-        self._inbox.wake()  # wake the step loop after the launcher so that launches run before the next step
+        self._unfinished.remove(prepared)
+        self._execute_decision(prepared.decision, prepared.batch)
+        self._inbox.wake()  # The store may now be idle. Waking `step_all` only now lets the launches run first.
+
         for index, answer in prepared.decision.answers:
             resolve_waiter(prepared.entries[index].waiter, answer)
         if prepared.batch is not None:

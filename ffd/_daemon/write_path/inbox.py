@@ -52,13 +52,13 @@ class Inbox:
         self._limit_count = limit_count
         self._failpoints = failpoints
         self._commands: deque[Entry] = deque()
-        self._usage = TeamUsage()  # the number of queued commands per team
+        self._commands_per_team = TeamUsage()
         self._reports: deque[Entry] = deque()
-        self._filled = asyncio.Event()  # wakes the controller when an input arrives
-        self._not_full = asyncio.Event()  # wakes the senders that wait for room in the report queue
-        self._is_poked = False  # whether an empty input from `poke` is queued
+        self._controller_wakeup = asyncio.Event()  # set when an input arrives or the store may have become idle
+        self._reports_not_full = asyncio.Event()  # wakes the senders that a full report queue has blocked
+        self._is_poke_queued = False
         self._command_error: FfdError | None = None  # while set, commands fail with this error
-        self._closed: FfdError | None = None  # the error for all inputs once the leader term has ended
+        self._close_error: FfdError | None = None  # the error for all inputs once the leader term has ended
 
     def __len__(self) -> int:
         return len(self._commands) + len(self._reports)
@@ -85,22 +85,26 @@ class Inbox:
         await self._queue_command(RecordsQueued(), lambda answer: changes)
 
     async def _queue_command(self, given: AnyCommand | RecordsQueued, attachment: Attachment | None) -> Answer | None:
-        """Add `given` to the command queue and wait for the response. See `ask` for the errors."""
-        reason = self._closed or self._command_error
+        """Queue `given` and return the response, which is None for a change to records. See `ask` for the errors."""
+        reason = self._close_error or self._command_error
         if reason is not None:
             raise copy_of(reason)
-        # The queue may be full, or this team may have used up its share of it.
-        if self._usage.room(_team(given), self._limit_count) <= 0:
+
+        # The number of free slots depends on the team, so that one busy team cannot lock the others out.
+        team = _team(given)
+        free_slots = self._commands_per_team.room(team, self._limit_count)
+        if free_slots <= 0:
             raise Unavailable(
                 f"the daemon is overloaded: {len(self._commands)} commands are already queued (limits.inbox_count)",
                 field="limits.inbox_count",
                 hint="try again in a moment",
             )
+
         waiter: Waiter = asyncio.get_running_loop().create_future()
         self._commands.append(Entry(given, waiter, attachment))
-        self._usage.add(_team(given), 1)
-        self._filled.set()
-        await self._failpoints.reach("inbox.accepted")
+        self._commands_per_team.add(team, 1)
+        self._controller_wakeup.set()
+        await self._failpoints.reach("inbox.accepted")  # Tests can inject a fault here.
         return await waiter
 
     async def tell(self, report: AnyReport) -> None:
@@ -108,7 +112,7 @@ class Inbox:
 
         Blocks while the queue is full. If the core responds with an error, that error is raised.
         """
-        await self._wait_until_not_full()
+        await self._wait_for_report_slot()
         waiter: Waiter = asyncio.get_running_loop().create_future()
         self._queue_report(Entry(report, waiter))
         await waiter
@@ -120,79 +124,88 @@ class Inbox:
         """
         start = 0
         while start < len(reports):
-            await self._wait_until_not_full()
+            await self._wait_for_report_slot()
             free_slots = self._limit_count - len(self._reports)
             self._reports.extend(Entry(report, None) for report in reports[start : start + free_slots])
-            self._filled.set()
+            self._controller_wakeup.set()
             start += free_slots
 
     def poke(self) -> None:
-        """Queue an empty input, so that the core continues its postponed work even if no other input arrives.
+        """Queue an empty input, so that the controller runs another step even if no other input arrives.
 
+        The core needs this to finish work that it spreads over several steps, such as queuing a huge fan-out.
         The empty input is accepted even if the queue is full. Does nothing if one is already queued.
         """
-        if not self._is_poked:
-            self._is_poked = True
+        if not self._is_poke_queued:
+            self._is_poke_queued = True
             self._queue_report(Entry(Poke(), None))
 
     def _queue_report(self, entry: Entry) -> None:
         self._reports.append(entry)
-        self._filled.set()
+        self._controller_wakeup.set()
 
-    async def _wait_until_not_full(self) -> None:
-        """Wait for room in the report queue. If the inbox is closed, raise the error that was passed to `close`."""
-        while len(self._reports) >= self._limit_count and not self._closed:
-            self._not_full.clear()
-            await self._not_full.wait()
-        if self._closed:
-            raise copy_of(self._closed)
+    async def _wait_for_report_slot(self) -> None:
+        """Block while the report queue is full. If the inbox is closed, raise the error that was passed to `close`."""
+        while len(self._reports) >= self._limit_count and not self._close_error:
+            self._reports_not_full.clear()
+            await self._reports_not_full.wait()
+        if self._close_error:
+            raise copy_of(self._close_error)
 
     # --------------------------------------------------------------------------------------------- consumer
 
     async def wait_for_input(self) -> None:
         while not (self._commands or self._reports):
-            self._filled.clear()
-            await self._filled.wait()
+            self._controller_wakeup.clear()
+            await self._controller_wakeup.wait()
 
     async def take(self, most: int, gather: int = 1, is_free: Callable[[], bool] = lambda: True) -> list[Entry]:
         """Wait for commands or reports, then remove and return a batch of them.
-
-        The batch lists commands before reports, each oldest first. If both queues have a backlog, each gets half of the
-        batch. Fewer inputs are taken if they carry too much data for one commit.
 
         Args:
             most: The maximum batch size.
             gather: The number of inputs to wait for while the store is busy. If the store is idle, one is enough.
             is_free: Returns whether the store is idle. Call `wake` when its result may have changed.
         """
-        commands = self._commands
-        reports = self._reports
         while True:
-            count = len(commands) + len(reports)
-            if count > 0 and (count >= gather or is_free()):
-                break
-            self._filled.clear()
-            await self._filled.wait()
+            queued_count = len(self._commands) + len(self._reports)
+            if queued_count > 0 and (queued_count >= gather or is_free()):
+                return self._take_batch(most)
+            self._controller_wakeup.clear()
+            await self._controller_wakeup.wait()
 
-        half_batch = (most + 1) // 2
-        room_for_commands = max(most - len(reports), half_batch)
-        command_count = min(len(commands), room_for_commands)
-        # If some commands must wait and several teams have sent commands, share the batch among the teams.
-        if len(commands) > command_count and len(self._usage.amounts) > 1:
-            _interleave_teams(commands)
-        taken = _take_from(commands, command_count)
+    def _take_batch(self, max_count: int) -> list[Entry]:
+        """Remove and return up to `max_count` inputs, commands first. Take fewer if they carry too much data.
+
+        Each queue gets half of the batch, plus what the other leaves unused. For example, a batch of 100 has up to 90
+        commands if 10 reports are queued, and up to 50 commands if 500 reports are queued.
+        """
+        half_batch = (max_count + 1) // 2
+        max_commands = max(half_batch, max_count - len(self._reports))
+        batch = self._take_commands(max_commands)
+        batch += _take_from(self._reports, max_count - len(batch))
+
+        # Once the empty input from `poke` has left the queue, another may be added.
+        if self._is_poke_queued and any(type(entry.given) is Poke for entry in batch):
+            self._is_poke_queued = False
+        self._reports_not_full.set()
+        return batch
+
+    def _take_commands(self, max_count: int) -> list[Entry]:
+        """Remove and return up to `max_count` commands. If more than that are queued, the teams take turns."""
+        team_count = len(self._commands_per_team.amounts)
+        if len(self._commands) > max_count and team_count > 1:
+            _interleave_teams(self._commands)
+
+        taken = _take_from(self._commands, max_count)
         for entry in taken:
-            self._usage.add(_team(entry.given), -1)
-        taken += _take_from(reports, most - len(taken))
-        if self._is_poked and any(type(entry.given) is Poke for entry in taken):
-            self._is_poked = False  # The empty input from `poke` has left the queue, so another may be added.
-        self._not_full.set()
+            self._commands_per_team.add(_team(entry.given), -1)
         return taken
 
     def wake(self) -> None:
         """Wake a blocked `take` call so that it checks again whether the store has become idle."""
         if self._commands or self._reports:
-            self._filled.set()
+            self._controller_wakeup.set()
 
     def refuse_commands(self, reason: FfdError | None) -> None:
         """Reject queued and future commands with `reason`, or accept commands again if it is None.
@@ -201,14 +214,14 @@ class Inbox:
         """
         self._command_error = reason
         if reason is not None:
-            self._usage = TeamUsage()
+            self._commands_per_team = TeamUsage()
             while self._commands:
                 resolve_waiter(self._commands.popleft().waiter, reason)
 
     def close(self, reason: FfdError) -> None:
         """Fail all queued and future inputs with `reason` when the leader term ends."""
-        self._closed = reason
-        self._not_full.set()
+        self._close_error = reason
+        self._reports_not_full.set()
         for waiting in (self._commands, self._reports):
             while waiting:
                 resolve_waiter(waiting.popleft().waiter, reason)
@@ -225,21 +238,22 @@ def _interleave_teams(queue: deque[Entry]) -> None:
     """Reorder the commands so that the teams take turns. For teams a and b, `a1 a2 a3 b1` becomes `a1 b1 a2 a3`.
 
     The queue can also hold changes to records, such as role grants (`Inbox.write`). Only the commands before the first
-    such change are reordered.
+    such change are reordered, so that no command moves past it.
     """
-    seen: Counter[str] = Counter()
+    count_by_team: Counter[str] = Counter()
 
-    def turn(entry: Entry) -> int:
+    def next_turn(entry: Entry) -> int:
         """Count this command, and return 1 for a team's first command, 2 for its second, and so on."""
         team = _team(entry.given)
-        seen[team] += 1
-        return seen[team]
+        count_by_team[team] += 1
+        return count_by_team[team]
 
     leading_commands = takewhile(lambda entry: isinstance(entry.given, Command), queue)
-    ordered = sorted(leading_commands, key=turn)
-    for _ in ordered:
+    interleaved = sorted(leading_commands, key=next_turn)  # calls `next_turn` once per command, in queue order
+
+    for _ in interleaved:
         queue.popleft()
-    queue.extendleft(reversed(ordered))
+    queue.extendleft(reversed(interleaved))  # Put them back at the front, in this order.
 
 
 def _take_from(queue: deque[Entry], count: int) -> list[Entry]:

@@ -12,7 +12,7 @@ BUGS = [
         "S4",
         "_daemon/write_path/controller.py",
         '                await self._deps.failpoints.reach("commit.before")\n',
-        "                self._release(prepared.decision, None)\n"
+        "                self._execute_decision(prepared.decision, None)\n"
         '                await self._deps.failpoints.reach("commit.before")\n',
         SIM,
     ),
