@@ -1,10 +1,13 @@
 """Handle submissions: check the request, resolve its parameters and send a `Submit` command to the engine.
 
-`submission_compiler` compiles the workflow file.
+`submission_compiler` compiles the workflow file into its definition, the spec. `access` stands for the caller: it
+checks their permissions and gives them the engine.
 
-A spec is the compiled definition of a workflow. In this module, `code` is the digest of a code snapshot, or "" for
-none. A dry run can send `PENDING_CODE` for a snapshot that it has not uploaded. `base_dir` is the directory from which
-the user submits.
+Tasks get the user's files from one of two places, or not at all:
+
+* A code snapshot. `code` is its digest, or "" for none. The client first sends a dry run to learn which files to
+  upload. In that dry run, `code` is still "", or `PENDING_CODE` if the user named a directory with --code.
+* `base_dir`, the directory on the daemon's machine from which the user submits.
 """
 
 from __future__ import annotations
@@ -98,54 +101,75 @@ class Submitter:
         return await self.ask(access, command, result)
 
     async def prepare(self, access: Access, submission: Submission) -> tuple[SubmitResult, Submit | None]:
-        """Validate and compile a submission without starting the workflow.
+        """Validate and compile a submission, and build the command that starts it. `ask` then sends the command.
 
         Returns `(result, command)`. `result` has the project and the warnings, but no workflow ID or handle yet.
-        `command` is the `Submit` command that starts the workflow, or None for a dry run.
+        For a dry run, `command` is None, and `result.code` tells the client which files to upload, if any.
         """
         self._check_request(submission)
         compiled = await self._compiler.compile(submission, access.team)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(submitted_project(submission, compiled.spec))
-        secret_warnings = await self._check_policy(access, compiled, project)
-        # A workflow can use code (`has_code`) without an uploaded snapshot (`has_snapshot`), but only in a dry run.
-        has_code = bool(submission.code) or compiled.spec.code is not None
-        if has_code and not submission.code and not submission.dry_run:
-            raise missing_snapshot_error()
-        has_snapshot = submission.code not in ("", PENDING_CODE)
-        base_dir = ""
-        if self._capabilities.has_files and not has_code:
-            base_dir = submission.base_dir
+        warnings = await self._check_new_workflow(access, submission, compiled, project, params)
 
-        warnings = _compiler_warnings(compiled, submission.filename, has_code)
-        # Warn about approvers whose names may match no user or group.
-        warnings += secret_warnings + subject_warnings(self._auth, compiled.approvers)
-        warnings += await case_warnings(access.engine, self._auth, compiled.approvers)
-        warnings += number_warnings(compiled.spec, submission.params_text)
-        warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
-
-        # Requirements files cannot be read from a snapshot that has not been uploaded yet.
-        if compiled.has_python and (has_snapshot or not has_code):
-            compiled = await self._with_python_files(access, compiled, project, submission.code)
-        files = await self._examine_files(access, compiled, project, submission.code, base_dir)
+        # Complete the spec, and check the files that the tasks use.
+        code = submission.code
+        base_dir = self._base_dir_for_tasks(submission, compiled.spec)
+        if compiled.has_python and not _awaits_upload(compiled.spec, code):
+            compiled = await self._with_python_files(access, compiled, project, code)
+        files = await self._examine_files(access, compiled, project, code, base_dir)
         warnings += files.warnings
-        warnings += await self._script_warnings(access, compiled, project, submission.code, base_dir)
+        warnings += await self._script_warnings(access, compiled, project, code, base_dir)
         if not submission.dry_run:
             compiled = await self._with_image_ids(compiled)
 
-        result = SubmitResult(
-            workflow=0, handle="", project=project, warnings=warnings, python_modules=files.python_modules
-        )
         command = await _build_command(access, submission, compiled, project, params, base_dir, files.digests)
         if compiled.staging.has_roles:
             # Reject gang roles that can never fit the cluster. The core would too, but it never sees a dry run or
             # a new schedule.
             await access.engine.check_fit(command)
-        if submission.dry_run:
-            # Tell the client which files belong in the snapshot.
-            code = code_request(compiled.spec, self._limits) if has_code else None
-            return msgspec.structs.replace(result, code=code), None
-        return result, command
+
+        result = SubmitResult(
+            workflow=0, handle="", project=project, warnings=warnings, python_modules=files.python_modules
+        )
+        if not submission.dry_run:
+            return result, command
+        if _uses_snapshot(compiled.spec, code):
+            result = msgspec.structs.replace(result, code=code_request(compiled.spec, self._limits))
+        return result, None
+
+    async def _check_new_workflow(
+        self, access: Access, submission: Submission, compiled: CompiledFile, project: str, params: dict[str, Any]
+    ) -> tuple[str, ...]:
+        """Check that the workflow can run in `project`, and return warnings about its definition and parameters.
+
+        Raises `Refusal` if it uses something that the project may not, or if its tasks could not get their code or
+        input artifacts.
+        """
+        secret_warnings = await self._check_policy(access, compiled, project)
+        uses_snapshot = _uses_snapshot(compiled.spec, submission.code)
+        if uses_snapshot and not submission.code and not submission.dry_run:
+            raise missing_snapshot_error()
+
+        warnings = _compiler_warnings(compiled, submission.filename, uses_snapshot)
+        warnings += secret_warnings
+        warnings += await self._approver_warnings(access, compiled.approvers)
+        warnings += number_warnings(compiled.spec, submission.params_text)
+        warnings += await check_staging(
+            access.engine, self._capabilities, compiled.staging, project, params, has_code=uses_snapshot
+        )
+        return warnings
+
+    async def _approver_warnings(self, access: Access, approvers: tuple[str, ...]) -> tuple[str, ...]:
+        """Return warnings about the names in the tasks' `approve` fields that may match no user or group."""
+        return subject_warnings(self._auth, approvers) + await case_warnings(access.engine, self._auth, approvers)
+
+    def _base_dir_for_tasks(self, submission: Submission, spec: Spec) -> str:
+        """Return the user's directory if the tasks run in it, or "" if they cannot see it or run in a snapshot."""
+        tasks_see_daemon_files = self._capabilities.has_files
+        if tasks_see_daemon_files and not _uses_snapshot(spec, submission.code):
+            return submission.base_dir
+        return ""
 
     async def _examine_files(
         self, access: Access, compiled: CompiledFile, project: str, code: str, base_dir: str
@@ -155,18 +179,19 @@ class Submitter:
         The files are in the snapshot `code`, or else in `base_dir`, which is "" unless the tasks run there.
         """
         engine = access.engine
-        if code not in ("", PENDING_CODE):
+        if _is_uploaded(code):
             digests = await self._snapshots.digests(engine, project, code, compiled.cache_files)
             warnings = await leftover_warnings(self._snapshots, engine, project, code, compiled.spec)
             return _FileFindings(warnings, digests)
-        if code == PENDING_CODE or compiled.spec.code is not None:  # a dry run that has not uploaded its snapshot
+        if _awaits_upload(compiled.spec, code):
             return _FileFindings(warnings=(), digests={})
         if base_dir:
             digests = {}
             if compiled.cache_files:
                 digests = await engine.file_digests(base_dir, compiled.cache_files)
             return _FileFindings(compiled.shared_dir_warnings, digests)
-        # The tasks get none of the user's files.
+
+        # The tasks get none of the user's files, so warn about the files that they seem to need.
         warnings = compiled.local_files.warnings
         if compiled.cache_files and self._capabilities.has_files:
             warnings += (NO_BASE_DIR_WARNING,)
@@ -175,70 +200,73 @@ class Submitter:
     async def compile_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Compile an updated workflow file (`submission`) for retrying the existing workflow `ref`.
 
-        Some fields of a workflow file need parameter values at compile time. The compiler takes these values from
-        `submission`, or else from the existing workflow.
-
         Returns the compiled definition, its code snapshot and only the newly submitted parameters. The core later
         merges these parameters with the existing ones.
 
         `project` serves only to look up `ref`. The file is checked against the workflow's own project.
         """
         self._check_request(submission)
+        workflow_id = await access.locate(ref, project, to_change=True)
         # A workflow that inherits the daemon's environment may be changed only by the daemon's own user.
-        await inherited_env.check_workflow(access, await access.locate(ref, project, to_change=True))
-        # New values override the existing parameters, whether they are typed (`params`) or text (`params_text`).
-        existing = await access.non_default_params(ref, project)
-        existing = {name: value for name, value in existing.items() if name not in submission.params_text}
-        run_project = await access.project_of(ref, project)
-        merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=run_project)
+        await inherited_env.check_workflow(access, workflow_id)
+        merged = await _with_existing_values(access, submission, ref, project)
+        own_project = merged.project
         compiled = await self._compiler.compile(merged, access.team)
-        warnings = await self._check_policy(access, compiled, run_project)
-        params = _submitted_params(compiled.spec, submission)
+
+        warnings = await self._check_policy(access, compiled, own_project)
+        new_params = _submitted_params(compiled.spec, submission)
         warnings += number_warnings(compiled.spec, submission.params_text)
-        warnings += subject_warnings(self._auth, compiled.approvers)
-        warnings += await case_warnings(access.engine, self._auth, compiled.approvers)
-        code, commit = submission.code, submission.code_commit
-        if not code and compiled.spec.code is not None:
-            raise missing_snapshot_error()
+        warnings += await self._approver_warnings(access, compiled.approvers)
+
+        # Use the new snapshot. If none was sent and the file asks for none, keep the workflow's current one.
+        code, git_commit = submission.code, submission.code_commit
         if not code:
-            # No new snapshot was sent, so the workflow keeps its current snapshot, if it has one.
-            page = await access.workflow(ref, project)
-            if page.code:
-                code, commit = page.code, page.code_commit
+            if compiled.spec.code is not None:
+                raise missing_snapshot_error()
+            workflow = await access.workflow(ref, project)
+            if workflow.code:
+                code, git_commit = workflow.code, workflow.code_commit
                 warnings += (SAME_CODE_WARNING,)
+
+        # Complete the spec, and check the files that the tasks use.
         if compiled.has_python:
-            compiled = await self._with_python_files(access, compiled, run_project, code)
-        digests: dict[str, str] = {}
+            compiled = await self._with_python_files(access, compiled, own_project, code)
+        file_digests: dict[str, str] = {}
         if code:
-            digests = await self._snapshots.digests(access.engine, run_project, code, compiled.cache_files)
+            file_digests = await self._snapshots.digests(access.engine, own_project, code, compiled.cache_files)
         warnings += await check_staging(
-            access.engine, self._capabilities, compiled.staging, run_project, params, bool(code)
+            access.engine, self._capabilities, compiled.staging, own_project, new_params, has_code=bool(code)
         )
         compiled = await self._with_image_ids(compiled)
-        return Change(compiled.spec, params, warnings, code, commit, digests)
+        return Change(compiled.spec, new_params, warnings, code, git_commit, file_digests)
 
     async def code_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Build the update for a retry of the workflow `ref` that sends new code, but no workflow file.
 
         The stored definition is kept. Its Python requirements files and the digests of its `cache.files` are read again
-        from the new snapshot.
+        from the new snapshot. `project` serves only to look up `ref`.
         """
         from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
 
         self._check_request(submission)
         if submission.params or submission.params_text or submission.documents:
             raise Refusal("new params require `source`", field="source", hint="send the workflow file too")
+
         engine = access.engine
-        page = await engine.workflow(await access.locate(ref, project, to_change=True))
-        await inherited_env.check_workflow(access, page.id)
-        if not page.code:
-            hint = "to add one, send the workflow file too"
-            raise Refusal(f"{page.handle} has no code snapshot to replace", code="conflict", field="code", hint=hint)
-        stored = await engine.spec(page.id)
-        spec = await self._snapshots.inspect(
-            engine, page.project, submission.code, lambda tree: with_python_files(msgspec.convert(stored, Spec), tree)
-        )
-        digests = await self._snapshots.digests(engine, page.project, submission.code, cache_file_paths(spec))
+        workflow = await engine.workflow(await access.locate(ref, project, to_change=True))
+        # A workflow that inherits the daemon's environment may be changed only by the daemon's own user.
+        await inherited_env.check_workflow(access, workflow.id)
+        if not workflow.code:
+            message = f"{workflow.handle} has no code snapshot to replace"
+            raise Refusal(message, code="conflict", field="code", hint="to add one, send the workflow file too")
+
+        stored_spec = await engine.spec(workflow.id)
+
+        def with_new_requirements(snapshot: Archive) -> Spec:
+            return with_python_files(msgspec.convert(stored_spec, Spec), snapshot)
+
+        spec = await self._snapshots.inspect(engine, workflow.project, submission.code, with_new_requirements)
+        digests = await self._snapshots.digests(engine, workflow.project, submission.code, cache_file_paths(spec))
         return Change(spec, code=submission.code, code_commit=submission.code_commit, file_digests=digests)
 
     async def _with_image_ids(self, compiled: CompiledFile) -> CompiledFile:
@@ -254,21 +282,22 @@ class Submitter:
         """Return warnings about the scripts that the tasks run, such as ignored #SBATCH lines.
 
         A script is in the workflow file, in the snapshot `code` or in `base_dir`. Files on the daemon's machine are
-        read (with `read_head`) only if the caller is the user who runs the daemon.
+        read (with `read_head`) only for the user who runs the daemon, because a warning could reveal their contents.
         """
         scripts = compiled.scripts
         warnings = scripts.inline  # the warnings about scripts in the workflow file
         if not scripts.paths:
             return warnings
-        if code not in ("", PENDING_CODE):
 
-            def read(tree: Archive, path: str) -> bytes | None:
-                if path.startswith("/") and access.is_daemon_user:
-                    return read_head("/", path)
-                return tree.read(path)
+        def read_script(snapshot: Archive, path: str) -> bytes | None:
+            is_outside_snapshot = path.startswith("/")
+            if is_outside_snapshot and access.is_daemon_user:
+                return read_head("/", path)
+            return snapshot.read(path)
 
+        if _is_uploaded(code):
             warnings += await self._snapshots.inspect(
-                access.engine, project, code, lambda tree: scripts.warnings(partial(read, tree))
+                access.engine, project, code, lambda snapshot: scripts.warnings(partial(read_script, snapshot))
             )
         elif base_dir and access.is_daemon_user:
             warnings += await anyio.to_thread.run_sync(scripts.warnings, partial(read_head, base_dir))
@@ -311,19 +340,19 @@ class Submitter:
     async def _check_policy(self, access: Access, compiled: CompiledFile, project: str) -> tuple[str, ...]:
         """Check that the project may use what the workflow requests, and return warnings about its secrets.
 
-        `compiled.asked` lists what needs permission, such as volume claims and secrets. A refusal is recorded in the
-        audit log and raised.
+        Resources such as volume claims and secrets need permission. Only the user who runs the daemon may give tasks
+        the daemon's environment, which can hold credentials. A refusal is recorded in the audit log and raised.
         """
         if compiled.inherits_env:
             inherited_env.require_daemon_user(access, project)
+
+        requested = compiled.asked
+        all_but_secrets = msgspec.structs.replace(requested, secrets=frozenset())
         try:
-            # Secrets are left out here, because `check_secrets` checks them below.
-            tenant_policy.check(
-                msgspec.structs.replace(compiled.asked, secrets=frozenset()), project, self._capabilities
-            )
+            tenant_policy.check(all_but_secrets, project, self._capabilities)
         except Refusal as refusal:
             raise access.refused(refusal, project) from None
-        return await check_secrets(access, compiled.asked.secrets, project, self._capabilities)
+        return await check_secrets(access, requested.secrets, project, self._capabilities)
 
     def _check_request(self, submission: Submission) -> None:
         """Raise `Refusal` if a field of the request is invalid or exceeds a limit."""
@@ -336,20 +365,24 @@ class Submitter:
                 field="format",
                 hint=f"use one of {', '.join(FORMATS)}",
             )
+
         if submission.base_dir and not submission.base_dir.startswith("/"):
             raise Refusal("base_dir must be an absolute path", field="base_dir")
         if "\0" in submission.base_dir:
             raise Refusal("base_dir must not contain a NUL character", field="base_dir")
+
         if len(submission.labels) > limits.labels_count:
             raise limit_exceeded("labels_count", "the number of labels exceeds", limits.labels_count)
         for name, value in submission.labels.items():
             check_name(name, "labels", limits)
             check_name(value, "labels", limits)
+
         check_code_fields(submission)
         check_name(submission.key, "key", limits)
         check_name(submission.filename, "filename", limits)
         for path in submission.documents:
             check_name(path, "documents", limits)
+
         duplicates = submission.params.keys() & submission.params_text.keys()
         if duplicates:
             raise Refusal(f"parameter {min(duplicates)} is set in both params and params_text", field="params")
@@ -364,30 +397,33 @@ class Submitter:
         All submissions are validated first and then queued together, in order, so that they can share a commit. Raises
         `Refusal` (`limit`) if the batch has too many entries.
 
-        An entry of `submissions` that is already an error is returned unchanged, in the same position.
+        The caller passes an error in place of an entry that it has already rejected. That error is the entry's result.
         """
         if len(submissions) > self._limits.submits_count:
             raise limit_exceeded(
                 "submits_count", "the number of workflows in the batch exceeds", self._limits.submits_count
             )
-        results: list[SubmitResult | FfdError] = []
-        commands: list[tuple[int, Submit]] = []
-        # Each entry counts as a request of the team: half for compiling it, and half for starting it.
+
+        # Each entry counts as one request in the team's rate limit: half for compiling it, and half for starting it.
         wait_for_turn = partial(self._rates.wait_for_turn, access.team, cost=0.5, max_wait_s=math.inf)
-        for submission in submissions:
+        results: list[SubmitResult | FfdError] = []
+        commands_by_index: dict[int, Submit] = {}
+        for index, submission in enumerate(submissions):
             await wait_for_turn()
+            if isinstance(submission, FfdError):
+                results.append(submission)
+                continue
             try:
-                if isinstance(submission, FfdError):
-                    raise submission
                 result, command = await self.prepare(access, submission)
             except FfdError as error:
                 results.append(error)
                 continue
             results.append(result)
-            if command is not None:
-                commands.append((len(results) - 1, command))
+            if command is not None:  # A dry run has no command.
+                commands_by_index[index] = command
+
         async with anyio.create_task_group() as group:
-            for index, command in commands:
+            for index, command in commands_by_index.items():
                 await wait_for_turn()
                 group.start_soon(self._submit_into, access, command, results, index)
         return results
@@ -404,17 +440,46 @@ class Submitter:
             results[index] = error
 
 
-def _compiler_warnings(compiled: CompiledFile, filename: str, has_code: bool) -> tuple[str, ...]:
+def _uses_snapshot(spec: Spec, code: str) -> bool:
+    """Return whether the tasks run in a code snapshot, because the request or the workflow file asks for one."""
+    return bool(code) or spec.code is not None
+
+
+def _is_uploaded(code: str) -> bool:
+    """Return whether `code` is the digest of a snapshot, and not empty or a placeholder."""
+    return code not in ("", PENDING_CODE)
+
+
+def _awaits_upload(spec: Spec, code: str) -> bool:
+    """Return whether the workflow's files cannot be read yet, as in the dry run before its snapshot is uploaded."""
+    return _uses_snapshot(spec, code) and not _is_uploaded(code)
+
+
+async def _with_existing_values(access: Access, submission: Submission, ref: str, project: str) -> Submission:
+    """Return `submission` with the project and the parameters of the workflow `ref`, which is looked up in `project`.
+
+    The compiler needs them, because it evaluates some fields. A parameter that `submission` sets keeps its new value,
+    whether that is typed (`params`) or text (`params_text`).
+    """
+    old_params = await access.non_default_params(ref, project)
+    params = {name: value for name, value in old_params.items() if name not in submission.params_text}
+    params.update(submission.params)
+    own_project = await access.project_of(ref, project)
+    return msgspec.structs.replace(submission, params=params, project=own_project)
+
+
+def _compiler_warnings(compiled: CompiledFile, filename: str, uses_snapshot: bool) -> tuple[str, ...]:
     """Format the compiler's warnings, followed by warnings about features that the runtime lacks.
 
-    If the workflow has a code snapshot (`has_code`), omit the warnings that advise sending one.
+    If the workflow already uses a code snapshot, omit the warnings that advise sending one.
     """
-    faults = compiled.warnings
-    unsupported = compiled.lacking
-    if has_code:
-        faults = tuple(fault for fault in faults if not fault.hint.endswith(ADD_CODE_HINT))
-        unsupported = tuple(warning for warning in unsupported if warning not in RESOLVED_BY_CODE)
-    return tuple(render(fault, None, filename) for fault in faults) + unsupported  # None omits the source lines.
+    about_file = compiled.warnings
+    about_runtime = compiled.lacking
+    if uses_snapshot:
+        about_file = tuple(warning for warning in about_file if not warning.hint.endswith(ADD_CODE_HINT))
+        about_runtime = tuple(warning for warning in about_runtime if warning not in RESOLVED_BY_CODE)
+    formatted = tuple(render(warning, None, filename) for warning in about_file)  # None omits the source lines.
+    return formatted + about_runtime
 
 
 async def _build_command(
@@ -432,9 +497,10 @@ async def _build_command(
     """
     payload_digest = _payload_digest(submission, compiled.source_digest, project)
     prebuilt = None
-    is_large = bool(compiled.row)  # A small spec's encoded form (`row`) is not kept.
-    if is_large and not submission.dry_run:
-        prebuilt = await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, compiled.row)
+    encoded_spec = compiled.row  # empty for a small workflow, whose graph the core builds itself
+    if encoded_spec and not submission.dry_run:
+        prebuilt = await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, encoded_spec)
+
     return Submit(
         by=access.principal.name,
         project=project,
@@ -462,7 +528,7 @@ def _with_spec(compiled: CompiledFile, spec: Spec) -> CompiledFile:
         compiled,
         spec=spec,
         spec_digest=sha256(encoded).hexdigest(),
-        row=encoded if compiled.row else b"",  # The encoding is kept only if the old spec's encoding was.
+        row=encoded if compiled.row else b"",  # A small workflow does not keep its encoded spec.
         cache_files=cache_file_paths(spec),
     )
 
@@ -474,6 +540,8 @@ def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:
     """
     if not submission.params_text:
         return submission.params
+
+    # Give `resolve_params` only the parameters to convert, or it would require the others or add their defaults.
     declared = tuple(param for param in spec.params if param.name in submission.params_text)
     texts = {param.name: submission.params_text[param.name] for param in declared}
     typed = resolve_params(msgspec.structs.replace(spec, params=declared), texts, from_text=True)

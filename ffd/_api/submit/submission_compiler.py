@@ -38,7 +38,8 @@ from ffd.plugins.ports import Capabilities
 from ffd.protocol._problem import DocumentRefusal
 from ffd.protocol.shapes import Submission
 
-_EXPANDS = re.compile(rb"""\buse["']?\s*:|[\s\[{,]&\w|^\xff\xfe|^\xfe\xff""")  # `use`, a YAML anchor or UTF-16
+# Matches what can make a small file slow to compile: `use`, a YAML anchor, or UTF-16, which could hide either.
+_MAY_EXPAND = re.compile(rb"""\buse["']?\s*:|[\s\[{,]&\w|^\xff\xfe|^\xfe\xff""")
 DEFAULT_PROJECT = "default"
 STORED_BYTES = DocumentLimits().stored_bytes
 SMALL_SPEC_BYTES = 32 << 10  # a larger spec is always submitted with its encoded form, so that its size is known
@@ -76,7 +77,6 @@ class SubmissionCompiler:
     def __init__(self, limits: ApiLimits, capabilities: Capabilities) -> None:
         self._limits = limits
         self._capabilities = capabilities
-        # Very large files have their own concurrency limit, so that smaller files never wait for them.
         self._compile_limiters = {
             is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)
         }
@@ -86,25 +86,32 @@ class SubmissionCompiler:
         self._compiled: OrderedDict[tuple[str, ...], CompiledFile] = OrderedDict()  # least recently used first
 
     async def compile(self, submission: Submission, team: str) -> CompiledFile:
-        """Return the compiled workflow, or raise `DocumentRefusal` if the file is invalid."""
+        """Return the compiled workflow, or raise `DocumentRefusal` if the file is invalid.
+
+        A small file is compiled at once, on the event loop. Any other file waits for the turn of the caller's `team`.
+        """
         digest = _source_digest(submission)
         compiled = self._cache_get(submission, digest)
         if compiled is not None:
             return compiled
+
         size = source_bytes(submission)
-        # Sub-workflows and aliases can make a small file expensive, so it is compiled inline only if it has neither.
-        if size <= self._limits.compile_inline_bytes and not _EXPANDS.search(submission.source):
+        # Sub-workflows and YAML aliases can expand a small file into a large workflow.
+        is_small = size <= self._limits.compile_inline_bytes and not _MAY_EXPAND.search(submission.source)
+        if is_small:
             return self._cache_put(submission, _compile(submission, digest, self._capabilities))
+
         is_huge = size > self._limits.compile_thread_bytes
         async with self._compile_slot(is_huge, team):
-            compiled = self._cache_get(submission, digest)  # another request may have compiled it by now
-            if compiled is None:
-                worker_output = None
-                if is_huge:
-                    worker_output = await _compile_in_subprocess(submission)
-                compiled = await _compile_in_thread(submission, digest, self._capabilities, worker_output)
-                self._cache_put(submission, compiled)
-        return compiled
+            compiled = self._cache_get(submission, digest)
+            if compiled is not None:  # Another request compiled the file while this one waited.
+                return compiled
+
+            worker_output = None
+            if is_huge:  # A subprocess runs the compiler, and the thread only builds the cache entry from its output.
+                worker_output = await _compile_in_subprocess(submission)
+            compiled = await _compile_in_thread(submission, digest, self._capabilities, worker_output)
+            return self._cache_put(submission, compiled)
 
     @asynccontextmanager
     async def _compile_slot(self, is_huge: bool, team: str) -> AsyncIterator[None]:
@@ -136,7 +143,8 @@ class SubmissionCompiler:
         Return `compiled`. A workflow larger than the whole cache is not stored.
         """
         key = _cache_key(submission, compiled.source_digest, compiled.by_params)
-        if key not in self._compiled and compiled.kept_bytes <= self._limits.compile_cache_bytes:
+        fits_in_cache = compiled.kept_bytes <= self._limits.compile_cache_bytes
+        if fits_in_cache and key not in self._compiled:
             self._compiled[key] = compiled
             self._cached_bytes += compiled.kept_bytes
             while self._cached_bytes > self._limits.compile_cache_bytes:
@@ -213,7 +221,13 @@ async def _compile_in_thread(
 
     # Keep the encoded spec, so that the event loop need not encode it again to store it.
     work = partial(
-        _compile, submission, source_digest, capabilities, worker_output, keeps_encoding=True, checkpoint=stop_if_ended
+        _compile,
+        submission,
+        source_digest,
+        capabilities,
+        worker_output,
+        keeps_encoding=True,
+        check_cancelled=stop_if_ended,
     )
     try:
         return await anyio.to_thread.run_sync(work, abandon_on_cancel=True)
@@ -227,44 +241,42 @@ def _compile(
     capabilities: Capabilities,
     worker_output: bytes | None = None,
     keeps_encoding: bool = False,
-    checkpoint: Callable[[], None] | None = None,
+    check_cancelled: Callable[[], None] | None = None,
 ) -> CompiledFile:
     """Compile a submission and build its entry for the cache of compiled workflows.
 
-    The compiled spec is adjusted to the runtime and the project, and is encoded again only if that changes it.
     Raises `DocumentRefusal` if the file is invalid, or if its spec is too large to store.
 
     Args:
         worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
         keeps_encoding: Whether to keep the encoded spec (`row`) even if it is small. A large one is always kept.
-        checkpoint: Called often during the work, which it can abandon by raising an exception.
+        check_cancelled: Called often by the compiler, which it can stop by raising an exception.
     """
-    compiled, row = _compile_or_decode(submission, worker_output, checkpoint)
-    spec = compiled.spec
-    if spec is None:
+    compiled, encoded_spec = _compile_or_decode(submission, worker_output, check_cancelled)
+    written_spec = compiled.spec  # as the user wrote it
+    if written_spec is None:
         raise DocumentRefusal(compiled.faults, submission.filename)
-    # Find the scripts that the tasks need now, because a default pod template (added below) would seem to supply them.
-    needed_files = local_files(spec, capabilities.runs_images)
-    project = submitted_project(submission, spec)
-    adjusted = tenant_policy.with_adjusted_tasks(spec, project, capabilities)
-    adjusted = tenant_policy.with_templates(adjusted, capabilities)
-    adjusted = tenant_policy.with_adjusted_resources(adjusted, project, capabilities)
-    runtime_warnings = capability_warnings(adjusted, capabilities) + recovery_hints(adjusted)
-    tasks = all_role_tasks(spec.tasks + spec.finally_tasks)
-    inherits_env = any(task.env.get(_INHERIT_ENV) == "1" for task in tasks)
-    if inherits_env and not capabilities.inherits_env:
-        adjusted = without_inherit_env(adjusted)
-        inherits_env = False
-    if adjusted is not spec:
-        spec = adjusted
-        row = msgspec.msgpack.encode(adjusted)
-    _check_stored_size(row, submission.filename)
-    kept_bytes = max(source_bytes(submission), len(row))  # sub-workflows can make the spec far larger than its source
+
+    # Look for needed files in the written spec, because a default pod template would seem to supply them.
+    needed_files = local_files(written_spec, capabilities.runs_images)
+    spec = _adjusted_to_runtime(written_spec, submitted_project(submission, written_spec), capabilities)
+    runtime_warnings = capability_warnings(spec, capabilities) + recovery_hints(spec)
+
+    # Ignore `inherit_env` if the runtime cannot give tasks the daemon's environment.
+    written_tasks = all_role_tasks(written_spec.tasks + written_spec.finally_tasks)
+    wants_daemon_env = any(task.env.get(_INHERIT_ENV) == "1" for task in written_tasks)
+    if wants_daemon_env and not capabilities.inherits_env:
+        spec = without_inherit_env(spec)
+
+    if spec is not written_spec:
+        encoded_spec = msgspec.msgpack.encode(spec)
+    _check_stored_size(encoded_spec, submission.filename)
+
     return CompiledFile(
         spec=spec,
-        spec_digest=sha256(row).hexdigest(),
+        spec_digest=sha256(encoded_spec).hexdigest(),
         source_digest=source_digest,
-        kept_bytes=kept_bytes,
+        kept_bytes=max(source_bytes(submission), len(encoded_spec)),  # the size that counts against the cache
         warnings=compiled.warnings,
         lacking=runtime_warnings,
         by_params=compiled.by_params,
@@ -275,38 +287,46 @@ def _compile(
         has_python=any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
         staging=staging_needs(spec, capabilities),
         approvers=tuple(dict.fromkeys(name for task in (*spec.tasks, *spec.finally_tasks) for name in task.approve)),
-        row=row if keeps_encoding or len(row) > SMALL_SPEC_BYTES else b"",
-        inherits_env=inherits_env,
-        scripts=job_scripts(tasks),
+        row=encoded_spec if keeps_encoding or len(encoded_spec) > SMALL_SPEC_BYTES else b"",
+        inherits_env=wants_daemon_env and capabilities.inherits_env,
+        scripts=job_scripts(written_tasks),
     )
 
 
+def _adjusted_to_runtime(spec: Spec, project: str, capabilities: Capabilities) -> Spec:
+    """Apply the runtime's settings for `project`, such as a default pod template, to the tasks of `spec`."""
+    spec = tenant_policy.with_adjusted_tasks(spec, project, capabilities)
+    spec = tenant_policy.with_templates(spec, capabilities)
+    return tenant_policy.with_adjusted_resources(spec, project, capabilities)
+
+
 def _compile_or_decode(
-    submission: Submission, worker_output: bytes | None, checkpoint: Callable[[], None] | None
+    submission: Submission, worker_output: bytes | None, check_cancelled: Callable[[], None] | None
 ) -> tuple[Compiled, bytes]:
     """Return the compiler's result for a submission, and the spec encoded for the store.
 
     If a subprocess has already compiled the file, decode its `worker_output`. Otherwise, run the compiler, which calls
-    `checkpoint` often so that it can be interrupted.
+    `check_cancelled` often so that it can be interrupted.
     """
     if worker_output is not None:
         answer = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
-        return Compiled(answer.spec(), answer.faults, answer.warnings, answer.by_params), answer.row
+        encoded_spec = answer.row
+        return Compiled(answer.spec(), answer.faults, answer.warnings, answer.by_params), encoded_spec
+
     compiled = compile_source(
         submission.source,
         submission.filename,
         submission.format,
         given=_compile_params(submission),
         documents=submission.documents,
-        checkpoint=checkpoint,
+        checkpoint=check_cancelled,
     )
     return compiled, msgspec.msgpack.encode(compiled.spec)
 
 
-def _check_stored_size(row: bytes, filename: str) -> None:
-    """Raise `DocumentRefusal` if the encoded spec `row` is too large to store."""
-    if len(row) > STORED_BYTES:
-        message = (
-            f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
-        )
+def _check_stored_size(encoded_spec: bytes, filename: str) -> None:
+    """Raise `DocumentRefusal` if the spec is too large to store."""
+    size = len(encoded_spec)
+    if size > STORED_BYTES:
+        message = f"the compiled workflow takes {size} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
         raise DocumentRefusal((Fault(message, hint="split the workflow", code="limit"),), filename)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from ffd._cli import exit_codes, output
-from ffd._cli.running.one_line.options import OneLineCommand, job_options, parse_job
+from ffd._cli.running.one_line.options import Job, OneLineCommand, job_options, parse_job
 from ffd._cli.running.progress import progress_option
 from ffd._cli.running.python_check import python_warnings
 from ffd._cli.session import Session, pass_session
@@ -18,6 +18,7 @@ from ffd._view import terminal
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
+    from ffd._cli.running.one_line.workflow import Workflow
     from ffd.client._client import Client, SubmitResult
     from ffd.sdk._code.upload import Snapshot
 
@@ -53,8 +54,8 @@ class WorkflowSubmission(NamedTuple):
 
         from ffd.client._client import Submission, with_snapshot
 
-        config = session.config
-        is_local = config.address.text.startswith("unix:")
+        # Only a daemon on this machine can run tasks in the current directory (`base_dir`).
+        is_local = session.config.address.text.startswith("unix:")
         options: dict[str, Any] = {
             "filename": self.source.filename,
             "params": self.params,
@@ -67,11 +68,15 @@ class WorkflowSubmission(NamedTuple):
             "no_cache": self.no_cache,
             "documents": self.source.documents,
         }
-        snapshot = None  # stays None if the workflow turns out to have no code
+
+        # `with_snapshot` asks the daemon whether the workflow has code, and if so uploads it and adds its digest to the
+        # submission. Skip that round trip if there is certainly no code.
+        snapshot = None
         if self.code_dir or may_have_code(self.source):
             submission, snapshot = await with_snapshot(
                 client, Submission(source=self.source.data, **options), self.code_dir
             )
+
         if snapshot is None:
             result = await client.submit(self.source.data, **options)
         else:
@@ -85,7 +90,7 @@ class WorkflowSubmission(NamedTuple):
         The Python environment is checked only if the daemon is on this machine (`is_local`) and created a workflow.
         """
         warnings = result.warnings
-        if result.python_modules:
+        if result.python_modules:  # The tasks run these modules, which may be local files that were not sent.
             from ffd.sdk._code.upload import local_module_warnings
 
             warnings += local_module_warnings(result.python_modules, self.source.filename)
@@ -181,46 +186,81 @@ def submit(
     \b
       ffd submit --nodes 4 --gpus 8 --launcher torchrun --checkpoint out -- train.py
     """
-    workflow = None
-    # For `ffd submit -- COMMAND`, `job` is the parsed command with its options, and `workflow` is the file generated
-    # from it. Otherwise, both are None.
-    if job := parse_job(files, options, code_dir, bool(pairs or params_file)):
-        from ffd._cli.running.one_line.gpu_note import note_unused_gpus
-        from ffd._cli.running.one_line.results import print_next_steps, print_results
+    job = parse_job(files, options, code_dir, has_params=bool(pairs or params_file))
+    if job:  # `files` is really a command after `--`, so generate a workflow file that runs it.
         from ffd._cli.running.one_line.workflow import build_workflow, find_destination
 
-        workflow = build_workflow(job, find_destination(session))
+        generated = build_workflow(job, find_destination(session))
         if job.print:  # --print shows the generated file instead of submitting it.
-            output.write(workflow.source.data.decode())
+            output.write(generated.source.data.decode())
             return exit_codes.OK
     elif key and len(files) > 1:
         raise click.UsageError("--idempotency-key can only be used with a single FILE")
-    typed, texts = collect_params(pairs, params_file)  # The daemon converts `texts` to the declared types.
-    if workflow:
-        sources = [workflow.source]
-    else:
-        sources = [read_source(path, code_dir) for path in files]
-    requests = [WorkflowSubmission(each, typed, texts, priority, key, dry_run, no_cache, code_dir) for each in sources]
 
-    async def work(client: Client) -> int:
-        """Submit the workflows, follow them if --wait was given, and return the exit code."""
-        results, code = await _send_all(client, session, requests, form)
-        # `job` and `workflow` are set only for `ffd submit -- COMMAND`, which submits a single workflow.
-        if job and results and progress != "quiet":
-            await note_unused_gpus(client, job)
-        follow_code = exit_codes.OK
-        if wait and not dry_run:
-            follow_code = await _follow_all(client, session, results, progress)
-        was_submitted = bool(results and results[0].handle)  # A dry run has no handle.
-        prints_text = progress not in ("json", "quiet")
-        if workflow and was_submitted and prints_text:
-            if wait and follow_code != exit_codes.INTERRUPTED:
-                await print_results(client, workflow, str(results[0].workflow), results[0].handle)
-            else:
-                print_next_steps(workflow, results[0].handle)
-        return code or follow_code
+    params, params_text = collect_params(pairs, params_file)
+    follows = wait and not dry_run
 
-    return session.call(work)
+    def request_for(source: Source) -> WorkflowSubmission:
+        return WorkflowSubmission(source, params, params_text, priority, key, dry_run, no_cache, code_dir)
+
+    if job:
+        request = request_for(generated.source)
+        return session.call(
+            lambda client: _submit_job(client, session, request, job, generated, form, follows, progress)
+        )
+    requests = [request_for(read_source(path, code_dir)) for path in files]
+    return session.call(lambda client: _submit_files(client, session, requests, form, follows, progress))
+
+
+async def _submit_files(
+    client: Client, session: Session, requests: list[WorkflowSubmission], form: str, follows: bool, progress: str
+) -> int:
+    """Submit workflow files, and wait for the accepted ones if `follows`. Return the first error's exit code, or 0.
+
+    `form` is the output format, and `progress` is the value of --progress.
+    """
+    accepted, submit_exit_code = await _send_all(client, session, requests, form)
+    if not follows:
+        return submit_exit_code
+    follow_exit_code = await _follow_all(client, session, accepted, progress)
+    return submit_exit_code or follow_exit_code
+
+
+async def _submit_job(
+    client: Client,
+    session: Session,
+    request: WorkflowSubmission,
+    job: Job,
+    generated: Workflow,
+    form: str,
+    follows: bool,
+    progress: str,
+) -> int:
+    """Submit the workflow that was generated for `ffd submit -- COMMAND` (the `job`), and return the exit code.
+
+    If `follows`, wait for the workflow and print its results. If it is left running, print what the user can do next.
+    `form` is the output format, and `progress` is the value of --progress.
+    """
+    from ffd._cli.running.one_line.gpu_note import note_unused_gpus
+    from ffd._cli.running.one_line.results import print_next_steps, print_results
+
+    accepted, exit_code = await _send_all(client, session, [request], form)
+    if not accepted:
+        return exit_code
+    if progress != "quiet":
+        await note_unused_gpus(client, job)
+    if follows:
+        exit_code = await _follow_all(client, session, accepted, progress)
+
+    result = accepted[0]
+    prints_text = progress not in ("json", "quiet")
+    if result.handle and prints_text:  # A dry run has no handle.
+        has_finished = follows and exit_code != exit_codes.INTERRUPTED
+        if has_finished:
+            await print_results(client, generated, str(result.workflow), result.handle)
+        else:
+            print_next_steps(generated, result.handle)
+    return exit_code
 
 
 async def _send_all(
@@ -231,18 +271,18 @@ async def _send_all(
     Return the results of the accepted submissions and the exit code of the first error, or 0.
     """
     results = []
-    code = exit_codes.OK
+    exit_code = exit_codes.OK
     for request in requests:
         try:
             result = await request.send(client, session)
         except Refusal as refusal:
-            filename = request.source.filename if len(requests) > 1 else ""
+            filename = request.source.filename if len(requests) > 1 else ""  # says which of several files was rejected
             error_code = report_rejection(refusal, request.source, filename)  # print every error, not only the first
-            code = code or error_code
+            exit_code = exit_code or error_code
         else:
             _print_result(result, request, form)
             results.append(result)
-    return results, code
+    return results, exit_code
 
 
 def _print_result(result: SubmitResult, request: WorkflowSubmission, form: str) -> None:
@@ -268,13 +308,13 @@ async def _follow_all(client: Client, session: Session, results: list[SubmitResu
     from ffd._cli.running import progress
     from ffd._cli.running.interrupts import Interrupts
 
-    code = exit_codes.OK
+    exit_code = exit_codes.OK
     for result in results:
         follower = progress.Follower(result.workflow, result.handle, progress.make_view(mode))
         interrupts = Interrupts(session.may_ask())
-        page = await follower.follow(client, interrupts)
-        if page is None:
+        finished_workflow = await follower.follow(client, interrupts)
+        if finished_workflow is None:  # The user stopped following.
             terminal.say(f"{result.handle} continues in the background; to wait for it, run: ffd wait {result.handle}")
             return exit_codes.INTERRUPTED
-        code = code or exit_codes.BY_STATE[page.state]
-    return code
+        exit_code = exit_code or exit_codes.BY_STATE[finished_workflow.state]
+    return exit_code
