@@ -2004,6 +2004,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "signal": "ffd.plugins._runtime.local.exits:signal",
         "this_machine": "ffd.plugins._runtime.local.machine:this_machine",
         "time": "ffd.plugins._runtime.local.exits:time",
+        "workflow_directories": "ffd.plugins._runtime.local.artifact_checks:workflow_directories",
     },
     "ffd.plugins._runtime.local.supervisor": {
         "BLANKS": "POOL_DIR",

@@ -5,5 +5,6 @@
 * `supervisor` is the parent process of all replicas. The daemon connects to it through `supervisor_client`.
 * `records` reads the files that show whether a replica has started or exited.
 * `orphan_killer` cleans up leftover processes, using the system-specific operations in `processes`.
+* `artifact_checks` verifies the artifacts of cached results.
 * `hardware` detects the available resources, with `machine` and `cgroup`.
 """

@@ -46,23 +46,32 @@ class Replica(msgspec.Struct, eq=False):
     has_run_commands: bool = False
     launch: Launch | None = None
 
+    @property
+    def is_starting(self) -> bool:
+        """Whether the supervisor has yet to confirm the start request."""
+        return bool(self.request)
+
     def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
         """Stop the replica by sending SIGTERM, followed by SIGKILL after the grace period.
 
         If `grace_ms` is 0, send only SIGKILL. A repeated call can shorten the grace period but not extend it. Do
         nothing if the main process has exited (`is_over`). The task can read the first `reason` from its stop file.
         """
+        if self.is_over:
+            return
+
         loop = asyncio.get_running_loop()
         kill_at_s = loop.time() + grace_ms / 1000
         is_first_stop = not self.kill_at_s
-        has_earlier_deadline = not is_first_stop and self.kill_at_s <= kill_at_s
-        if self.is_over or has_earlier_deadline:
-            return
+        if not is_first_stop and self.kill_at_s <= kill_at_s:
+            return  # The existing deadline comes first.
+
         self.kill_at_s = kill_at_s
         if self.kill_timer is not None:
             self.kill_timer.cancel()
         if is_first_stop:
             self._write_stop_file(reason)
+
         kill = partial(supervisor.signal, self.name, signal.SIGKILL)
         if grace_ms <= 0:
             kill()

@@ -14,8 +14,8 @@ supervisor or in threads.
 
 A replica's *record* is the file that holds its status (see `records`). A record is *spent* once the replica has been
 started, or stopped before its start. Such a replica is never started again. A `Key` is `(attempt, rank)`, and
-`Replica.own` is the path prefix of the replica's files. `Replica.request` holds the start request until the supervisor
-confirms the start, and is empty afterwards.
+`Replica.own` is the path prefix of the replica's files. A replica is *tracked* while it is in `_replicas`: from its
+start request, or its adoption, until its exit is reported.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ from ffd.plugins._runtime import exit_report
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local import processes
+from ffd.plugins._runtime.local.artifact_checks import find_stale
 from ffd.plugins._runtime.local.cleanup import remove_large_inputs
 from ffd.plugins._runtime.local.container import ImageMissing
 from ffd.plugins._runtime.local.directory_pool import DirectoryPool
@@ -75,7 +76,6 @@ from ffd.plugins._runtime.local.supervisor_client import SupervisorClient, Super
 from ffd.plugins._runtime.local.use_sampler import watch_use
 from ffd.plugins._runtime.local.visible_gpus import VARIABLE, GpuVisibility
 from ffd.plugins._runtime.log_truncation import LogTruncator
-from ffd.plugins._support import workflow_directories
 from ffd.plugins._support.pretend import parse_pretend
 from ffd.plugins._support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings
 from ffd.plugins._support.tenant_policy import allowlist_errors
@@ -96,9 +96,9 @@ SPACE_BYTES = 1 << 16  # Slightly more than the disk space needed to start a rep
 class _WaitingStart(NamedTuple):
     """A replica's postponed start. It waits for `file_in_use`, or for its image if that is None."""
 
-    file_in_use: FileInUse | None
     launch: Launch
     credentials: Credentials
+    file_in_use: FileInUse | None = None
 
 
 class LocalRuntime:
@@ -238,17 +238,21 @@ class LocalRuntime:
         key = (launch.attempt, rank)
         replica = self._replicas.get(name_of(key))
         if replica is not None:
-            self._gpus.hold(replica.name, launch)  # It may have been adopted from the previous daemon.
+            # If the replica was adopted from the previous daemon, its GPUs and launch request were unknown until now.
+            self._gpus.hold(replica.name, launch)
             replica.launch = launch
             self._report_started(replica)
-            return
-        snapshot = self._records.read_record(key)
-        if snapshot is not None and snapshot.facts.is_spent:
-            self._reconcile([key], self._report_started)
+        elif self._was_started_or_stopped(key):
+            self._reconcile([key], on_running=self._report_started)
         elif launch.report_only:
             self._report_lost(key)
         else:
             self._start(launch, rank, credentials)
+
+    def _was_started_or_stopped(self, key: Key) -> bool:
+        """Return whether this daemon or an earlier one has started or stopped a replica, according to its record."""
+        snapshot = self._records.read_record(key)
+        return snapshot is not None and snapshot.facts.is_spent
 
     def _report_lost(self, key: Key) -> None:
         """Report a replica that was never started here as lost, and prevent it from starting later."""
@@ -259,49 +263,68 @@ class LocalRuntime:
     def _start(self, launch: Launch, rank: int, credentials: Credentials) -> None:
         """Prepare a replica and ask the supervisor to start it.
 
-        Raises OSError if the disk is full, so that the launch is retried without counting as a task or node failure.
-
-        A replica whose image or `files` are not available yet goes into `_waiting`. Other problems are reported as
-        `LaunchFailed`.
+        If its `files` are in use or its image must be pulled, the replica waits until `_start_waiting` calls this
+        method again. `_fail_start` handles the other problems, and raises OSError if the disk is full.
         """
         replica = self._new_replica((launch.attempt, rank))
         try:
-            self._check_disk_space()
-            leader_record = self._records.path((launch.attempt, replica_ranks(launch).start))
-            prepared = prepare(self._host, launch, rank, credentials(), leader_record)
-            # Save the replica's GPUs for the next daemon, and hide the other GPUs where necessary.
-            self._positions.save(replica, launch)
-            self._gpus.restrict(launch, prepared.env)
-            if CONTAINER in prepared.env:
-                _pass_gpus_to_container(prepared.env)
-            self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
-            # Warn in the replica's log if programs outside ffd fill the memory of its GPUs.
-            warn_if_filled(self._positions.filled, prepared.env.get(VARIABLE, ""), prepared.log)
-            replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))
+            replica.request = self._prepare_start_request(replica, launch, credentials)
         except FileInUse as in_use:
-            self._waiting[replica.key] = _WaitingStart(in_use.with_traceback(None), launch, credentials)
+            self._waiting[replica.key] = _WaitingStart(launch, credentials, file_in_use=in_use.with_traceback(None))
             return
-        except GpuGone as gone:
-            self._report(LaunchFailed(*replica.key, "evicted", str(gone), now_ms()))
-        except Unstartable as invalid:
-            if isinstance(invalid, ImageMissing) and self._pulls.start(launch.image):
-                self._waiting[replica.key] = _WaitingStart(None, launch, credentials)
+        except (GpuGone, Unstartable, OSError) as error:
+            is_pulling_image = isinstance(error, ImageMissing) and self._pulls.start(launch.image)
+            if is_pulling_image:
+                self._waiting[replica.key] = _WaitingStart(launch, credentials)
                 return
-            self._report(LaunchFailed(*replica.key, "error", str(invalid), now_ms()))
-        except OSError as error:
-            if error.errno in FULL_ERRNOS:
-                self._is_disk_full = True
-                raise
-            self._report(exit_report.launch_failed(replica.key, error.errno or 0, now_ms()))
+            self._fail_start(replica.key, error)
         else:
             self._replicas[replica.name] = replica
             replica.launch = launch
             self._gpus.hold(replica.name, launch)
             self._supervisor.start(replica.request)
         finally:
-            if not replica.request:
+            if not replica.request:  # The preparation did not finish, but it may have reserved some `files`.
                 self._release_files(replica)
-        self._waiting.pop(replica.key, None)
+
+        self._waiting.pop(replica.key, None)  # The replica is starting or has failed, so any wait is over.
+
+    def _prepare_start_request(self, replica: Replica, launch: Launch, credentials: Credentials) -> bytes:
+        """Set up a replica's files, environment and GPUs, and return the encoded start request for the supervisor."""
+        self._check_disk_space()
+
+        # With MPI, the first rank starts all processes, and the other ranks watch its record to learn when to exit.
+        attempt, rank = replica.key
+        first_rank_record = self._records.path((attempt, replica_ranks(launch).start))
+        prepared = prepare(self._host, launch, rank, credentials(), first_rank_record)
+
+        # Save the replica's GPUs for the next daemon, and hide the other GPUs where necessary.
+        self._positions.save(replica, launch)
+        self._gpus.restrict(launch, prepared.env)
+        if CONTAINER in prepared.env:
+            _pass_gpus_to_container(prepared.env)
+
+        # Warn in the replica's log if it can see other tasks' GPUs, or if programs outside ffd fill its GPUs' memory.
+        self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
+        visible_gpus = prepared.env.get(VARIABLE, "")
+        warn_if_filled(self._positions.filled, visible_gpus, prepared.log)
+
+        return self._supervisor.encode_start(replica.name, prepared, self._boot_id, running_count=len(self._replicas))
+
+    def _fail_start(self, key: Key, error: GpuGone | Unstartable | OSError) -> None:
+        """Report that a replica could not be prepared.
+
+        If the disk is full, raise `error` instead. The launch is then retried, and counts as no task or node failure.
+        """
+        if isinstance(error, GpuGone):  # An assigned GPU has disappeared, which is not the task's fault.
+            self._report(LaunchFailed(*key, "evicted", str(error), now_ms()))
+        elif isinstance(error, Unstartable):  # The task cannot run as it is defined.
+            self._report(LaunchFailed(*key, "error", str(error), now_ms()))
+        elif error.errno in FULL_ERRNOS:
+            self._is_disk_full = True
+            raise error
+        else:
+            self._report(exit_report.launch_failed(key, error.errno or 0, now_ms()))
 
     def _release_files(self, replica: Replica) -> None:
         """Release a replica's `files`, so that the replicas that wait for them can start."""
@@ -319,11 +342,12 @@ class LocalRuntime:
 
     def _start_waiting(self) -> None:
         """Start the replicas whose image and `files` are now available. If the disk is full, try again later."""
-        for (_, rank), (in_use, launch, credentials) in list(self._waiting.items()):
+        for (_, rank), waiting in list(self._waiting.items()):
             try:
-                is_blocked = in_use and self._host.shared_files.is_still_blocked(in_use)
-                if not is_blocked and launch.image not in self._pulls.running:
-                    self._start(launch, rank, credentials)
+                if waiting.file_in_use and self._host.shared_files.is_still_blocked(waiting.file_in_use):
+                    continue
+                if waiting.launch.image not in self._pulls.running:
+                    self._start(waiting.launch, rank, waiting.credentials)
             except OSError:  # The disk is full.
                 asyncio.get_running_loop().call_later(RETRY_S, self._start_waiting)
                 return
@@ -331,13 +355,13 @@ class LocalRuntime:
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         """Explain why each of the workflow's waiting attempts has not started."""
         reasons = {}
-        for (attempt, _), (in_use, launch, _) in self._waiting.items():
+        for (attempt, _), waiting in self._waiting.items():
             if attempt.workflow != workflow:
                 continue
-            if in_use:
-                reasons[attempt] = self._host.shared_files.explain(in_use)
+            if waiting.file_in_use:
+                reasons[attempt] = self._host.shared_files.explain(waiting.file_in_use)
             else:
-                reasons[attempt] = f"ffd is pulling the image {launch.image}"
+                reasons[attempt] = f"ffd is pulling the image {waiting.launch.image}"
         return reasons
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
@@ -347,16 +371,7 @@ class LocalRuntime:
 
     async def stale_artifacts(self, workflow: int, artifacts: Sequence[Artifact]) -> Sequence[Artifact]:
         """Return the artifacts that are missing or have changed. The checks run in a worker thread."""
-        records = f"{self._root}/{CHECKSUMS_DIR}"
-
-        def is_stale(artifact: Artifact) -> bool:
-            try:  # Add the reference first, so that retention cannot delete an artifact that was found intact.
-                workflow_directories.add_reference(self._root, workflow, artifact.path)
-            except (OSError, ValueError):
-                return True
-            return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, records)
-
-        return await anyio.to_thread.run_sync(tuple, filter(is_stale, artifacts), abandon_on_cancel=True)
+        return await anyio.to_thread.run_sync(find_stale, self._root, workflow, artifacts, abandon_on_cancel=True)
 
     def _check_disk_space(self) -> None:
         """Test whether a previously full disk accepts writes again, and raise OSError if it does not."""
@@ -374,30 +389,28 @@ class LocalRuntime:
 
         Do nothing if the replica is still starting or already exiting. The daemon is notified when that step completes.
         """
-        if not replica.request and not replica.is_over:
+        if not replica.is_starting and not replica.is_over:
             # With `precedes_setup`, a task that needs staging counts as started only once its wrapper has set it up.
             self._report(ReplicaStarted(*replica.key, now_ms(), precedes_setup=True))
 
     # ---------------------------------------------------------------------------------------------- supervisor messages
 
     def _on_message(self, message: SupervisorMessage) -> None:
-        """Handle the supervisor's message about a replica.
-
-        `message.told` is "started", "ended", "known" (the supervisor declined the start request) or "failed" (the
-        process could not be started).
-        """
+        """Handle the supervisor's message that a replica has started, has ended or was not started."""
         replica = self._replicas.get(message.name)
         if replica is None or replica.is_over:
-            return  # An unknown replica belongs to another daemon, which also receives this message.
+            return  # The replica belongs to another daemon, or its exit is already being handled.
+
         if message.told == "started":
             self._track(replica, message.pid)
             self._report_started(replica)
         elif message.told == "ended":
-            self._host.shared_files.record_exit(replica.key[0].workflow)
+            attempt, _ = replica.key
+            self._host.shared_files.record_exit(attempt.workflow)  # Edits to `files` until now may be the task's.
             self._exits.call_with_retry(partial(self._exits.on_exit, message), replica)
-        elif message.told == "known":
+        elif message.told == "known":  # The supervisor declined the start request as a possible duplicate.
             self._exits.call_with_retry(self._retry_start, replica)
-        else:
+        else:  # "failed": the process could not be created.
             self._drop(replica)
             self._is_disk_full = message.errno in FULL_ERRNOS
             self._report(exit_report.launch_failed(replica.key, message.errno, now_ms()))
@@ -415,12 +428,12 @@ class LocalRuntime:
         If the replica's record file shows that it was already started or stopped, report its current status. Otherwise,
         send the request again. The supervisor also declines a request while a daemon has locked the file to read it.
         """
-        snapshot = self._records.read_record(replica.key)
-        if snapshot is not None and snapshot.facts.is_spent:
+        if self._was_started_or_stopped(replica.key):
+            # Discard the request, and adopt the replica afresh. Its `files` stay reserved, because it may be running.
             replica.close()
-            del self._replicas[replica.name]  # Its files stay reserved, because it may be running.
-            self._reconcile([replica.key], self._report_started)
-        elif replica.request:
+            del self._replicas[replica.name]
+            self._reconcile([replica.key], on_running=self._report_started)
+        elif replica.is_starting:
             self._supervisor.start(replica.request)
 
     def _reconcile(self, keys: Iterable[Key], on_running: Callable[[Replica], None]) -> asyncio.Future[None]:
@@ -429,27 +442,29 @@ class LocalRuntime:
         Call `on_running` for each running replica. For each of the others, kill any leftover processes and report its
         exit. The returned future completes when the supervisor's response has been handled.
 
-        Exits are reported in the order in which they happened, which decides whether a service ended too early.
+        Exits are reported in the order in which they happened. The core needs that order to tell whether a gang's
+        service exited while the other replicas still needed it.
         """
-        names = {name_of(key): key for key in keys}
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        keys_by_name = {name_of(key): key for key in keys}
+        handled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def on_response(pids: dict[str, int]) -> None:
-            """Track the running replicas, whose `pids` are keyed by name, and report the others' exits by time."""
-            earlier_count = len(self._reports)
-            for name, key in names.items():
+        def on_response(running_pids: dict[str, int]) -> None:
+            """Track the replicas that are named in `running_pids`, and report the others' exits, earliest first."""
+            first_new_report = len(self._reports)
+            for name, key in keys_by_name.items():
                 replica = self._replicas.get(name) or self._new_replica(key)
-                if name in pids:
-                    self._track(replica, pids[name])
+                if name in running_pids:
+                    self._track(replica, running_pids[name])
                     on_running(replica)
-                elif not replica.is_over:
+                elif not replica.is_over:  # Otherwise, its exit is already being handled.
                     self._exits.call_with_retry(self._exits.finalize_from_record, replica)
-            self._reports[earlier_count:] = sorted(self._reports[earlier_count:], key=_exit_time_ms)
-            if not done.done():
-                done.set_result(None)
 
-        self._supervisor.ask(list(names), on_response)
-        return done
+            self._reports[first_new_report:] = sorted(self._reports[first_new_report:], key=_exit_time_ms)
+            if not handled.done():  # A caller that stops waiting cancels the future.
+                handled.set_result(None)
+
+        self._supervisor.ask(list(keys_by_name), on_response)
+        return handled
 
     def _on_disconnect(self) -> None:
         self._recovery_task = asyncio.get_running_loop().create_task(self._recover())
@@ -466,11 +481,14 @@ class LocalRuntime:
                 break
             except Unavailable:
                 await asyncio.sleep(RETRY_S)
+
         replicas = list(self._replicas.values())
         for replica in replicas:
-            if replica.request:
+            if replica.is_starting:
                 self._exits.call_with_retry(self._retry_start, replica)
-        confirmed = [replica.key for replica in replicas if not replica.request]
+
+        # The daemon knows that the other replicas have started, so only their exits need a report.
+        confirmed = [replica.key for replica in replicas if not replica.is_starting]
         self._reconcile(confirmed, on_running=lambda replica: None)
 
     # ------------------------------------------------------------------------------------------------------------ exits
@@ -486,7 +504,8 @@ class LocalRuntime:
         replica.close()
         del self._replicas[replica.name]
         self._gpus.release(replica.name)
-        # After a daemon restart, a busy GPU may have been left out of the node's list. Report it now that it is free.
+        # A restarted daemon that detects a different set of GPUs cannot renumber a busy GPU, so it may leave that GPU
+        # out of the inventory. If this replica had such a GPU, report the node again with the GPU included.
         if node := self._positions.after_exit(replica):
             self._report(InventoryReported((node,)))
         self._release_files(replica)
@@ -522,10 +541,8 @@ class LocalRuntime:
         replica = self._replicas.get(name_of(key))
         if replica is not None:
             replica.stop(self._supervisor, grace_ms, reason)
-            return
-        snapshot = self._records.read_record(key)
-        if snapshot is not None and snapshot.facts.is_spent:
-            self._reconcile([key], lambda replica: replica.stop(self._supervisor, grace_ms, reason))
+        elif self._was_started_or_stopped(key):
+            self._reconcile([key], on_running=lambda replica: replica.stop(self._supervisor, grace_ms, reason))
         else:  # The replica never started, so prevent it from starting later.
             self._prevent_start(key)
             self._exits.report_unstarted(key, replica_path(self._root, *key))
@@ -565,29 +582,31 @@ class LocalRuntime:
     async def list(self) -> list[Found]:
         """Adopt and return the replicas that are still running, and report the exits of the others.
 
-        Also reserve the `files` of adopted replicas again, and free the ports of attempts that no longer exist. The
-        first call starts the periodic `_prune_path_records`.
+        A new leader calls this method during recovery, so it also starts the runtime's background work.
         """
         await self._supervisor.open()
         self._directories.fill()  # Fill the directory pool before the first launch.
         if self._prune_task is None:
             self._prune_task = asyncio.get_running_loop().create_task(self._prune_path_records())
+
         try:
-            entries = await anyio.to_thread.run_sync(self._records.all_live)
+            unarchived = await anyio.to_thread.run_sync(self._records.all_live)
         except OSError as error:
             raise _unavailable(error) from None
-        started = [key for key, snapshot in entries if snapshot.facts.is_spent]
-        for key, snapshot in entries:
-            # Once a replica has ended, any change to its files may be the user's.
+        spent_keys = [key for key, snapshot in unarchived if snapshot.facts.is_spent]
+
+        # Keep `files` and ports reserved only for the replicas that may still need them.
+        for key, snapshot in unarchived:
             if snapshot.facts.has_started and not snapshot.facts.has_ended:
                 self._restore_file_reservations(key)
-        self._free_unused_ports(started)
+        self._free_unused_ports(spent_keys)
+
         running: list[Found] = []
 
         def on_running(replica: Replica) -> None:
             running.append(Found(*replica.key, str(replica.pid or "")))
 
-        reconciled = self._reconcile(started, on_running)
+        reconciled = self._reconcile(spent_keys, on_running)
         try:
             async with asyncio.timeout(SUPERVISOR_TIMEOUT_S):
                 await reconciled
@@ -601,10 +620,10 @@ class LocalRuntime:
             return
         self._host.shared_files.restore(replica_path(self._root, *key))
 
-    def _free_unused_ports(self, started: Iterable[Key]) -> None:
-        """Free all reserved ports, except for attempts with a replica that is in `started`, waiting or tracked."""
+    def _free_unused_ports(self, spent_keys: Iterable[Key]) -> None:
+        """Free all reserved ports, except for attempts with a replica that is in `spent_keys`, waiting or tracked."""
         tracked = [replica.key for replica in self._replicas.values()]
-        existing_keys = (*started, *self._waiting, *tracked)
+        existing_keys = (*spent_keys, *self._waiting, *tracked)
         self._host.ports.keep_only({attempt for attempt, _ in existing_keys})
 
     async def _prune_path_records(self) -> None:
@@ -621,13 +640,15 @@ class LocalRuntime:
     async def watch(self) -> AsyncIterator[Reports]:
         """Yield the queued reports in batches.
 
-        Before yielding a failed exit, check for GPUs whose memory is filled, so that the next task can avoid them.
+        A task may have failed because a program outside ffd fills its GPU's memory. Look for such GPUs before yielding
+        a failed exit, because the scheduler would otherwise give the same GPU to one queued task after another.
         """
         while True:
             await self._has_reports.wait()
             has_failure = any(isinstance(report, ReplicaExited) and report.exit_code for report in self._reports)
             if has_failure:
-                await self._hardware.filled_gpus.refresh()  # Otherwise, one GPU could fail a whole queue of trials.
+                await self._hardware.filled_gpus.refresh()
+
             self._has_reports.clear()
             reports = self._reports
             self._reports = []

@@ -61,52 +61,53 @@ class Stops:
         self._stops: dict[int, Stop] = {}  # only for the replicas that have got SIGTERM
         self._expects_sigterm_until_s = 0.0  # Until this monotonic time, all replicas count as stopping.
 
-    def add(self, replica: int, stop_file: str) -> None:
-        self._stop_files[replica] = stop_file
+    def add(self, main_pid: int, stop_file: str) -> None:
+        self._stop_files[main_pid] = stop_file
 
-    def remove(self, replica: int) -> None:
-        self._stop_files.pop(replica, None)
-        self._stops.pop(replica, None)
+    def remove(self, main_pid: int) -> None:
+        self._stop_files.pop(main_pid, None)
+        self._stops.pop(main_pid, None)
 
-    def send(self, replica: int, number: int) -> None:
+    def send(self, main_pid: int, signum: int) -> None:
         """Send a signal to a replica's process group, and to the descendants that have left the group.
 
         SIGTERM starts the grace period, and skips some helper processes (see `_terminate`). SIGKILL ends that period.
         """
-        tree = self._all_pids(replica)
-        if number == signal.SIGTERM:
-            self._terminate(replica, tree)
+        pids = self._all_pids(main_pid)
+        if signum == signal.SIGTERM:
+            self._terminate(main_pid, pids)
             return
-        _signal_group(replica, tree, number)
-        if number == signal.SIGKILL:
-            self._stops.pop(replica, None)
+        _signal_group(main_pid, pids, signum)
+        if signum == signal.SIGKILL:
+            self._stops.pop(main_pid, None)
 
-    def _terminate(self, replica: int, tree: list[int]) -> None:
-        """Send SIGTERM to the replica's program, but not to `tee` or to Apptainer's own processes.
+    def _terminate(self, main_pid: int, pids: list[int]) -> None:
+        """Send SIGTERM to a replica's program, and remember its processes so that `is_stopping` can wait for them.
 
-        Remember the program's processes, so that `is_stopping` can wait for them.
-
-        `tree` has all of the replica's PIDs. Processes with FFD_SPARED=1, such as Ray's servers, do not count as part
-        of the program.
+        `pids` are all of the replica's processes. The program is what remains without Apptainer's own processes and
+        those marked with FFD_SPARED=1, such as Ray's servers, which it needs while it shuts down.
         """
-        parents, helpers = _apptainer_processes(tree)
-        apptainer = (*parents, *helpers)
-        program = [pid for pid in tree if pid not in apptainer and not process_tree.is_spared(pid)]
-        self._stops[replica] = Stop(program, math.inf)  # no deadline, because the daemon sends SIGKILL
-        tees = {process.pid for process in self._stops[replica].processes if process.is_tee()}
-        if not parents and not tees:
-            _signal_group(replica, program, signal.SIGTERM)
-            return
-        self._pause_apptainer(parents, program)
-        _signal_each([pid for pid in program if pid not in tees], signal.SIGTERM)
+        apptainer_parents, mount_helpers = _apptainer_processes(pids)
+        apptainer_pids = (*apptainer_parents, *mount_helpers)
+        program_pids = [pid for pid in pids if pid not in apptainer_pids and not process_tree.is_spared(pid)]
+        stop = Stop(program_pids, until_s=math.inf)  # no deadline, because the daemon sends SIGKILL
+        self._stops[main_pid] = stop
 
-    def _pause_apptainer(self, parents: list[int], program: list[int]) -> None:
+        tee_pids = {process.pid for process in stop.processes if process.is_tee()}
+        if apptainer_parents or tee_pids:
+            # A signal to the whole group would also reach Apptainer, or a `tee` that must still copy the last output.
+            self._pause_apptainer(apptainer_parents, program_pids)
+            _signal_each([pid for pid in program_pids if pid not in tee_pids], signal.SIGTERM)
+        else:
+            _signal_group(main_pid, program_pids, signal.SIGTERM)
+
+    def _pause_apptainer(self, parents: list[int], program_pids: list[int]) -> None:
         """Pause Apptainer's parent processes, so that the image stays mounted while the program shuts down.
 
-        `resume_finished` resumes each parent once its descendants among the PIDs in `program` have exited.
+        `resume_finished` resumes each parent once its descendants among `program_pids` have exited.
         """
         for parent in parents:
-            contained = set(descendants(parent)).intersection(program)
+            contained = set(descendants(parent)).intersection(program_pids)
             self.paused.setdefault(parent, process_tree.read_processes(contained))
         _signal_each(parents, signal.SIGSTOP)
 
@@ -120,37 +121,40 @@ class Stops:
         Replicas that were not stopping yet get until the monotonic time `until_s` to exit. A marker file beside each
         stop file tells the replica's processes about the shutdown.
         """
-        for replica in self._stop_files.keys() - self._stops.keys():
-            self._stops[replica] = Stop(self._all_pids(replica), until_s)
+        for main_pid in self._stop_files.keys() - self._stops.keys():
+            self._stops[main_pid] = Stop(self._all_pids(main_pid), until_s)
         self._expects_sigterm_until_s = 0.0  # The signal that `expect_sigterm` announced has arrived.
         for stop_file in filter(None, self._stop_files.values()):
             with contextlib.suppress(OSError):
                 open(stop_file + process_tree.SHUTDOWN_SUFFIX, "wb").close()
 
-    def is_stopping(self, replica: int) -> bool:
-        """Return whether a process of the replica may still be using the grace period.
-
-        A replica that has not got SIGTERM counts only while that signal is expected from Slurm. Otherwise, it counts
-        until its signaled processes exit or its deadline passes. The deadline is ignored if the stop file exists,
-        because the daemon will send SIGKILL. Without /proc, as on macOS, the process group is checked instead.
-        """
-        expects_sigterm = time.monotonic() < self._expects_sigterm_until_s  # first, because the signal resets it
-        stop = self._stops.get(replica)
+    def is_stopping(self, main_pid: int) -> bool:
+        """Return whether a replica's processes may still be shutting down, so that its exit should not be reported."""
+        # Read this first: a signal handler can call `note_sigterm` at any time, which adds the stop and resets this.
+        expects_sigterm = time.monotonic() < self._expects_sigterm_until_s
+        stop = self._stops.get(main_pid)
         if stop is None:
-            return expects_sigterm
-        if stop.until_s <= time.monotonic() and not os.path.exists(self._stop_files[replica]):
+            return expects_sigterm  # Slurm's SIGTERM can reach the replica before it reaches the supervisor.
+
+        # Give up at the deadline, unless the daemon has asked for the stop and will thus end the wait with SIGKILL.
+        is_past_deadline = stop.until_s <= time.monotonic()
+        if is_past_deadline and not os.path.exists(self._stop_files[main_pid]):
             return False
-        if not os.path.isdir("/proc/self"):
-            return _group_exists(replica)
+
+        if not os.path.isdir("/proc/self"):  # Without /proc, as on macOS, the individual processes are unknown.
+            return _group_exists(main_pid)
         return any(process.is_running() for process in stop.processes)
 
     def owns(self, orphan: int) -> bool:
-        """Return whether an orphan belongs to a replica that is in its grace period."""
+        """Return whether an orphan belongs to a replica that is in its grace period, and so must not be killed yet.
+
+        It does if it has inherited that replica's FFD_STOP_FILE, or was among its processes at the time of SIGTERM.
+        """
         if not self._stops:
             return False
         variables = process_tree.environment_of(orphan)
-        for replica, stop in list(self._stops.items()):  # A signal handler can add stops.
-            if f"FFD_STOP_FILE={self._stop_files[replica]}" in variables:
+        for main_pid, stop in list(self._stops.items()):  # A signal handler can add stops.
+            if f"FFD_STOP_FILE={self._stop_files[main_pid]}" in variables:
                 return True
             if any(process.pid == orphan for process in stop.processes):
                 return True
@@ -163,35 +167,37 @@ class Stops:
                 del self.paused[parent]
                 _signal_each([parent], signal.SIGCONT)
 
-    def _all_pids(self, replica: int) -> list[int]:
+    def _all_pids(self, main_pid: int) -> list[int]:
         """Return the PIDs of all of a replica's processes.
 
-        The search starts from the main process, the orphans in its session and the processes that have got SIGTERM.
+        Orphans no longer descend from the main process. The search therefore also starts from the orphans in the
+        replica's session, whose ID is `main_pid`, and from the processes that were found earlier for SIGTERM.
         """
-        main_pids = self._stop_files.keys()
-        orphans = process_tree.read_processes(pid for pid in self._children() if pid not in main_pids)
-        roots = [replica, *(orphan.pid for orphan in orphans if orphan.session == replica)]
-        if stop := self._stops.get(replica):
+        all_main_pids = self._stop_files.keys()
+        orphans = process_tree.read_processes(pid for pid in self._children() if pid not in all_main_pids)
+        roots = [main_pid, *(orphan.pid for orphan in orphans if orphan.session == main_pid)]
+        if stop := self._stops.get(main_pid):
             roots += [process.pid for process in stop.processes if process.is_running()]
-        tree = []
+
+        pids = []
         for root in roots:
-            tree.append(root)
-            tree.extend(descendants(root))
-        return list(dict.fromkeys(tree))  # without duplicates
+            pids.append(root)
+            pids.extend(descendants(root))
+        return list(dict.fromkeys(pids))  # without duplicates
 
 
-def _signal_group(group: int, tree: list[int], number: int) -> None:
-    """Send the signal `number` to a process group, and to the PIDs in `tree` that are outside the group."""
-    outside_group = [pid for pid in tree if group_of(pid) not in (group, 0)]  # 0: the process no longer exists
+def _signal_group(group: int, pids: list[int], signum: int) -> None:
+    """Send a signal to a process group, and to any of `pids` that are outside the group."""
+    outside_group = [pid for pid in pids if group_of(pid) not in (group, 0)]  # 0: the process no longer exists
     with contextlib.suppress(OSError):
-        os.killpg(group, number)
-    _signal_each(outside_group, number)
+        os.killpg(group, signum)
+    _signal_each(outside_group, signum)
 
 
-def _signal_each(pids: list[int], number: int) -> None:
+def _signal_each(pids: list[int], signum: int) -> None:
     for pid in pids:
         with contextlib.suppress(OSError):
-            os.kill(pid, number)
+            os.kill(pid, signum)
 
 
 def _group_exists(group: int) -> bool:

@@ -1,0 +1,28 @@
+"""Check that the artifacts of a cached result are still intact on this machine, before a workflow reuses them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ffd.core.effects import Artifact
+from ffd.plugins import checksums
+from ffd.plugins._runtime.local.prepare import CHECKSUMS_DIR
+from ffd.plugins._support import workflow_directories
+
+
+def find_stale(runs_dir: str, workflow: int, artifacts: Sequence[Artifact]) -> tuple[Artifact, ...]:
+    """Return the artifacts that are missing or have changed, so that `workflow` cannot reuse them.
+
+    An artifact may be in another workflow's directory under `runs_dir`. That directory gets a reference, which keeps
+    it for as long as `workflow` is stored.
+    """
+    checksums_dir = f"{runs_dir}/{CHECKSUMS_DIR}"
+
+    def is_stale(artifact: Artifact) -> bool:
+        try:  # Add the reference first, so that retention cannot delete an artifact that was found intact.
+            workflow_directories.add_reference(runs_dir, workflow, artifact.path)
+        except (OSError, ValueError):
+            return True  # Without the reference, the artifact could be deleted at any time.
+        return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, checksums_dir)
+
+    return tuple(filter(is_stale, artifacts))
