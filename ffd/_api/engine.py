@@ -161,7 +161,7 @@ class Engine(Protocol):
         ...
 
     async def disk_usage(self, project: str = "", workflow: int = 0) -> DiskUsage:
-        """Measure the files of one workflow, or else of all workflows of a project."""
+        """Measure the files of the workflow with the ID `workflow`. If that is 0, measure all of `project`."""
         ...
 
     async def plan_removal(self, workflow: int, may_use: Callable[[str], bool]) -> Removal:

@@ -352,8 +352,8 @@ class _Follower:
     def _replicas_count(self, first_event: EventPage) -> int:
         """Return how many replicas an attempt had, given the attempt's first event.
 
-        The event's placement is preferred, because the task may have been resized since. Without a placement, use the
-        task's current size, or 0 if the task was removed.
+        Count the replicas that the event lists, because the task may have been resized since. If the event lists none,
+        return the task's current number of replicas, or 0 if the task was removed.
         """
         if places := first_event.data.get("places"):
             return len(places)

@@ -50,7 +50,11 @@ def _variables_for(config: contexts.Config) -> dict[str, str]:
 
 
 def is_own_socket(config: contexts.Config) -> bool:
-    """Return whether the user connects without a token, and to a Unix socket that no other user has created."""
+    """Return whether `config` points at the user's own daemon, which can be trusted with their environment variables.
+
+    The address must be a Unix socket that the user owns, and no token may be set. The default socket also counts while
+    it is missing, as happens when one daemon replaces another.
+    """
     address = config.address.text
     if config.token.text or not address.startswith("unix:"):
         return False

@@ -89,9 +89,10 @@ class ListItems(Scope):
 
 
 class Readiness(Query):
-    """The options of the readiness probe. By default, only a healthy leader is ready.
+    """The options of the readiness probe.
 
-    With `standby`, any leader is ready. So is a standby that reaches the store and knows the leader.
+    By default, the probe passes only on a healthy leader. With `standby=true`, it also passes on an unhealthy leader,
+    and on a standby that can reach the store and knows the leader.
     """
 
     standby: bool = False

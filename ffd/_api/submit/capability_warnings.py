@@ -178,10 +178,10 @@ def shared_files_warnings(spec: Spec) -> tuple[str, ...]:
 
 
 def required_claim(task: Task) -> str:
-    """Return the setting that names the Kubernetes volume claim for a task's checkpoints.
+    """Return which Kubernetes setting must be configured for a task's checkpoints to outlive its pods.
 
-    That is "run_claim" for checkpoints in the run directory, and otherwise "checkpoint_claim". Return "" if the task
-    has no checkpoints, or if their path may be a URI or on one of the task's own volumes.
+    Checkpoints in the run directory need "run_claim", and others need "checkpoint_claim". Return "" if neither is
+    needed: the task has no checkpoints, or may save them to a URI or to a volume of its own.
     """
     if _saves_in_run_dir(task):
         return "run_claim"

@@ -13,7 +13,11 @@ MAX_ENV_CHARS = 2 << 20  # By default, Linux starts no program with more.
 
 
 def with_submitter_env(access: Access, variables: Mapping[str, str]) -> Access:
-    """Attach the caller's environment variables to a request, but only if the caller is the daemon's own user."""
+    """Return `access` with the caller's environment `variables` attached, so that tasks can inherit them.
+
+    The variables are ignored unless the caller is the user who runs the daemon. Raise `Refusal` if they are too large
+    or malformed.
+    """
     if not variables or not access.is_daemon_user:
         return access
     if sum(len(name) + len(value) for name, value in variables.items()) > MAX_ENV_CHARS:

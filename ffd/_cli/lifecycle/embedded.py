@@ -89,10 +89,13 @@ def sockets_of(state_dir: str, address: str) -> tuple[str, ...]:
 def own_settings(
     state_dir: str, address: str, runtime: str, containers: bool, *, pretend: str = "", is_saved: bool = False
 ) -> Settings:
-    """Build the settings of a daemon that the CLI starts automatically (temporary, background or maintenance).
+    """Build the settings of a daemon that the CLI starts automatically.
 
-    Such a daemon uses default settings, except on Slurm, where it takes `[slurm]` and `[local]` from FFD_CONFIG or from
-    the previous daemon. With `is_saved`, FFD_CONFIG is ignored. See `daemon` for the other options.
+    These are the defaults plus the arguments. `containers` runs images with Apptainer, and `pretend` describes GPU
+    nodes to simulate, e.g. `16x8:H100`.
+
+    On Slurm, the `[slurm]` and `[local]` tables are added. They come from FFD_CONFIG if that file configures Slurm, and
+    otherwise from the settings that the last daemon saved. `is_saved` selects the saved settings in either case.
     """
     from msgspec.structs import replace
 
@@ -111,8 +114,8 @@ async def daemon(
     """Run a temporary daemon during the block. Then pass unfinished work to a background daemon, even after an error.
 
     `pretend` describes the GPU nodes to simulate, e.g. `16x8:H100`, or is "" for none. `runtime` is local or slurm.
-    `containers` turns on `local.containers`. `change` can inspect or replace the daemon's dependencies before it
-    starts.
+    `containers` runs images with Apptainer. `change` is a hook that receives the daemon's settings and plugins before
+    the start, and returns the ones to use.
     """
     import anyio
 
@@ -205,7 +208,8 @@ def _print_unfinished(handles: list[str], config: Config, pretend: str = "") -> 
 def daemon_start_command(config: Config, runtime: str = "") -> str:
     """Return the shell command that starts a daemon on the configured state directory.
 
-    The command omits --state for the default directory, because that flag would also change the socket path.
+    `runtime` is the value for --runtime. If it is empty, the command selects Slurm only if the last daemon used it. The
+    command omits --state for the default directory, because that flag would also change the socket path.
     """
     command = "ffd daemon start"
     if runtime or runtime_choice.was_slurm(config.state.text):

@@ -31,9 +31,10 @@ STOP_S = 40.0  # covers the default grace period; a task that takes longer stops
 
 @asynccontextmanager
 async def daemon(session: Session, check: bootstrap.Change | None = None) -> AsyncIterator[bootstrap.Running]:
-    """Run a maintenance daemon during the block. Raise PluginError (conflict) if another daemon has started.
+    """Start a maintenance daemon, yield it, and stop it after the block.
 
-    `check` receives the daemon's dependencies before it starts, and can raise an error to prevent the start.
+    `check` is a hook that receives the daemon's settings and plugins. It returns them, or raises an error to prevent
+    the start. Raise PluginError (conflict) if another daemon has started first.
     """
     state_dir = session.config.state.text
     has_state = embedded.has_state(session.config)
@@ -55,10 +56,12 @@ async def daemon(session: Session, check: bootstrap.Change | None = None) -> Asy
 
 
 async def refuse_other_runtime(deps: Dependencies) -> Dependencies:
-    """Return `deps` unchanged, or raise Unavailable if the running tasks seem to belong to another runtime.
+    """Raise Unavailable if the store lists running tasks, but the local runtime has no record of any.
 
-    That is the case if the store lists running tasks, but the local runtime has no record of any. The tasks may be
-    Kubernetes pods. A local daemon could not stop them, and would wrongly mark them as lost.
+    Such tasks may be Kubernetes pods. A local daemon could not stop them, and would wrongly mark them as lost. A daemon
+    on Slurm skips this check.
+
+    This is a `check` hook for `daemon`, so it returns `deps`, the daemon's settings and plugins, unchanged.
     """
     settings = deps.settings.daemon
     if settings.runtime == runtime_choice.SLURM or any(Path(settings.state_dir).glob("runs/live/[0-9]*")):
@@ -109,8 +112,8 @@ def _attempts_in(term: LeaderTerm, *states: str) -> set[AttemptId]:
 async def confirm_restarts(session: Session) -> None:
     """Ask the user before restarting each `ffd run -- COMMAND` job whose machine went down.
 
-    This applies to jobs that run in the user's directory without a checkpoint, because a restart can overwrite their
-    results. Cancel the job if the user declines. If prompting is not possible, warn and let it restart.
+    Ask only about jobs that have no checkpoint and run in the user's own directory: they would start over, and could
+    overwrite their results. Cancel the job if the user declines. If prompting is not possible, warn and let it restart.
     """
     async with daemon(session) as running:
         term = running.daemon.engine.term

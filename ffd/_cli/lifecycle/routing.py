@@ -33,7 +33,11 @@ def has_no_daemon(config: Config) -> bool:
 
 
 async def send(session: Session, work: Work[T], without_daemon: Callable[[], Awaitable[T]] | None = None) -> T:
-    """Call `work` with a client of the daemon. If there is none, call `without_daemon` or raise Unavailable."""
+    """Call `work` with a client of the daemon, and return its result.
+
+    If no daemon is running and no address is configured, return the result of `without_daemon()` instead. Raise
+    Unavailable if that fallback was not given.
+    """
     may_repeat = not session.config.chosen
     while True:
         is_missing = session.has_no_daemon()

@@ -52,9 +52,10 @@ def pretend_usage_error(config: Config) -> click.UsageError:
 def follows_retry(session: Session, pretend: str, containers: bool) -> bool:
     """Return whether `ffd retry` should show the workflow's progress until it ends, instead of returning at once.
 
-    It should if the user runs no daemon of their own: either ffd has started a background daemon, or the retry needs a
-    temporary daemon for the saved state. Raise a usage error if --pretend or --containers cannot apply to the running
-    daemon.
+    It should if ffd manages the daemon for the user. That is so if a background daemon is running, or if there is a
+    database but no daemon, so that the retry will start a temporary one.
+
+    `pretend` and `containers` are only validated: raise a usage error if they cannot apply to the running daemon.
     """
     is_background = False
     if not session.config.chosen:
@@ -103,13 +104,13 @@ def _modified_ns(path: str) -> int:
 class Run:
     """A runner that starts one workflow and follows its progress.
 
-    If no daemon is running, the runner starts a temporary daemon in this process. It also does so if the daemon
-    exits during the workflow. However, if someone stops a background daemon on purpose, it raises `Unavailable`.
+    If no daemon is running, or the daemon exits midway, the runner starts a temporary daemon in this process. If
+    someone has stopped a background daemon on purpose, the runner raises `Unavailable` instead.
 
     Args:
         begin: Submits or retries the workflow. Returns a `Follower`, or an exit code if there is nothing to follow.
         pretend: The GPU nodes that a temporary daemon simulates, e.g. `16x8:H100`, or "" for none.
-        must_stay: Require an existing daemon instead of starting a temporary one, as --detach does.
+        must_stay: The daemon must outlive this command, as with --detach, so never start a temporary one.
         runtime: The value of --runtime, or "".
         end: Called when the workflow has finished, while the daemon still runs.
         containers: Whether a temporary daemon runs images with Apptainer.

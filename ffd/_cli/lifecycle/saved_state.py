@@ -54,7 +54,10 @@ async def _keep_link_current(config: Config, link: str, task_status: TaskStatus[
 
 
 def _saved_version(config: Config) -> int | None:
-    """Return a value that changes whenever a daemon has written to the state, or None while a daemon is running."""
+    """Return the saved state's modification time, by which the caller notices changes.
+
+    Return None while a daemon is running, and 0 if the time cannot be read.
+    """
     if embedded.is_listening(config.address.text):
         return None
     with suppress(OSError):

@@ -47,8 +47,8 @@ def last_background(state_dir: str) -> Background | None:
 def start_process(state_dir: str, request: dict[str, Any]) -> dict[str, Any]:
     """Start a daemon in a new process, and return its `address` and `pid` once it is ready.
 
-    For a background daemon, `request` has its options under `background`. Otherwise, it has the `config` and `flags` of
-    `ffd daemon start`. Raise the daemon's error if it cannot start.
+    `request` says which daemon to start. `ffd daemon start` passes its options as `{"config": ..., "flags": ...}`.
+    `Background` passes its fields as `{"background": ...}`. Raise the daemon's error if it cannot start.
     """
     log_path = Path(state_dir, LOG_FILE)
     command = (*module_command("ffd._cli.lifecycle.daemon_process"), json.dumps(request))

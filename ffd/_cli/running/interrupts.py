@@ -43,7 +43,7 @@ class Interrupts:
         self._hangup_scope: anyio.CancelScope | None = None
 
     def until_hangup(self) -> anyio.CancelScope:
-        """Return a scope that is cancelled once the terminal has closed."""
+        """Return a context manager that cancels the code in its block once the terminal has closed."""
         self._hangup_scope = anyio.CancelScope()
         if self._is_hung_up:
             self._hangup_scope.cancel()

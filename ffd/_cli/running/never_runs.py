@@ -15,10 +15,12 @@ ALTERNATIVES = "simulate GPUs with --pretend 1x8:H100, or use a cluster with --r
 
 
 async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line: bool) -> bool:
-    """Cancel a one-line job (`ffd run -- COMMAND`) that cannot fit on this machine. Return whether it was cancelled.
+    """Cancel a newly submitted job that can never fit on this machine. Return whether it was cancelled.
 
-    For a workflow file, only print a hint, because its other tasks may run. Do nothing if the job could start later: a
-    quota can be raised, and a daemon that the user started, or that manages a cluster, can gain nodes.
+    The warnings in `result` tell whether the job fits. Only `ffd run -- COMMAND` (`is_one_line`) is cancelled. A
+    workflow file just gets a hint, because its other tasks may run.
+
+    Do nothing if the job could fit later, for example after a quota is raised or a cluster gains nodes.
     """
     reasons = [warning.partition(NEVER_RUNS)[2] for warning in result.warnings if NEVER_RUNS in warning]
     if all(" quota " in reason for reason in reasons):

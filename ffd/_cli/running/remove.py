@@ -71,9 +71,9 @@ def confirm_and_remove(session: Session, names: Sequence[str], yes: bool) -> int
 
 
 async def _read_plans(client: Client, names: Sequence[str]) -> list[Plan]:
-    """Fetch a preview of each run's deletion, newest run first.
+    """Fetch a preview of each run's deletion, newest run first, which is the order in which to delete them.
 
-    A run can use the files of older runs. Deleting it first allows those files to be deleted too.
+    If train.2 uses files of train.1, those files can be deleted only after train.2 is gone.
     """
     plans = {}
     for name in names:

@@ -176,7 +176,10 @@ def _check_options(
 
 
 async def _print_ranking(code_dir: str, client: Client, page: WorkflowPage) -> None:
-    """Print the ranked results if the workflow came from `ffd run --sweep`. `code_dir` is the value of --code."""
+    """Print the ranked trials if the run that `page` describes came from `ffd run --sweep`.
+
+    The output suggests downloading a trial's files next to `code_dir`, the directory given with --code.
+    """
     from ffd._cli.running.one_line.results import print_results
     from ffd._cli.running.one_line.stored import stored_sweep
 
@@ -187,10 +190,10 @@ async def _print_ranking(code_dir: str, client: Client, page: WorkflowPage) -> N
 async def _update(
     client: Client, target: refs.Target, document: Submission | None, source: Source, code_dir: str
 ) -> Submission | None:
-    """Build the submission with the new workflow file (--with) or code (--code), and upload any new code.
+    """Return what the retry should replace: the workflow file, the code or both. Return None to replace nothing.
 
-    `source` is the file of --with, and `document` is the submission made from it, or None without --with. Return None
-    if neither option was given.
+    `source` is the file given with --with, and `document` is that file as a submission (None without --with).
+    `code_dir` is the directory given with --code, or "". Any new code is uploaded.
     """
     if document is not None:
         return await with_new_snapshot(client, target, document, source, code_dir)

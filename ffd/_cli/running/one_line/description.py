@@ -20,8 +20,8 @@ REMARK_COLUMNS = 100
 def describe_job(job: Job, is_local: bool) -> str:
     """Describe a job in one printable line of limited length.
 
-    The directory is included only for a local daemon. A remote daemon can get the same request from two checkouts, and
-    would reject the repeated idempotency key if the descriptions differed.
+    Include the current directory only if the daemon is local (`is_local`). For a remote daemon, a user may repeat a
+    submission from another directory with the same idempotency key. That works only if the descriptions are equal.
     """
     remarks = []
     if job.sweep:

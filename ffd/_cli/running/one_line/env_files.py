@@ -15,7 +15,8 @@ from ffd.sdk._code.tree import LEFT_OUT, Tree
 def env_files(tree: Tree, start: str) -> dict[str, str]:
     """Find the `.env*` files that were left out of `tree`, the selection of files for the code snapshot.
 
-    Map each file's path, relative to the command's working directory `start`, to the path of the original.
+    Map each file's path as seen from `start`, the command's working directory, to its full path. For example, with the
+    `start` /project/src, the result could be `{"../.env": "/project/.env"}`.
     """
     left_out = [path for path, reason in tree.left_out.items() if reason == LEFT_OUT[".env*"] and path.isprintable()]
     originals = [os.path.join(tree.root, path) for path in sorted(left_out)]

@@ -15,9 +15,10 @@ if TYPE_CHECKING:
 
 
 async def stored_sweep(client: Client, page: WorkflowPage, code_dir: str) -> Workflow | None:
-    """Rebuild enough of an `ffd run --sweep` job from the workflow `page` to print its results.
+    """Rebuild enough of an `ffd run --sweep` job to print its results. Return None if the run is not such a job.
 
-    Return None for any other workflow. `code_dir` is the value of --code, or "".
+    `page` is the run's status. `code_dir` is the directory given with --code, or "". The printed results suggest
+    downloading a trial's files next to that directory.
     """
     if page.task_count > 2:  # A job has its command, and may have a task that resolves its Python requirements.
         return None
