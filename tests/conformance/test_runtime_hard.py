@@ -21,9 +21,10 @@ from support.conformance.runtime_worlds import LocalWorld, in_loop, launch_of, l
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed, ReplicaStarted
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.local import supervisor
+from ffd.plugins._runtime.local import file_pool
+from ffd.plugins._runtime.local.file_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, FilePool
 from ffd.plugins._runtime.local.records import Records
-from ffd.plugins._runtime.local.supervisor import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, Connection, FilePool, claim
+from ffd.plugins._runtime.local.supervisor import Connection, claim
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = pytest.mark.process
@@ -293,7 +294,7 @@ def test_full_disk_pauses_pool_refill_until_the_next_request(pool: FilePool, mon
 def test_file_pool_grows_to_the_largest_burst(pool: FilePool, monkeypatch: pytest.MonkeyPatch) -> None:
     for count in (MIN_POOL_SIZE + 5, MIN_POOL_SIZE + 3, MAX_POOL_SIZE + 1):
         pool.demand.last_request_s = -math.inf
-        monkeypatch.setattr(supervisor, "IDLE_MS", 60_000)
+        monkeypatch.setattr(file_pool, "IDLE_MS", 60_000)
         for number in range(count):
             pool.link_to(f"{count}.{number}")
         pool.unlink_used()

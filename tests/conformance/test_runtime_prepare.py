@@ -21,7 +21,7 @@ from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources, Volume
 from ffd.plugins._runtime import exit_report
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._runtime.local import supervisor
+from ffd.plugins._runtime.local import file_pool
 from ffd.plugins._runtime.local.directory_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, DirectoryPool
 from ffd.plugins._runtime.local.prepare import INHERITED, PACKAGE, HostContext, link_sdk, prepare
 from ffd.plugins._runtime.local.records import RecordContents, exit_of, parse
@@ -574,10 +574,10 @@ def test_directory_pool_grows_to_the_largest_burst(tmp_path: Path, monkeypatch: 
         pool = DirectoryPool(str(tmp_path))
         pool.open()
         for count in (0, MIN_POOL_SIZE + 5, MAX_POOL_SIZE + 1):
-            monkeypatch.setattr(supervisor, "IDLE_MS", 60_000)
+            monkeypatch.setattr(file_pool, "IDLE_MS", 60_000)
             for number in range(count):
                 pool.make(str(tmp_path / f"{count}.{number}"))
-            monkeypatch.setattr(supervisor, "IDLE_MS", 0)
+            monkeypatch.setattr(file_pool, "IDLE_MS", 0)
             pool.fill()
             expected = max(MIN_POOL_SIZE, min(count, MAX_POOL_SIZE))
             await eventually_async(partial(os.listdir, spare), lambda names, count=expected: len(names) >= count)

@@ -3,6 +3,7 @@
 * `runtime` manages the replica lifecycle. `replica` implements graceful shutdown, and `exits` handles exits.
 * `prepare`, `gang_env`, `sdk_copy` and `directory_pool` set up a replica's files, environment and command.
 * `supervisor` is the parent process of all replicas. The daemon connects to it through `supervisor_client`.
+* `file_pool` keeps empty files ready for the supervisor.
 * `records` reads the files that show whether a replica has started or exited.
 * `orphan_killer` cleans up leftover processes, using the system-specific operations in `processes`.
 * `artifact_checks` verifies the artifacts of cached results.

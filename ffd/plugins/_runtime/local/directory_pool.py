@@ -3,7 +3,7 @@
 On some file systems, creating a directory is as slow as starting a process, while renaming one is cheap. For example,
 ext4 without a journal is slow to find a free inode after many files were deleted.
 
-The empty directories are kept in `<root>/spare/` and are reused after a daemon restart. `supervisor.Demand` determines
+The empty directories are kept in `<root>/spare/` and are reused after a daemon restart. `file_pool.Demand` determines
 the pool size.
 """
 
@@ -16,8 +16,8 @@ from collections import deque
 
 import anyio.to_thread
 
-from ffd.plugins._runtime.local import supervisor
-from ffd.plugins._runtime.local.supervisor import Demand
+from ffd.plugins._runtime.local import file_pool
+from ffd.plugins._runtime.local.file_pool import Demand
 
 REFILL_THRESHOLD = 8  # The pool is refilled immediately when it falls below this size.
 MIN_POOL_SIZE, MAX_POOL_SIZE = 16, 1024  # Bounds of the target pool size.
@@ -72,7 +72,7 @@ class DirectoryPool:
             self._start_idle_timer()
 
     def _start_idle_timer(self) -> None:
-        self._idle_timer = asyncio.get_running_loop().call_later(supervisor.IDLE_MS / 1000, self._on_idle_timer)
+        self._idle_timer = asyncio.get_running_loop().call_later(file_pool.IDLE_MS / 1000, self._on_idle_timer)
 
     def _on_idle_timer(self) -> None:
         if self._is_filling() or not self._demand.is_idle():

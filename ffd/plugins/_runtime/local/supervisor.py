@@ -22,7 +22,10 @@ the supervisor therefore belongs either to an exited replica or to a running rep
 orphan's environment variable `MARK` identifies its replica. An orphan without that variable is not killed while any
 replica without GPUs is running.
 
-This script may import only the standard library, `log_pipes` and `stops`. Its protocol is newline-delimited JSON (see
+A replica's *record* is the file `live/NAME`, and requests identify the replica by that name. Its processes inherit a
+lock on the record, which shows that they are running. An *orphan* is a process whose parent has exited.
+
+This script may import only the standard library, `file_pool`, `log_pipes` and `stops`. Its protocol is JSON Lines (see
 `supervisor_client`). An upgraded daemon may connect to an older supervisor, so the file names, JSON keys, `do_*` method
 names and record format must not change within one PROTOCOL version.
 """
@@ -46,10 +49,11 @@ import time
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING or __package__:
-    from ffd.plugins._runtime.local import log_pipes, stops
+    from ffd.plugins._runtime.local import file_pool, log_pipes, stops
 else:  # As a script, this file has no package.
     sys.path.append(os.path.dirname(os.path.abspath(__file__)))
     sys.path.append(os.path.normpath(f"{sys.path[-1]}/../../../_portable"))
+    import file_pool
     import log_pipes
     import stops
 
@@ -61,15 +65,13 @@ BACKLOG_COUNT = 16
 FIRST_CONNECTION_TIMEOUT_MS = 10_000  # Time that a new supervisor waits for its first connection.
 # Start notifications are delayed this long, so that a very short task's start and exit share one commit.
 START_REPORT_DELAY_MS = 3
-POOL_DIR = f"blank-{PROTOCOL}"  # The directory of pre-created empty files.
-MIN_POOL_SIZE, MAX_POOL_SIZE = 16, 2048  # Bounds of the file pool's target size. Each start uses two files.
-IDLE_MS = 50  # The pool is not refilled for this long after a start or exit, to keep launches fast.
 LOW_POOL_IDLE_MS = 5  # The delay after a start when the pool is low. After an exit, a low pool is refilled immediately.
 # A machine that shuts down sends SIGTERM to all processes. A replica that exits this soon after the supervisor got that
 # signal may have been stopped halfway, whatever its exit code.
 _SHUTDOWN_S = 600
 IN_USE = 3  # The exit code when another supervisor already holds the lock for ROOT.
 
+_NO_FD = -1  # Stands for a file that is not open.
 SPENT = (b"start\n", b"barred\n")  # A record that contains one of these lines must not be started.
 MARK = b"FFD_STOP_FILE="  # The variable that identifies a replica's processes. Must match `processes.MARK`.
 SET_CHILD_SUBREAPER = 36  # The prctl option that makes a process adopt its orphaned descendants.
@@ -143,40 +145,50 @@ class Supervisor:
     """
 
     def __init__(self, listener: socket.socket) -> None:
-        """Set up the event loop and the signal handlers. `listener` is the socket to which daemons connect.
-
-        A replica is identified by its *record name*, the name of its record file. `ignored` lists the signals that this
-        process ignores, which `fork` must reset for a replica.
-        """
         listener.setblocking(False)
         self.listener = listener
         self.connections: dict[int, Connection] = {}
+
         self.pids: dict[str, int] = {}  # PIDs of running replicas, by record name.
         self.names: dict[int, str] = {}  # The inverse of `pids`.
         self.marks: dict[str, bytes] = {}  # Markers of the replicas that are not subreapers, by record name.
         self.ending: dict[str, Ending] = {}  # Exited replicas that may still have leftover processes.
-        self.file_pool = FilePool()
+
+        self.file_pool = file_pool.FilePool()
         self.refill_at_s = 0.0  # The monotonic time after which the file pool may be refilled.
+
         self.poll = log_pipes.Poller()
         self._pipes = log_pipes.LogPipes(self.poll)
         self._logs: dict[str, str] = {}  # Log paths of the replicas whose exit is not reported yet, by record name.
         self._stops = stops.Stops(self.children)
-        self._filters = log_pipes.FilterWaits(self._pipes, self.children, self._stops.is_stopping)
-        self.wakeup, write_end = os.pipe()  # Each signal writes to this pipe, which wakes the event loop.
-        for fd in (self.wakeup, write_end):
-            os.set_blocking(fd, False)
-        signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
-        for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-            signal.signal(number, lambda *_: None)  # Signals only wake the loop, which runs until all children exit.
+        self._postponed_exits = log_pipes.FilterWaits(self._pipes, self.children, self._stops.is_stopping)
+
         self.interrupted_until_s: dict[str, float] = {}  # By record name, for the replicas that ran at a SIGTERM.
-        signal.signal(signal.SIGTERM, self._on_sigterm)
-        signal.signal(signal.SIGCONT, lambda *_: self._stops.expect_sigterm())
+        self.wakeup = self._install_signal_handlers()
+        # Children inherit ignored signals, so `fork` must reset these.
         self.ignored = [number for number in signal.valid_signals() if signal.getsignal(number) == signal.SIG_IGN]
+
         self.adopts = adopt_orphans()  # Whether the system lets this process be a subreaper.
         self.children_file = open_children_file()
-        self.root = os.open(".", os.O_RDONLY | os.O_CLOEXEC)
+        self.root = os.open(".", os.O_RDONLY | os.O_CLOEXEC)  # The directory to which `spawn` returns.
         self.poll.register(self.wakeup, select.POLLIN)
         self.poll.register(listener, select.POLLIN)
+
+    def _install_signal_handlers(self) -> int:
+        """Make signals wake the event loop instead of ending the supervisor, which must outlive its children.
+
+        Return a descriptor that becomes readable when a signal arrives.
+        """
+        reader, writer = os.pipe()
+        for fd in (reader, writer):
+            os.set_blocking(fd, False)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+
+        for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+            signal.signal(number, lambda *_: None)
+        signal.signal(signal.SIGTERM, self._on_sigterm)
+        signal.signal(signal.SIGCONT, lambda *_: self._stops.expect_sigterm())  # Slurm sends it just before SIGTERM.
+        return reader
 
     def _on_sigterm(self, number: int, frame: object) -> None:
         """Handle SIGTERM as a sign that the machine is shutting down, but keep running.
@@ -188,33 +200,29 @@ class Supervisor:
         self._stops.note_sigterm(time.monotonic() + _SHUTDOWN_S)
 
     def run(self) -> None:
-        """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup.
-
-        Each pass handles the descriptors that are ready, completes the exits that `reap_children` postponed, and sends
-        the messages that are due. A pass without events may create one spare file for the `FilePool`.
-        """
+        """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup."""
         awaits_first_daemon = True
         while awaits_first_daemon or self.connections or self.pids or self.ending:
             timeout_ms = FIRST_CONNECTION_TIMEOUT_MS if awaits_first_daemon else self.poll_timeout_ms()
             events = self.poll.poll(timeout_ms)
-            if awaits_first_daemon and not events:
-                return
-            if not events and self.file_pool.needs_refill() and self.refill_at_s <= time.monotonic():
-                self.file_pool.make()
+            if not events:
+                if awaits_first_daemon:
+                    return
+                if self.file_pool.needs_refill() and self.refill_at_s <= time.monotonic():
+                    self.file_pool.make()  # Use the idle time to create a file for a later start.
+
             for fd, _ in events:
-                if fd in self._pipes.logs:
+                if fd in self._pipes.logs:  # A replica has printed something.
                     self._pipes.copy(fd)
                 elif fd == self.listener.fileno():
                     awaits_first_daemon = False
                     self.accept()
-                elif fd == self.wakeup:
+                elif fd == self.wakeup:  # A signal has arrived, usually SIGCHLD.
                     self.reap_children()
                 elif fd in self.connections:
                     self.serve(self.connections[fd])
-            while self._filters.waiting and (ended := self._filters.pop_finished()):
-                self.ended(ended)
-                self.reap_children()
-            self._stops.resume_finished()
+
+            self._finish_postponed_exits()
             self.send_all()
 
     def accept(self) -> None:
@@ -245,10 +253,11 @@ class Supervisor:
         for connection in self.connections.values():
             if connection.send_buffer and not connection.is_full and connection.due_s < due_s:
                 due_s = connection.due_s
-        for _, _, check_at_s, _ in self._filters.waiting.values():  # exited replicas with processes to wait for
+        for _exit, _log, check_at_s, _deadline_s in self._postponed_exits.waiting.values():
             due_s = min(due_s, check_at_s)
         if self._stops.paused:  # Apptainer is paused, and must continue once its container's processes have exited.
             due_s = min(due_s, time.monotonic() + log_pipes.RECHECK_S)
+
         if due_s == math.inf:
             return None
         return max(0, math.ceil((due_s - time.monotonic()) * 1000))
@@ -256,13 +265,16 @@ class Supervisor:
     def delay_refill(self, few_ms: int) -> None:
         """Postpone creating spare files, so that this work does not slow down task launches.
 
-        The delay is `IDLE_MS`. If few spare files remain, use the shorter delay `few_ms` instead.
+        The delay is `file_pool.IDLE_MS`. If few spare files remain, use the shorter delay `few_ms` instead.
         """
-        delay_ms = few_ms if self.file_pool.is_low() else IDLE_MS
+        delay_ms = few_ms if self.file_pool.is_low() else file_pool.IDLE_MS
         self.refill_at_s = time.monotonic() + delay_ms / 1000
 
     def send_all(self) -> None:
-        """Send the buffered messages of every connection whose deadline has passed."""
+        """Send the buffered messages of every connection whose deadline has passed.
+
+        While a socket is too full to take them all, the event loop also watches for it to become writable.
+        """
         for fd, connection in self.connections.items():
             if not connection.is_due():
                 continue
@@ -291,52 +303,66 @@ class Supervisor:
         `is_piped`, which makes the replica print to a pipe that the supervisor copies to the log.
         """
         name = str(request["name"])
-        path = f"live/{name}"
-        is_from_pool = self.file_pool.link_to(path)
-        record = -1  # the descriptor of the record file, once it is open
-        output = -1  # the descriptor of the pipe to which the replica prints, if any
+        record_path = f"live/{name}"
+        is_new_record = self.file_pool.link_to(record_path)  # If False, `claim` finds or creates the file.
+        record_fd = _NO_FD
         try:
-            record = claim(path, request["boot_id"])
-            if record < 0:
+            record_fd = claim(record_path, request["boot_id"])
+            if record_fd == _NO_FD:
                 connection.queue_message(name=name, told="known")
                 return
-            if not self.file_pool.link_to(request["log"]):
-                os.close(os.open(request["log"], os.O_WRONLY | os.O_CREAT, 0o600))
-            if request.get("is_piped"):
-                output = self._pipes.open(request["log"])
-                request["output"] = output  # for `spawn` and `fork`
+            self._prepare_output(request)
             is_subreaper = self.adopts and request.get("adopts", False)  # supported here, and requested
-            try:
-                if is_subreaper:
-                    pid = self.fork(record, request, adopts=True)
-                else:
-                    pid = self.spawn(record, request)
-            except RuntimeError:  # Python builds for an old libc, such as conda's, cannot spawn with `setsid`.
-                pid = self.fork(record, request, adopts=False)
-        except (OSError, ValueError) as error:
-            if record >= 0 or is_from_pool:
+            pid = self._create_process(record_fd, request, is_subreaper)
+        except (OSError, ValueError) as error:  # A null byte in an argument causes a ValueError.
+            owns_record = is_new_record or record_fd != _NO_FD  # Any other record may belong to an earlier start.
+            if owns_record:
                 with contextlib.suppress(FileNotFoundError):
-                    os.unlink(path)
+                    os.unlink(record_path)
             connection.queue_message(name=name, told="failed", errno=getattr(error, "errno", errno.EINVAL))
         else:
-            self.pids[name] = pid
-            self.names[pid] = name
-            self._logs[name] = request["log"]
-            stop_file = request["env"].get("FFD_STOP_FILE", "")
-            self._stops.add(pid, stop_file)
-            if not is_subreaper:
-                self.marks[name] = MARK + os.fsencode(stop_file)  # identifies the replica's orphans
+            self._track_replica(name, pid, request, is_subreaper)
             self.delay_refill(LOW_POOL_IDLE_MS)
             connection.queue_json(f'{{"name":{_quote(name)},"told":"started","pid":{pid}}}', START_REPORT_DELAY_MS)
-            try:
-                os.write(record, b"pid %d\n" % pid)
-            except OSError:
-                pass  # The recorded PID is only a debugging aid.
+            _record_pid(record_fd, pid)
         finally:
-            for fd in (record, output):
-                if fd >= 0:
-                    os.close(fd)
-            self.file_pool.unlink_used()
+            self._release_start_files(record_fd, request)
+
+    def _prepare_output(self, request: dict[str, Any]) -> None:
+        """Create a replica's log file. If a pipe to the log is requested, put its write end in `request["output"]`."""
+        log = request["log"]
+        if not self.file_pool.link_to(log):  # No spare file could be used.
+            os.close(os.open(log, os.O_WRONLY | os.O_CREAT, 0o600))
+        if request.get("is_piped"):
+            request["output"] = self._pipes.open(log)
+
+    def _create_process(self, record_fd: int, request: dict[str, Any], is_subreaper: bool) -> int:
+        """Create a replica's process, and return its PID. `spawn` is faster, but only `fork` can make a subreaper."""
+        try:
+            if is_subreaper:
+                return self.fork(record_fd, request, adopts=True)
+            return self.spawn(record_fd, request)
+        except RuntimeError:  # Python builds for an old libc, such as conda's, cannot spawn with `setsid`.
+            return self.fork(record_fd, request, adopts=False)
+
+    def _track_replica(self, name: str, pid: int, request: dict[str, Any], is_subreaper: bool) -> None:
+        """Remember a new replica, so that the supervisor can signal it, recognize its orphans and handle its exit."""
+        self.pids[name] = pid
+        self.names[pid] = name
+        self._logs[name] = request["log"]
+
+        stop_file = request["env"].get("FFD_STOP_FILE", "")  # This path is unique to the replica.
+        self._stops.add(pid, stop_file)
+        if not is_subreaper:  # Its orphans come to the supervisor, which must not kill them while the replica runs.
+            self.marks[name] = MARK + os.fsencode(stop_file)
+
+    def _release_start_files(self, record_fd: int, request: dict[str, Any]) -> None:
+        """Close the record and the output pipe if `do_start` opened them. A started replica has its own descriptors."""
+        if record_fd != _NO_FD:
+            os.close(record_fd)
+        if "output" in request:
+            os.close(request["output"])
+        self.file_pool.unlink_used()
 
     def spawn(self, record: int, request: dict[str, Any]) -> int:
         """Start a replica in a new session with posix_spawn, and return its PID.
@@ -350,8 +376,9 @@ class Supervisor:
         else:
             stdout = (os.POSIX_SPAWN_OPEN, 1, request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         actions = [stdout, (os.POSIX_SPAWN_DUP2, 1, 2), (os.POSIX_SPAWN_DUP2, record, RECORD_FD)]
+
         try:
-            os.chdir(request["cwd"])
+            os.chdir(request["cwd"])  # posix_spawn has no option for the directory, so the child must inherit it.
             return os.posix_spawn(
                 request["program"],
                 request["argv"],
@@ -365,44 +392,48 @@ class Supervisor:
             os.fchdir(self.root)
 
     def fork(self, record: int, request: dict[str, Any], *, adopts: bool) -> int:
-        """Start a replica like `spawn`, but with fork and exec.
+        """Start a replica with fork and exec, and return its PID. Raises OSError if its program cannot be executed.
 
-        If `adopts` is set, the replica becomes a child subreaper: its orphaned descendants become its own children.
-        posix_spawn cannot set this option.
-
-        If the child cannot execute the program, it sends its errno through a pipe, and this method raises OSError. A
-        successful exec closes the pipe without writing to it.
+        `record` is the descriptor of the replica's locked record file, and `request` is the daemon's start request.
+        With `adopts`, the replica becomes a subreaper: its orphaned descendants become its own children.
         """
-        error_reader, original_writer = os.pipe()
-        # Move the write end of the pipe so that it cannot collide with RECORD_FD.
-        error_writer = fcntl.fcntl(original_writer, fcntl.F_DUPFD_CLOEXEC, RECORD_FD + 1)
-        os.close(original_writer)
+        error_reader, error_writer = _open_error_pipe()
         pid = os.fork()
-        if not pid:
+        if pid == 0:  # This is the child, which never leaves this block.
             try:
-                os.chdir(request["cwd"])
-                os.setsid()
-                log = request.get("output") or os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-                for fd, number in ((log, 1), (log, 2), (record, RECORD_FD)):
-                    os.dup2(fd, number)
-                    os.set_inheritable(number, True)
-                for number in self.ignored:
-                    signal.signal(number, signal.SIG_DFL)
-                signal.pthread_sigmask(signal.SIG_SETMASK, ())
-                if adopts:
-                    adopt_orphans()
-                os.execve(request["program"], request["argv"], request["env"])
+                self._exec_replica(record, request, adopts)
             except (OSError, ValueError) as error:
                 os.write(error_writer, str(getattr(error, "errno", errno.EINVAL)).encode())
             finally:
                 os._exit(127)
+
         os.close(error_writer)
         with open(error_reader, "rb") as file:
-            child_errno = file.read()
+            child_errno = file.read()  # Empty after a successful exec, which closes the pipe.
         if child_errno:
             os.waitpid(pid, 0)
             raise OSError(int(child_errno), "cannot start the replica's process")
         return pid
+
+    def _exec_replica(self, record_fd: int, request: dict[str, Any], is_subreaper: bool) -> None:
+        """Turn a forked child into the replica: set up its session, descriptors and signals, then run its program."""
+        os.chdir(request["cwd"])
+        os.setsid()
+
+        # The replica's stdout and stderr are its pipe if it has one, and otherwise its log file.
+        output_fd = request.get("output") or os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        for source_fd, target_fd in ((output_fd, 1), (output_fd, 2), (record_fd, RECORD_FD)):
+            os.dup2(source_fd, target_fd)
+            os.set_inheritable(target_fd, True)  # `dup2` does not do this if both numbers are the same.
+
+        # Signals that the supervisor ignores or blocks would stay that way after exec.
+        for number in self.ignored:
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+        if is_subreaper:
+            adopt_orphans()
+        os.execve(request["program"], request["argv"], request["env"])
 
     def do_signal(self, connection: Connection, request: dict[str, Any]) -> None:
         """Send a signal to a replica's process group and to any descendants that have left the group.
@@ -427,22 +458,33 @@ class Supervisor:
     def reap_children(self) -> None:
         """Handle every child that has exited.
 
-        A replica's exit is postponed while an output filter, such as `tee`, is running or a stop is in progress.
-        In that case, `_filters.begin` returns True, and `run` handles the exit later.
+        A replica's exit is postponed if its other processes get time to finish, such as a `tee` that is still copying
+        output, or a program in the grace period of a stop. `_finish_postponed_exits` handles that exit later.
         """
         try:
-            os.read(self.wakeup, READ_BYTES)
+            os.read(self.wakeup, READ_BYTES)  # Empty the signal pipe, so that it stops waking the event loop.
         except BlockingIOError:
             pass
+
         try:
-            for ended in self._filters.exited_children(self.names):
-                if ended.pid not in self.names:
-                    ended.reap()  # an adopted orphan
-                elif not self._filters.begin(ended, self._logs[self.names[ended.pid]]):
-                    self.ended(ended)
+            for child in self._postponed_exits.exited_children(self.names):
+                name = self.names.get(child.pid)
+                if name is None:  # an adopted orphan, not a replica
+                    child.reap()
+                    continue
+                is_postponed = self._postponed_exits.begin(child, self._logs[name])
+                if not is_postponed:
+                    self.ended(child)
         except ChildProcessError:
             pass  # No children remain.
         self.kill_orphans()
+
+    def _finish_postponed_exits(self) -> None:
+        """Handle the exited replicas whose other processes have now finished too, or have run out of time."""
+        while self._postponed_exits.waiting and (main_process := self._postponed_exits.pop_finished()):
+            self.ended(main_process)
+            self.reap_children()  # Clean up what the replica left behind, which leads to the report of its exit.
+        self._stops.resume_finished()  # A stop pauses Apptainer until its container's processes have exited.
 
     def ended(self, ended: log_pipes.Exit) -> None:
         """Handle the exit of a replica's main process: kill its process group, record the exit status, and reap it.
@@ -457,52 +499,65 @@ class Supervisor:
         except OSError:
             pass
         self.delay_refill(0)  # If spare files are running out, create more without delay.
+
         name = self.names.pop(ended.pid)
         self._stops.remove(ended.pid)
+        ending = self._record_exit(name, ended)
+
+        ended.reap()
+        del self.pids[name]
+        self.marks.pop(name, None)
+        self.ending[name] = ending
+
+    def _record_exit(self, name: str, ended: log_pipes.Exit) -> Ending:
+        """Save a replica's exit status in its record, for daemons that connect later. Return the outcome to report."""
         log = self._logs.get(name, "")
         self._pipes.drain(log)  # Whoever sees the exit must also see the complete log.
+
         is_interrupted = time.monotonic() < self.interrupted_until_s.pop(name, 0)  # by a shutdown of the machine
         lines = f"{ended.word} {ended.status}\n"  # such as "exit 0" or "signal 9"
         if is_interrupted:
             lines = f"interrupted\n{lines}"
-        if lost_bytes := self._pipes.lost_bytes.get(log):
+        if lost_bytes := self._pipes.lost_bytes.get(log):  # output that could not be written, as on a full disk
             lines = f"lost {lost_bytes}\n{lines}"
-        is_free = append_to_record(f"live/{name}", lines.encode())  # True if no process holds the record's lock
-        ended.reap()
-        del self.pids[name]
-        self.marks.pop(name, None)
-        self.ending[name] = Ending(ended.word, ended.status, is_free, is_interrupted)
+        is_lock_free = append_to_record(f"live/{name}", lines.encode())
+        return Ending(ended.word, ended.status, is_lock_free, is_interrupted)
 
     def kill_orphans(self) -> None:
         """Send SIGKILL to the processes that exited replicas left running, and report the replicas that are fully gone.
 
         A replica's `ended` message is held back until those processes have exited too, so that its GPUs are really free
         when the daemon reuses them. This method does not wait. It runs again whenever a child process exits.
-
-        A newly found orphan could come from any exited replica, so all unreported replicas wait for it.
-        `ending.rest` has the PIDs of the killed processes for which a replica still waits.
         """
         if not self.ending:
             return
+        dying_pids = self._kill_leftovers()
+
+        # A process that is seen for the first time could come from any exited replica, so they all wait for it.
+        known_pids = {pid for ending in self.ending.values() for pid in ending.rest}
+        new_pids = dying_pids - known_pids
+        for name, ending in list(self.ending.items()):
+            awaited_pids = (ending.rest & dying_pids) | new_pids  # This drops the processes that have gone.
+            ending.rest = awaited_pids
+            if not awaited_pids:
+                del self.ending[name]
+                self._report_exit(name, ending)
+
+    def _kill_leftovers(self) -> set[int]:
+        """Send SIGKILL to the orphans that exited replicas left behind, and return the PIDs that got the signal."""
         orphans = {pid for pid in self.children() if pid not in self.names and self.is_left_behind(pid)}
         for pid in list(orphans):
             try:
                 os.kill(pid, signal.SIGKILL)
             except OSError:  # The process exited or switched to another user.
                 orphans.remove(pid)
-        killed_earlier = {pid for ending in self.ending.values() for pid in ending.rest}
-        for name, ending in list(self.ending.items()):
-            still_exiting = ending.rest & orphans
-            newly_found = orphans - killed_earlier  # A kill can create new orphans.
-            ending.rest = still_exiting | newly_found
-            if not ending.rest:
-                del self.ending[name]
-                self._report_exit(name, ending)
+        return orphans
 
     def _report_exit(self, name: str, ending: Ending) -> None:
         """Complete a replica's log, and queue its `ended` message for every connected daemon."""
         log = self._logs.pop(name, "")
         self._pipes.drain(log)
+
         is_free = ending.is_free or is_unlocked(f"live/{name}")  # No process holds the record file's lock.
         is_free_json = "true" if is_free else "false"
         outcome = f'"is_free":{is_free_json},"{ending.word}":{ending.status}'  # `word` is "exit" or "signal".
@@ -528,22 +583,25 @@ class Supervisor:
 
         Return False if the process may belong to a replica that is still running, or if it gets time to finish. An
         output filter such as `tee` gets that time, and so does a process in the grace period of a stop.
-
-        Running replicas that are subreapers keep their own orphans. `self.marks` has the `MARK` variables of the other
-        running replicas, and the orphan's variable is compared with them.
         """
-        is_awaited = self._filters.waiting and group_of(pid) in self._filters.waiting
-        if is_awaited or self._stops.owns(pid):
+        postponed_groups = self._postponed_exits.waiting  # A replica's PID is also its process group ID.
+        if postponed_groups and group_of(pid) in postponed_groups:
             return False
-        if not self.marks:
+        if self._stops.owns(pid):  # Its replica is in the grace period of a stop.
+            return False
+        if not self.marks:  # Every running replica is a subreaper, which keeps its own orphans.
             return True
+
         try:
             with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
                 variables = (file.readall() or b"").split(b"\0")
         except OSError:
             return False  # The process has exited or belongs to another user.
-        marks = [variable for variable in variables if variable.startswith(MARK)]
-        return bool(marks) and marks[0] not in self.marks.values()
+        for variable in variables:
+            if variable.startswith(MARK):
+                is_replica_running = variable in self.marks.values()
+                return not is_replica_running
+        return False  # Without the variable, the process could belong to any replica.
 
 
 class Ending:
@@ -560,124 +618,34 @@ class Ending:
     __slots__ = ("is_free", "is_interrupted", "rest", "status", "word")
 
     def __init__(self, word: str, status: int, is_free: bool, is_interrupted: bool = False) -> None:
-        self.is_interrupted = is_interrupted  # by a shutdown of the machine
-        self.word = word  # "exit" or "signal"
+        self.word = word
         self.status = status
-        self.is_free = is_free  # No process holds the record file's lock.
-        self.rest: set[int] = set()  # the PIDs of leftover processes
+        self.is_free = is_free
+        self.is_interrupted = is_interrupted
+        self.rest: set[int] = set()
 
 
-class Demand:
-    """An estimate of how many spare files or directories a pool should keep ready.
-
-    The estimate is the size of the largest burst of requests so far, clamped between `least_count` and `most_count`. A
-    burst ends when there is no request for `IDLE_MS`.
-    """
-
-    def __init__(self, least_count: int, most_count: int) -> None:
-        self.wanted_count = least_count
-        self.max_count = most_count
-        self.burst_count = 0  # The number of requests since the last idle period.
-        self.last_request_s = -math.inf  # The monotonic time of the last request.
-
-    def record_request(self) -> None:
-        """Count one request for a spare file or directory, and update the pool's target size.
-
-        The target, `wanted_count`, grows to the largest burst of requests so far, up to `max_count`. A pause of
-        `IDLE_MS` ends a burst.
-        """
-        now_s = time.monotonic()
-        if now_s - self.last_request_s >= IDLE_MS / 1000:
-            self.burst_count = 0
-        self.burst_count += 1
-        self.last_request_s = now_s
-        if self.wanted_count < self.burst_count <= self.max_count:
-            self.wanted_count = self.burst_count
-
-    def is_idle(self) -> bool:
-        """Return whether there were no requests in the last `IDLE_MS` milliseconds."""
-        return time.monotonic() - self.last_request_s >= IDLE_MS / 1000
+def _open_error_pipe() -> tuple[int, int]:
+    """Return the read and write ends of a pipe through which a forked child can report that its exec failed."""
+    reader, writer = os.pipe()
+    # The child overwrites descriptor number RECORD_FD, so the write end needs a higher number.
+    renumbered_writer = fcntl.fcntl(writer, fcntl.F_DUPFD_CLOEXEC, RECORD_FD + 1)
+    os.close(writer)
+    return reader, renumbered_writer
 
 
-class FilePool:
-    """A supply of empty files that are created in advance, so that replicas start faster.
-
-    On some file systems, creating a file is as slow as starting a process, while adding a hard link is cheap. The
-    supervisor therefore creates files while it is idle, and links them into place as replicas' record and log files.
-    Unused files stay on disk for the next supervisor.
-    """
-
-    def __init__(self) -> None:
-        """Take over the spare files that an earlier supervisor left, and remove all other entries of the pool.
-
-        A spare file has a number as its name, is empty, and has no second hard link.
-        """
-        os.makedirs(POOL_DIR, mode=0o700, exist_ok=True)
-        self.available: list[str] = []
-        self.used: list[str] = []  # Pool entries that are now linked to their final paths.
-        self.demand = Demand(MIN_POOL_SIZE, MAX_POOL_SIZE)
-        self.made_count = 0
-        self.is_stuck = False  # Set when file creation fails. Refilling resumes after the next request.
-        for name in os.listdir(POOL_DIR):
-            file_stat = os.stat(f"{POOL_DIR}/{name}")
-            if name.isdecimal() and file_stat.st_nlink == 1 and not file_stat.st_size:
-                self.available.append(f"{POOL_DIR}/{name}")
-                self.made_count = max(self.made_count, int(name))
-            else:
-                self.used.append(f"{POOL_DIR}/{name}")
-        self.unlink_used()
-
-    def needs_refill(self) -> bool:
-        return len(self.available) < self.demand.wanted_count and not self.is_stuck
-
-    def is_low(self) -> bool:
-        return len(self.available) < MIN_POOL_SIZE
-
-    def make(self) -> None:
-        """Add one empty file to the pool. If that fails, stop refilling the pool until a file is next requested."""
-        self.made_count += 1
-        path = f"{POOL_DIR}/{self.made_count}"
-        try:
-            os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
-        except OSError:
-            self.is_stuck = True
-        else:
-            self.available.append(path)
-
-    def link_to(self, path: str) -> bool:
-        """Create an empty file at `path` quickly, by hard-linking a spare file from the pool.
-
-        Return False if the pool is empty, the path exists, its directory is missing, or the file system has no hard
-        links. The caller then falls back to creating the file when it opens the path.
-        """
-        self.is_stuck = False  # If refilling the pool has failed, allow another try.
-        self.demand.record_request()
-        if not self.available:
-            return False
-        try:
-            os.link(self.available[-1], path)
-        except OSError:
-            return False
-        self.used.append(self.available.pop())
-        return True
-
-    def unlink_used(self) -> None:
-        """Delete the pool's own names for the files that `link_to` has handed out.
-
-        Such a file has two hard links: one in the pool's directory, and one at its final path, e.g. a replica's log.
-        Only the first link is deleted, so the file itself remains.
-        """
-        while self.used:
-            try:
-                os.unlink(self.used.pop())
-            except OSError:
-                pass  # The next supervisor removes the link.
+def _record_pid(record_fd: int, pid: int) -> None:
+    """Write a replica's PID to its record. Errors are ignored, because this is only a debugging aid."""
+    try:
+        os.write(record_fd, b"pid %d\n" % pid)
+    except OSError:
+        pass
 
 
 def claim(path: str, boot_id: str) -> int:
     """Lock a replica's record file, mark the replica as started, and return the file descriptor.
 
-    Return -1 if the record is locked or the replica was already started or stopped. After a successful claim, the
+    Return `_NO_FD` if the record is locked or the replica was already started or stopped. After a successful claim, the
     replica counts as started even if the supervisor is killed before it creates the process.
 
     `boot_id` identifies the machine's current boot. It is recorded so that a daemon can detect a reboot.
@@ -687,12 +655,12 @@ def claim(path: str, boot_id: str) -> int:
         fcntl.flock(record, fcntl.LOCK_EX | fcntl.LOCK_NB)
         contents = os.read(record, READ_BYTES)
         if contents and any(word in contents for word in SPENT):  # already started or stopped
-            raise BlockingIOError
+            raise BlockingIOError  # as `flock` does for a locked record
         os.write(record, b"boot %s\nstart\n" % boot_id.encode())
     except BlockingIOError:
         os.close(record)
-        return -1
-    except OSError:
+        return _NO_FD
+    except OSError:  # For example, the disk is full. A failed start must leave no record.
         os.close(record)
         os.unlink(path)
         raise
@@ -777,17 +745,19 @@ def main(root: str) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return IN_USE
+
     log_pipes.announce_capacity()  # Tell daemons for how many replicas this process can copy output.
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     with contextlib.suppress(FileNotFoundError):
         os.unlink(SOCKET)
     listener.bind(SOCKET)
     listener.listen(BACKLOG_COUNT)
-    if os.fork():
+
+    if os.fork():  # The parent returns, and the child becomes the supervisor.
         return 0
     os.setsid()
     os.ftruncate(lock, 0)
-    os.write(lock, b"%d\n" % os.getpid())
+    os.write(lock, b"%d\n" % os.getpid())  # The lock file also serves as a PID file.
     Supervisor(listener).run()
     return 0
 

@@ -88,7 +88,8 @@ class SupervisorClient(asyncio.Protocol):
 
         After connecting, send the unanswered queries of `ask` again.
         """
-        if self._transport is not None and not self._connect_lock.locked():
+        is_opening_or_closing = self._connect_lock.locked()
+        if self._transport is not None and not is_opening_or_closing:
             return
         async with self._connect_lock:
             if self._transport is None:
@@ -120,10 +121,12 @@ class SupervisorClient(asyncio.Protocol):
         """
         if running_count < self._max_pipes_count:
             return start_request(name, prepared, boot_id, is_piped=True)
-        is_already_wrapped = mask_secrets.__file__ in prepared.argv[:4]  # python -I -S SCRIPT
+
+        wrapper = (sys.executable, "-I", "-S", mask_secrets.__file__)
+        is_already_wrapped = mask_secrets.__file__ in prepared.argv[: len(wrapper)]  # as for a task with secrets
         if is_already_wrapped:
             return start_request(name, prepared, boot_id)
-        argv = (sys.executable, "-I", "-S", mask_secrets.__file__, prepared.program, *prepared.argv)
+        argv = (*wrapper, prepared.program, *prepared.argv)
         wrapped = msgspec.structs.replace(prepared, program=sys.executable, argv=argv)
         return start_request(name, wrapped, boot_id)
 
@@ -253,7 +256,8 @@ def start_supervisor(root: str) -> None:
     argv = [sys.executable, "-I", "-S", _PROGRAM, root, str(INHERITED_FILES_COUNT)]
     env = {name: os.environ[name] for name in INHERITED if name in os.environ}
     pid = os.posix_spawn(sys.executable, argv, env, file_actions=actions, setsigmask=())
-    _, status = os.waitpid(pid, 0)
+
+    _, status = os.waitpid(pid, 0)  # This process exits once it has forked the real supervisor.
     code = os.waitstatus_to_exitcode(status)
     if code not in (0, IN_USE):  # IN_USE means that another supervisor is already running.
         lines = Path(log).read_text(encoding="utf-8", errors="replace").strip().splitlines()
