@@ -35,7 +35,7 @@ class BlobSpace:
         return None
 
     def note_full(self, project: str, size: int) -> None:
-        """Report that an upload did not fit."""
+        """Set `problem` because an upload of `size` bytes did not fit. Log a warning unless it was already set."""
         if not self.problem:
             hint = "free space for it, or change blobs.url"
             self._deps.log.warning("the blob store is full", project=project, needed_bytes=size, hint=hint)

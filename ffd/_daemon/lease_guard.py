@@ -64,7 +64,8 @@ class LeaseGuard:
     def own_pause(self) -> str:
         """Return a message for the operator if the lease expired because this process was frozen or overloaded.
 
-        That counts as the cause if it took at least half of the time since the last renewal. Otherwise, return "".
+        The process is blamed if its event loop was blocked for at least half of the time since the last renewal.
+        Otherwise, return "".
         """
         if self._paused_ms is None or self.is_valid():
             return ""

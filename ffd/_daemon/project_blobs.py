@@ -337,8 +337,8 @@ class StoredProjectBlobs:
     async def _count(self, project: str, size: int) -> int:
         """Return the size of a project's stored blobs, for checking whether `size` more bytes fit in its quota.
 
-        Bytes that an upload's reservation still covers are left out, so that they do not count twice. The result is
-        cached. The blobs are counted again only if the result is old and the new bytes do not seem to fit.
+        Leave out the bytes that `_grants` already charges to the quota for signed upload URLs. Listing the blobs is
+        slow, so reuse the last count, unless it is `RECOUNT_MS` old and leaves no room for `size`.
         """
         quota = self._quota_bytes
         now_ms = self._deps.clock.wall_ms()

@@ -111,7 +111,10 @@ def is_spared(pid: int) -> bool:
 
 
 class ProgramProcesses:
-    """The processes of the program `pid`, which this process has just started."""
+    """A tracker that finds, waits for and kills a program's main process `pid` and its descendants.
+
+    Create it in the parent process, right after starting the program.
+    """
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
@@ -126,8 +129,8 @@ class ProgramProcesses:
     def note_sigterm(self, stop_file_wait_s: float = STOP_FILE_WAIT_S) -> None:
         """Record the processes to wait for after a SIGTERM. Do nothing if such a wait is already in progress.
 
-        The runtime creates a stop file when it stops a task. `stop_file_wait_s` is how long to wait for that file
-        before assuming that the signal came from elsewhere.
+        `stop_file_wait_s` is how long the runtime has to confirm, by creating a file, that the task is being stopped.
+        Without that confirmation, the wait ends (see `is_stopping`).
         """
         if not self.is_stopping():
             self._needs_stop_file_at_s = time.monotonic() + stop_file_wait_s
@@ -145,7 +148,8 @@ class ProgramProcesses:
     def terminate_rest(self) -> None:
         """If the task is being stopped, send SIGTERM to the program's remaining processes, except `tee`.
 
-        Call this after the main process has exited, if only that process received the signal.
+        Use this when SIGTERM went only to the main process, such as a shell, which exited and left its children
+        running.
         """
         if os.path.exists(self._stop_file):
             for process in self._stopping:
@@ -155,8 +159,11 @@ class ProgramProcesses:
     def is_stopping(self) -> bool:
         """Return whether to keep waiting for the processes that were running when SIGTERM arrived.
 
-        The wait ends when all have exited. It ends early unless a file from the runtime confirms a stop or a shutdown.
-        A SIGTERM from elsewhere, such as `kill 0`, is not followed by SIGKILL, so that wait might never end.
+        While any of them runs, the length of the wait depends on the files that the runtime has created:
+
+            the stop file       no limit, because the runtime sends SIGKILL after the grace period
+            the shutdown file   `SHUTDOWN_WAIT_S`; the process supervisor got SIGTERM too
+            neither             only briefly, because no SIGKILL follows a stray SIGTERM, as from `kill 0`
         """
         if not any(process.is_running() for process in self._stopping):
             return False

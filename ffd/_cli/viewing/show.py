@@ -54,7 +54,7 @@ def workflow_columns(reasons: Mapping[int, str] | None = None) -> list[Column]:
 def with_description(columns: list[Column], pages: list[WorkflowPage], form: str) -> list[Column]:
     """Return `columns` with a DESCRIPTION column added, if any workflow has a description.
 
-    On a terminal, the DESCRIPTION and WHY columns are shortened to fit the width that the other columns leave.
+    `form` is the output format. For "table" on a terminal, DESCRIPTION and WHY are shortened so that each row fits.
     """
     if not any(page.description for page in pages):
         return columns

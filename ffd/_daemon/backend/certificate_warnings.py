@@ -49,8 +49,8 @@ def expiry_warnings(settings: DaemonSettings, now_s: float) -> tuple[str, ...]:
 def _expiry_dates(settings: DaemonSettings) -> dict[str, datetime]:
     """Map the paths of `tls_cert` and `tls_ca` to the times at which those files expire.
 
-    `tls_cert` is a chain, which expires as soon as any of its certificates does. `tls_ca` expires with the last of its
-    CAs that issued a certificate of the chain. If none of them did, as behind a proxy, all of its CAs count.
+    `tls_cert` holds a certificate chain, and its earliest date counts. `tls_ca` holds CAs, and their latest date
+    counts. CAs that issued nothing in the chain are ignored, unless that would leave none, as behind a proxy.
     """
     chain = _read_certificates(settings.tls_cert)
     authorities = _read_certificates(settings.tls_ca)

@@ -78,13 +78,16 @@ class DiskMeter:
     async def _measure_in(
         self, threads: ThreadPoolExecutor, runs: Sequence[RunFiles], deadline_s: float
     ) -> list[RunFiles]:
-        """Measure the disk usage of runs in a thread. The result is empty if the file system hangs."""
+        """Call `_measure` in a thread, or return [] if the file system hangs. `deadline_s` is a `_now_s()` time."""
         with anyio.move_on_after(deadline_s - self._now_s() + HANG_MARGIN_S):
             return await asyncio.get_running_loop().run_in_executor(threads, self._measure, runs, deadline_s)
         return []
 
     def _measure(self, runs: Sequence[RunFiles], deadline_s: float) -> list[RunFiles]:
-        """Measure runs in order until the deadline. Return the measured runs, with sizes and existing directories."""
+        """Return copies of `runs` with their sizes filled in, and without the directories that do not exist.
+
+        Runs that are not reached before the deadline are left out.
+        """
         measured = []
         for run in runs:
             now_s = self._now_s()

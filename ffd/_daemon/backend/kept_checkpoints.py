@@ -14,8 +14,8 @@ from ffd.protocol.shapes import StagingState
 async def answer_scan(term: LeaderTerm, attempt: AttemptId, parts: dict[str, str]) -> StagingState:
     """Record a checkpoint that the task wrapper has found, and tell the wrapper which checkpoints are still needed.
 
-    `parts` holds the fields that describe the checkpoint, or is empty if the wrapper found none. The answer maps the ID
-    of each of the task's checkpoints to "kept", or to "released" if it is no longer needed.
+    `parts` holds the fields of a `_KeptCheckpoint`, such as its ID and step, or is empty if the wrapper found none. The
+    answer maps each checkpoint ID of the task to "kept" (still needed) or "released".
     """
     found = None
     if parts:

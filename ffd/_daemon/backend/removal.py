@@ -51,10 +51,10 @@ class RemovalReport:
         )
 
     async def finish(self, plan: Removal, sweeps: SweepRequests) -> Removal:
-        """Run the retention job after the `Remove` command, and return `plan` updated with the outcome.
+        """Wake the retention job to delete a workflow that `ffd rm` has marked, and report what happened.
 
-        The outcome is "deleted", "archived", or "waiting" if the job could not remove the workflow yet. Raise `Refusal`
-        if a retry or a new `ttl` undid the removal.
+        `plan` comes from `self.plan`. Return a copy whose outcome is "deleted", "archived" or "waiting" (not removed
+        yet). Raise `Refusal` if a retry or a new `ttl` undid the removal.
         """
         await self._deps.clock.sleep_ms(EXPIRY_DELAY_MS)
         is_exported = await self._wait_for_sinks()

@@ -87,7 +87,7 @@ def explain_refusal(
     An empty `task` selects all tasks, and an `item` of -1 selects all items. If several selected attempts wait,
     describe the attempt that will give up first.
 
-    `page` is the core's explanation, which knows nothing of uploads. The result is a copy with a new answer.
+    `page` is the core's `ffd why` page, which ignores uploads. The result is a copy that explains the wait instead.
     """
     waiting = []
     for attempt, refused in term.ephemeral.refused_uploads(workflow).items():

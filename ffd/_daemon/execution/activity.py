@@ -107,7 +107,10 @@ class Activity:
 
     @contextmanager
     def holding_report(self, attempt: AttemptId) -> Iterator[None]:
-        """Wrap the write of a progress report to the log directory, so that a hung write counts as an outage."""
+        """Time a block that writes the attempt's progress report to the log directory.
+
+        If the write hangs, the task cannot send its next report. Its timeouts then start again when the write ends.
+        """
         contact = self._contact(attempt)
         since_ms = self._now_ms()
         contact.held_since_ms.append(since_ms)
@@ -121,9 +124,9 @@ class Activity:
         self._contacts.pop(attempt, None)
 
     def _contact(self, attempt: AttemptId) -> _Contact:
-        """Return the attempt's `_Contact`, creating it if needed.
+        """Return the record of the attempt's keepalives and outages, creating it if needed.
 
-        A new record is remembered only if the attempt is active and has `timeout.idle` or `timeout.step`.
+        An attempt that has ended, or has neither timeout, gets a throwaway record, so callers need no special case.
         """
         if attempt in self._contacts:
             return self._contacts[attempt]
@@ -157,8 +160,8 @@ class Activity:
     async def _reported_step_ms(self, attempt: AttemptId) -> int:
         """Return when the attempt last reported a new step, or 0 if it has reported none.
 
-        This time is lost when the leader changes, and a hung program never reports again. Stored metrics show that an
-        attempt made steps under an earlier leader. Until it reports again, return the start of this leader term.
+        A new leader does not know the times of earlier steps. If an adopted attempt has stored metrics but no new step
+        yet, return the start of this leader term, so that a program that already hangs still times out.
         """
         current = self._state.current(attempt)
         series = self._deps.series

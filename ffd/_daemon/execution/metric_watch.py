@@ -60,7 +60,7 @@ class Metric:
 class MetricWatch:
     """The first training step of one attempt, and the NaN history of up to `names_count` of its metrics.
 
-    If several processes report the same metric, only the process that is shown in the metric's chart counts.
+    If several processes report the same metric, only one on the lowest rank counts, as in the metric's chart.
     """
 
     def __init__(self, names_count: int) -> None:

@@ -47,7 +47,7 @@ class SubmitterEnvs:
         self.obstacles: dict[AttemptId, str] = {}
 
     def recover(self) -> None:
-        """Find the files of unfinished runs, and delete those that a crash has left behind."""
+        """Scan `<state>/variables`: remember the files of unfinished runs, and delete all others as leftovers."""
         if self._deps.variables_dir is None:
             return
         for path in self._deps.variables_dir.glob("*"):
@@ -91,7 +91,11 @@ class SubmitterEnvs:
         return replace(answer, warnings=warnings)
 
     def _save(self, directory: Path, workflow: int, variables: dict[str, str]) -> None:
-        """Write a run's file. The core has already accepted the run, so a failure must not raise."""
+        """Write a run's variables to its file in `directory`, unless the run has already ended.
+
+        If the write fails, log the error and keep the variables in memory, because the core has already accepted the
+        run.
+        """
         if workflow not in self._live:
             return
         path = self._files[workflow] = directory / str(workflow)

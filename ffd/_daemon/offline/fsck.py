@@ -147,9 +147,10 @@ class Replay:
 
 
 def _may_have_changed(stored: Rows, replayed: Workflow) -> bool:
-    """Return whether the workflow may have changed after its end, through a retry, a new `ttl` or a removal.
+    """Return whether later events could explain why a finished workflow differs from its `stored` rows.
 
-    `replayed` is the workflow as rebuilt from the event log. It is compared with its current row in `stored`.
+    `replayed` is the workflow as rebuilt from the events so far. A retry, a new `ttl` or `ffd rm` can still change a
+    finished workflow, so look for signs of those in its stored row.
     """
     try:
         row = msgspec.msgpack.decode(stored.workflows.get(replayed.id, b""), type=Workflow)

@@ -81,7 +81,8 @@ def has_archive(settings: Settings) -> bool:
 def source_of(settings: Settings, previous: Source | None) -> Source:
     """Return where this daemon's retention periods come from.
 
-    `previous` is the source that the database's last leader used, or None if no release since 0.5.0 has led it.
+    `previous` is what this returned for the database's last leader, or None if no release since 0.5.0 has led it. A
+    database that has once had "none" or "settings" never goes back to "inherited".
     """
     if has_archive(settings) or stated_periods(settings).intersection(PERIOD_NAMES):
         return "settings"

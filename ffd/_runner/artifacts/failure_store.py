@@ -63,9 +63,10 @@ class FailureStore:
 
     @contextmanager
     def watching(self, program: ProgramProcesses, artifacts: list[Artifact]) -> Iterator[None]:
-        """Remember which `artifacts` have `store_on_failure`. Wait for the program inside this context manager.
+        """Enforce the program's grace period during the block, in which the caller waits for the program to exit.
 
-        If there are any, a thread kills a program that exceeds its grace period, which leaves time for the upload.
+        Killing an overdue program leaves time to upload the `artifacts` that have `store_on_failure`. They are
+        remembered for that upload. If there are none, nothing is enforced.
         """
         names = self._setup.plan.get("stored_on_failure", ())
         self._program = program

@@ -59,14 +59,14 @@ def without(entries: list[Entry], directory: str) -> list[Entry]:
 
 
 def copy_source(setup: Setup, path: str) -> str:
-    """Return the argument with which `ffd cp` reads a path of this item."""
+    """Return the shell-quoted `ffd cp` source for this item's `path`, such as `'sweep.1/train[0]:out'`."""
     return shlex.quote("{FFD_WORKFLOW}/{FFD_TASK}[{FFD_ITEM}]:".format_map(setup.env) + path)
 
 
 def report_left_out(setup: Setup, name: str) -> list[str]:
-    """Log a notice if an artifact was stored without the checkpoint directory.
+    """Log a notice if the artifact `name` was stored without the checkpoint directory.
 
-    Return the output line that marks the artifact as partial, or no lines if nothing was left out.
+    Return the lines to add to the task's outputs: one that marks the artifact as partial, or none if it is complete.
     """
     if name not in setup.without_checkpoint:
         return []
@@ -94,9 +94,10 @@ class Reservation:
         self._has_asked = False
 
     def choose_left_out(self, name: str, root: str, link: CheckpointLink | None, size: int) -> str:
-        """Decide whether to store an artifact of `size` bytes without its checkpoint directory.
+        """Return the checkpoint directory's path within the artifact `name` if the upload should skip it, or else "".
 
-        Return that directory's path within the artifact if it is left out, or else "".
+        An artifact with `optional_checkpoint` skips it if the full `size` in bytes does not fit, or if a retry follows.
+        The directory must be on shared storage, where the user can still get it.
 
         `root` is the artifact's real path. `link` is the replica's symlink to the checkpoint directory, if it has one.
         """
@@ -116,8 +117,8 @@ class Reservation:
     def require(self, size: int, chunks: Iterable[list[Span]]) -> None:
         """Reserve `size` more bytes, or raise `Refusal`.
 
-        `chunks` lists the byte ranges of each chunk that this replica can read. If space is short, the chunks that the
-        project has already stored are subtracted from `size`.
+        Files are uploaded in chunks, and a chunk that the project already has needs no space. If space is short, look
+        for those among `chunks`, and ask for that much less. Each chunk is a list of byte ranges of local files.
         """
         if size <= transfer.CHUNK_BYTES:  # A single blob is stored whole or not at all.
             return
