@@ -48,7 +48,7 @@ def own_preemption(exam: Examination) -> Reservation | None:
 
 
 def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
-    """Wrap a queue entry in a `Candidate`, whose `urgency` can be compared to see which gang is scheduled first.
+    """Wrap a queue entry in a `Candidate` for sorting. The one with the lowest `urgency` is scheduled first.
 
     `lane` is the sub-queue that holds the entry.
     """

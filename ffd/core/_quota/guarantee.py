@@ -82,8 +82,10 @@ def common_ancestor(first: Tenant, second: Tenant) -> Tenant:
 def _is_within_gpu_quota(project: Tenant, top: Tenant, usage: Amounts, *, is_pending: bool) -> bool:
     """Return whether a gang that needs the resources `usage` is within nominal GPU quota, ignoring other quotas.
 
-    Among the tenants from `project` up to its ancestor `top`, the highest with a quota for the gang's GPUs decides.
-    Return False if none has such a quota. `is_pending` means that the tenants' usage does not include the gang yet.
+    Check the tenants from `project` up to its ancestor `top`. If both `research/llm` and `research` have a quota for
+    the gang's GPUs, only the parent's counts. Return False if no tenant has one.
+
+    `is_pending` means that the tenants' usage does not include the gang yet.
     """
     is_within = False
     for level in project.chain():

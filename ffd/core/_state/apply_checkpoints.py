@@ -52,10 +52,10 @@ def items_added(state: PersistentState, e: ev.ItemsAdded, at_ms: int) -> None:
 
 
 def discard_result(state: PersistentState, attempt: AttemptId) -> None:
-    """Clear the outputs and warnings of an item that is about to be skipped.
+    """Clear the outputs and warnings of an item that is about to be skipped, e.g. because its checkpoint was replaced.
 
-    If the item had already ended, count it as unfinished again, so that the skip does not count it twice. The task's
-    cause then becomes the first failure among its other items.
+    If the item has already ended, also undo its effect on the task: remove it from the count of ended items, and take
+    the task's failure reason (`cause`) from the other items.
     """
     task = state.workflows[attempt.workflow].tasks[attempt.task]
     item = task.mutable_item(attempt.item)

@@ -88,9 +88,10 @@ def _is_weakened(old: Task, new: Task | None) -> bool:
 
 
 def _computed_lists(name: str, dag: Dag) -> set[str]:
-    """Return the `foreach` expressions of the enclosing sub-workflows that fan out at run time.
+    """Return the `foreach` expressions that decide at run time whether the task `name` is created.
 
-    If one of these expressions gives an empty list, the task `name` is never created.
+    They belong to the sub-workflows that contain the task. An empty list creates no tasks, so a retry could bypass a
+    gate by changing such an expression.
     """
     return {copy.template.foreach for copy in dag.enclosing.get(name, ()) if copy.template is not None}
 

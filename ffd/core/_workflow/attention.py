@@ -59,7 +59,7 @@ def failure_warning(row: Workflow, item: Item, now_ms: int) -> _Attention | None
     """Return a warning if an item that is between attempts has made no progress for 30 minutes since a failure.
 
     If the last attempt ran for at least ten minutes, it may have been working toward its next checkpoint. The warning
-    is then delayed by up to the item's usual time between checkpoints.
+    is then delayed by up to the item's usual time between checkpoints. `row` is the item's workflow.
     """
     progress = item.last_progress
     cause = item.cause
@@ -100,8 +100,10 @@ def hang_warning(task: Task, item: Item, step: int, stepped_at_ms: int, now_ms: 
 def has_recovered(item: Item, stall: _Attention, step: int, now_ms: int) -> bool:
     """Return whether the item's `no_progress` warning, `stall`, can end without a new checkpoint.
 
-    A hang ends when the program reports another step. `step` is the latest one, or -1 if it is unknown. A series of
-    failures ends once an attempt has run for `PROGRESS_MS`, but only if ffd cannot see the program's checkpoints.
+    A warning about a hang ends when the program reports another step. `step` is the latest one, or -1 if unknown.
+
+    A warning about failures normally lasts until the next checkpoint. If ffd has never seen the item save
+    one, running for ten minutes counts as recovery instead.
     """
     if stall.hung_at_step is not None:
         return step not in (-1, stall.hung_at_step)

@@ -64,10 +64,12 @@ def suspect_wait_end_ms(item: Item) -> int:
 
 
 def has_failed_on_suspect(task: Task, item: Item, attempt: Attempt, cause: Cause, now_ms: int) -> bool:
-    """Return whether a failed attempt ran on the suspect node again because no replacement became free in time.
+    """Return whether `attempt` failed after it had to return to the suspect node. Such a failure need not use a retry.
 
-    Return False if the task does not retry `cause`, or if the node's time on the list is over. An item that has never
-    made progress must also have had more failures than recovery holds.
+    The node must still be on the list, and `cause` must be a kind of failure that the task retries.
+
+    An item that has never made progress may simply have a broken program. If it kept its nodes (a recovery hold) after
+    every failure, return False, so that it runs out of retries quickly.
     """
     avoided = item.avoided
     if avoided is None or not is_retryable(task, cause):

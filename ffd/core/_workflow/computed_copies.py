@@ -110,10 +110,12 @@ def _without_templates(spec: Spec, templates: dict[str, SubworkflowCopy]) -> Spe
 
 
 def _resolver_needs(template: SubworkflowCopy, main_tasks: dict[str, Task]) -> tuple[Need, ...]:
-    """Return the template's dependencies on the tasks that resolve Python requirements into lock files.
+    """Return the template's dependencies on resolvers, the tasks that turn Python requirements into lock files.
 
-    The caller adds these dependencies to the join task. A sub-workflow that handles a failure still needs its lock
-    files, so a failing workflow must not cancel those tasks.
+    The join task takes over these dependencies, because the copies may not exist yet. Otherwise, a failing workflow
+    would cancel the resolvers as unneeded, even if the sub-workflow is meant to run after a failure.
+
+    `main_tasks` holds the workflow's tasks outside `finally`, by name.
     """
     needs = [need for name in template.tasks if name in main_tasks for need in main_tasks[name].needs]
     return tuple(dict.fromkeys(need for need in needs if main_tasks[need.task].resolves_python))

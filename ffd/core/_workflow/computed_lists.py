@@ -179,10 +179,10 @@ def _arguments(context: ExprContext, template: _CopyTemplate, index: int) -> dic
 
 
 def used_directories(live: LiveWorkflow) -> dict[str, tuple[str, int]]:
-    """Return (label, generation) for each prefix that the run has used, even if a retry has removed its copy.
+    """Return which list element last used each copy's directories, as {prefix: (label, generation)}.
 
-    The label describes the latest copy's list element. The generation is a counter that increases when a retry gives
-    the prefix another element, so that the new copy gets new directories.
+    The label is the element as text. If a retry gives `trial_0__` another element, its generation number increases, so
+    that it gets new directories instead of the old element's files. Copies that a retry has removed are included.
     """
     current = {copy.prefix: (copy.label, copy.generation) for copy in live.dag.spec.subworkflows if copy.label}
     return {**live.row.removed_copies, **current}
@@ -213,10 +213,10 @@ def _was_expanded(live: LiveWorkflow, join: str) -> bool:
 
 
 def _has_producers(live: LiveWorkflow, dag: Dag, join: str, unexpanded: list[str]) -> bool:
-    """Return whether the run has all the tasks that the `foreach` expression of `join` reads.
+    """Return whether a retry that is rebuilding the graph `dag` can evaluate the list of `join` yet.
 
-    `dag` is the graph that a retry is rebuilding, and `unexpanded` names its sub-workflows that have no copies yet.
-    Return False also if the expression reads one of these, or a sub-workflow downstream of one.
+    Every task that the list reads must exist in `live`. If the list reads a sub-workflow, that sub-workflow must not be
+    in `unexpanded` (the joins that still lack their copies) or downstream of a join in it.
     """
     for producer in list_producers(dag.computed.templates[join]):
         if producer not in live.tasks:
@@ -231,7 +231,10 @@ def _has_producers(live: LiveWorkflow, dag: Dag, join: str, unexpanded: list[str
 
 
 def _with_dag(live: LiveWorkflow, dag: Dag, params: dict[str, Any]) -> LiveWorkflow:
-    """Return a view of a run's results under another definition, for evaluating expressions."""
+    """Return a stand-in for `live` that has the same task results, but the given `dag` and `params`.
+
+    A retry uses it to evaluate the expressions of an updated file. It shares data with `live`, so do not modify it.
+    """
     tasks: dict[str, LiveTask] = {}
     for name, vertex in dag.vertices.items():
         if name in live.tasks:
@@ -242,7 +245,7 @@ def _with_dag(live: LiveWorkflow, dag: Dag, params: dict[str, Any]) -> LiveWorkf
 
 
 def outdated_lists(dag: Dag, rerun: Container[str]) -> dict[str, None]:
-    """Return the joins whose lists must be computed again if the tasks in `rerun` run again."""
+    """Return, as an ordered set, the joins whose lists are outdated because they read a task in `rerun`."""
     outdated: dict[str, None] = {}
     for producer, joins in dag.computed.lists_from.items():
         if producer in rerun:
@@ -251,7 +254,10 @@ def outdated_lists(dag: Dag, rerun: Container[str]) -> dict[str, None]:
 
 
 def discarded_tasks(dag: Dag, rerun: Container[str]) -> dict[str, None]:
-    """Return the tasks that a retry discards because their copies came from one of the `outdated_lists`."""
+    """Return, as an ordered set, the tasks that a retry removes if the tasks in `rerun` run again.
+
+    For example, if `trial` fans out over an output of `plan`, rerunning `plan` removes all copies of `trial`.
+    """
     copies = [copy for join in outdated_lists(dag, rerun) for copy in dag.copies.get(join, ())]
     return {name: None for copy in copies for name in copy.tasks}
 

@@ -123,7 +123,7 @@ def _cached_amounts(request: Resources, replicas: int, models: tuple[str, ...]) 
 
 
 class ComputedCopies(msgspec.Struct, frozen=True):
-    """What a run's graph was made from, if it has sub-workflows with computed lists."""
+    """The definition, templates and computed lists that a run's graph was built from, kept to add more copies later."""
 
     definition: Spec  # as it is stored
     with_templates: Spec  # has both the templates and their copies
@@ -231,7 +231,7 @@ class Dag:
         return self.spec
 
     def with_templates(self) -> Dag:
-        """Return a graph that also has the templates' tasks, for checks that must cover future copies."""
+        """Return a graph that includes the templates' tasks, e.g. to find the approvers of copies not yet made."""
         if not self.computed.templates:
             return self
         if self._with_templates is None:

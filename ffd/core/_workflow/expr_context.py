@@ -216,7 +216,7 @@ class ExprContext(Mapping[str, Any]):
         return _artifact_field(value, field) if field else value
 
     def _result(self, name: str, key: str) -> Any:
-        """Return a result of the sub-workflow `name`. For a fan-out, return a list with one value per copy."""
+        """Return the result named `key` of the sub-workflow `name`. A fan-out gives a list with one value per copy."""
         if self._live.dag.awaits_list(name):
             raise NoValue(f"{name} has no copies, because its list was not computed")
         values = _require_values(self._copy_results(name, key))
@@ -226,9 +226,10 @@ class ExprContext(Mapping[str, Any]):
         return values
 
     def _copy_results(self, name: str, key: str) -> list[Any]:
-        """Return a result's value in each copy of the sub-workflow `name`, or an `ExprError` where it has none.
+        """Return the value of the result named `key` for each copy of the sub-workflow `name`.
 
-        A long chain of sub-workflows can pass a value on, so this uses a stack instead of recursion.
+        If a copy's value cannot be evaluated, the list holds the `ExprError` in its place. Results can read other
+        results in a long chain, so this uses a stack instead of recursion.
         """
         dag = self._live.dag
         stack = [(name, key)]
@@ -319,10 +320,9 @@ _ROOTS = {
 
 
 def _known_results(live: LiveWorkflow, name: str) -> dict[str, list[Any]]:
-    """Return the cache of the sub-workflow's evaluated results, which the caller fills with a list for each result.
+    """Return the result cache of the sub-workflow `name`, as {result name: one value per copy}. The caller fills it.
 
-    The cache saves evaluating every copy again for each task that reads a result. Until the sub-workflow has succeeded,
-    its results can change, so each call returns a new empty dict.
+    Results can change until the sub-workflow has succeeded. Before that, return a new empty dict to cache nothing.
     """
     join = live.tasks[name]
     if join.row.state != "succeeded":

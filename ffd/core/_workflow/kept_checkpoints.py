@@ -30,7 +30,7 @@ _METRIC_OR_VERSION: Final = re.compile(r"[0-9]{1,18}\.[0-9]+(e[-+][0-9]+)?|(?<![
 
 
 def value_of(checkpoint: _KeptCheckpoint) -> dict[str, Any]:
-    """Return the checkpoint as expressions see it."""
+    """Return the checkpoint's `step`, `name` and `path`, which are the fields that expressions can read."""
     return {"step": checkpoint.step, "name": checkpoint.name, "path": checkpoint.path}
 
 
@@ -61,8 +61,9 @@ def awaits_checkpoints(live: LiveWorkflow, task: LiveTask) -> bool:
 
 
 def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> tuple[int, ...]:
-    """Return the positions of the checkpoints that `new` replaces, by having their name or by rolling training back.
+    """Return the positions of the checkpoints that `new` replaces.
 
+    It replaces a checkpoint of the same name, and those that a rollback undid: saving step 20 replaces step 30.
     `is_rescan` means that `new` existed before the program started, so it does not indicate a rollback.
     """
     positions = []
@@ -75,14 +76,15 @@ def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> 
 
 
 def _is_rolled_back(old: _KeptCheckpoint, new: _KeptCheckpoint) -> bool:
-    """Return whether `new` shows that training went back to before `old`.
+    """Return whether `new` shows that training went back to the step of `old`, or to an earlier one.
 
-    This discards a score and perhaps a checkpoint's only copy, so the whole names must agree with the steps:
+    A wrong yes would discard `old` and its readers' results, so comparing steps is not enough. The two names must also
+    have the same words, and the numbers in the new name must not sort later:
 
-        old               new
+        old               new               rolled back
         c-30              c-20              yes
         c-30              c-20-backup       no: it has other words
-        epoch1-step30     epoch2-step20     no: its numbers sort later
+        epoch1-step30     epoch2-step20     no: (2, 20) sorts after (1, 30)
     """
     if old.step < new.step or old.saved_at_ms >= new.saved_at_ms:
         return False

@@ -246,7 +246,7 @@ class LiveWorkflow:
         self.changing_items: dict[tuple[str, int], None] | None = None  # see `artifact_changes`; built on first use
 
     def use_dag(self, dag: Dag) -> None:
-        """Switch to another graph, in which the tasks that wait for a slot may have other positions."""
+        """Replace the workflow's graph with `dag`, and renumber the tasks that wait for a slot to match its order."""
         waiting = [self.dag.file_order[position] for position in self.backlogged]
         self.backlogged = sorted([dag.position(name) for name in waiting if name in dag.vertices])
         self.dag = dag

@@ -126,10 +126,11 @@ def _nothing_to_retry(live: LiveWorkflow, reason: str) -> Refusal:
 def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
     """Return the downstream tasks that a retry of `name` affects, or [] if that task has not ended.
 
-    The search skips the tasks in `known`. It includes a task that has started, but goes no further from there.
+    Tasks in `known` were found earlier, and are skipped. A started task blocks the retry, so it is listed and the
+    search stops there.
 
-    A started task that fans out over the checkpoints of `name` keeps its items. It is therefore left out, and the
-    search goes on to the tasks that depend on it.
+    The exception is a started task that fans out over the checkpoints of `name`. It just waits for more checkpoints,
+    so only its downstream tasks are listed.
     """
     if live.tasks[name].row.state not in TERMINAL:
         return []

@@ -143,6 +143,7 @@ def _fresh_start_warnings(
     """Warn of tasks that will start over without their checkpoints when the user may not expect it.
 
     That is the case if a task loses a successful result, or if the user has passed `--keep-checkpoints`.
+    `old` and `new` hold the workflow's definition and params before and after the retry.
     """
     rerun = plan.names()
     lost = set(plan.lost)
