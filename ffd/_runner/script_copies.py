@@ -19,9 +19,10 @@ def offer_copy_list(setup: Setup) -> None:
 
 
 def add_unchanged_copies(setup: Setup) -> None:
-    """Mark the files listed in $_FFD_COPIES for deletion, unless the program has changed them.
+    """Mark the copies listed in $_FFD_COPIES for deletion, except those that the program has changed.
 
-    They are added to `setup.copies`, which the task wrapper removes before it exits.
+    An unchanged copy only duplicates its original. It is added to `setup.copies`, the files that the task wrapper
+    removes before it exits.
     """
     try:
         with open(setup.env[VARIABLE], "rb") as file:

@@ -138,7 +138,10 @@ class Setup:
         return self.plan["shared"] is not None
 
     def is_shared(self, path: str) -> bool:
-        """Return whether a real path is on storage that all replicas share, and that outlives them."""
+        """Return whether `path` is on storage that all replicas share, and that outlives them.
+
+        The caller must resolve symbolic links first.
+        """
         shared = self.plan["shared"]
         if shared is None:
             return not (self.directory and is_inside(path, self.directory))

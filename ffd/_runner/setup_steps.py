@@ -150,7 +150,10 @@ def _fetch(setup: Setup, uri: str, path: str) -> None:
 
 
 def _artifact_of(setup: Setup, uri: str) -> str:
-    """Return the URI of the upstream artifact in a bucket that is or contains `uri`, or ""."""
+    """Return the URI of the upstream artifact to which the bucket URI `uri` belongs, or "" if there is none.
+
+    For example, `s3://data/model/weights.pt` belongs to the directory artifact `s3://data/model/`.
+    """
     checksums = setup.plan.get("checksums", {})
     prefixes = [uri[: index + 1] for index, character in enumerate(uri) if character == "/"]
     return next((each for each in (uri, f"{uri}/", *reversed(prefixes)) if each in checksums), "")

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 def expiry_text(page: WorkflowPage, ffd: str = "ffd") -> str:
     """Say when a workflow will be deleted and how to keep it, or return "" if it does not expire.
 
-    `ffd` is the start of the suggested command.
+    The text suggests a command such as `ffd set train.3 ttl=never`. The argument `ffd` replaces its first word.
     """
     if not page.expires_at_ms:
         return ""

@@ -17,7 +17,11 @@ MAX_DIRECTORIES = 8  # A name with more is never redundant, which bounds the sea
 
 
 def distinct_metrics(items: Iterable[Mapping[str, object]]) -> list[str]:
-    """Return the metric names, given each item's values. Omit a name that is redundant in every item that has it."""
+    """Return the names of the metrics that are worth showing. `items` has one {metric name: value} per item.
+
+    Omit a metric that only repeats another one, in every item that reports it. For example,
+    `[{"PPO_1/reward": 3, "reward": 3}]` gives `["reward"]`.
+    """
     names = []
     for values in items:
         sources: dict[str, list[str]] = {}

@@ -39,7 +39,10 @@ class StorageCalls:
         return from_proto(CacheDropped, await self._connection.call(StorageStub, "DropCache", request))
 
     async def set_ttl(self, ref: str, ttl: str, *, key: str = "") -> Done:
-        """Set how long a running or finished run is kept after its end: a duration such as "90d", or "never"."""
+        """Set how long the run `ref` is kept after its end. The run may still be in progress.
+
+        `ttl` is a duration such as "90d", or "never" to keep the run forever. `key` is an idempotency key.
+        """
         request = retention_pb2.SetTtlRequest(ref=ref, project=self._project, key=key or new_key(), ttl=ttl)
         return from_proto(Done, await self._connection.call(RetentionStub, "SetTtl", request))
 

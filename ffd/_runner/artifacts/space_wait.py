@@ -50,7 +50,8 @@ class SpaceWait:
 
     Args:
         latest_s: The monotonic time at which the wait ends in any case.
-        ran_s: How long the program ran, if it has succeeded and its files would be lost with the pod.
+        ran_s: The program's run time, which allows an equally long wait. Pass it only if the program has succeeded
+            and its files would be lost with the pod.
     """
 
     def __init__(self, setup: Setup, paths: Sequence[str], latest_s: float, ran_s: float | None = None) -> None:

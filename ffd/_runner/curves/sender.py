@@ -93,7 +93,10 @@ class Sender:
                 return
 
     def send_due(self, is_last: bool) -> None:
-        """Send the points that are due, or all of them if `is_last`. Raise `Superseded` if the attempt has ended."""
+        """Send the points of each buffer whose turn has come, at the pace that the daemon asks for.
+
+        With `is_last`, empty all buffers now. Raise `Superseded` if the attempt has ended.
+        """
         with self._lock:
             self._end_rows()
             now_s = time.monotonic()

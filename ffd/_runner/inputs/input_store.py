@@ -46,7 +46,7 @@ class Entry(NamedTuple):
         return cls(content, files, hasher.hexdigest())
 
     def changed_file(self) -> str | None:
-        """Return the name of a file that has been added, changed or deleted since the scan, or None.
+        """Return the name of a file that has been added, changed or deleted since this object was created, or None.
 
         The name is "" if the input is a single file that has changed, or if the input cannot be read.
         """

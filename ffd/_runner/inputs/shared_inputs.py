@@ -28,7 +28,10 @@ class SharingPlan(TypedDict):
 
 
 class SharedInputs:
-    """The read-only inputs of one replica. Create it in the working directory."""
+    """The read-only inputs of one replica.
+
+    Change to the replica's working directory before creating this object, because it resolves relative paths.
+    """
 
     def __init__(self, setup: Setup) -> None:
         self._daemon = setup.daemon

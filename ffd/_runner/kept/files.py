@@ -92,7 +92,10 @@ def is_truncated(marker: Marker) -> bool:
 
 
 def contents_of(root: str) -> Contents:
-    """Summarize a file, or the regular files in a directory."""
+    """Return a digest and the total size of the checkpoint at `root`, which is a file or a directory.
+
+    The digest covers the names, sizes and modification times of the regular files, but not their data.
+    """
     files = []
     pending = [("", os.stat(root))]
     while pending:

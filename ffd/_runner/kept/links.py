@@ -104,7 +104,9 @@ class CheckpointLinks:
         """Find new, complete checkpoints and protect them with hard links.
 
         While the program `is_running`, a checkpoint counts as complete only if it is unchanged since the previous scan.
-        `old_ids` are the checkpoints from before the program started. They are kept too, and marked `is_rescan`.
+
+        `old_ids` are the checkpoints from before the program started. They get links too, but are marked as old, so
+        that the daemon does not conclude that training has gone back to an earlier step.
         """
         previous, self._unsettled = self._unsettled, {}
         for marker in find_markers(self._directory, self._pattern):
@@ -160,7 +162,7 @@ class CheckpointLinks:
         self.records[record.id] = record
 
     def _lack_of_space(self, size_bytes: int) -> str:
-        """Return why another checkpoint cannot be kept, or ""."""
+        """Return why there is no space to keep another checkpoint of `size_bytes`, or "" if there is space."""
         held = list(self.held.values())
         if size_bytes + sum(each.size_bytes for each in held) > self._limit_bytes:
             return "keeping it would exceed limits.kept_checkpoints_bytes"

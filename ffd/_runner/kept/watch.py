@@ -129,8 +129,8 @@ class CheckpointReporter:
 def _watched_directory(setup: Setup) -> str:
     """Return the checkpoint directory. Raise `StagingError` if it is not on a shared file system.
 
-    Hard links cannot cross mounts. If the runtime gives a second path to the directory, on the mount that holds the
-    links, return that path.
+    The directory may be mounted at two paths. The runtime then says which path to use, because the hard links that
+    protect the checkpoints cannot cross mounts.
     """
     path = setup.env["FFD_CHECKPOINT_DIR"]
     if "://" in path or not setup.is_shared(os.path.realpath(path)):

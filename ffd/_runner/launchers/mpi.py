@@ -187,7 +187,11 @@ def _terminate_processes(mark: str) -> bool:
 
 
 def _dies_of_sigterm(process: ProcessStat) -> bool:
-    """Return whether SIGTERM ends a process at once. Bash catches all fatal signals, but only to run an EXIT trap."""
+    """Return whether SIGTERM would end a process at once, because it has no handler of its own for the signal.
+
+    This includes a bash script with an EXIT trap: bash then catches all fatal signals, but only to run the trap and
+    die.
+    """
     is_bash = os.path.basename(os.path.realpath(f"/proc/{process.pid}/exe")) == "bash"
     return not process.catches(signal.SIGTERM) or (is_bash and process.catches(signal.SIGVTALRM))
 

@@ -94,6 +94,9 @@ def download(store: Any, key: str, path: str) -> None:
 def _version(store: Any, key: str, expected: Expected) -> str:
     """Return a digest that changes whenever `download_artifact` would download something different.
 
+    `store` is the bucket's client, and `expected` describes an artifact in that bucket. `key` is the path to download:
+    the artifact or a part of it.
+
     Each object gets a HEAD request, which needs the same permission as its download.
     """
 

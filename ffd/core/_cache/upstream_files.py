@@ -34,8 +34,10 @@ def upstream_checksums(live: LiveWorkflow, task: Task, upstream: list[str]) -> d
 def _uncovered_tasks(live: LiveWorkflow, task: Task, upstream: list[str]) -> list[str]:
     """Return the dependencies of `task` whose rerun would not change its cache key.
 
-    Start with the tasks that the author listed under `needs`, and the tasks of their sub-workflows. Leave out
-    `upstream`, the tasks that the key depends on, and the tasks that it depends on through them.
+    Only the tasks that the author listed under `needs` count, together with the tasks of their sub-workflows.
+
+    `upstream` names the tasks whose rerun changes the key directly. A rerun can also change it indirectly: if `train`
+    is in `upstream` and its own key depends on `prepare`, neither task is returned.
     """
     written = set(task.written_needs)
     names = set(written)

@@ -395,8 +395,9 @@ def _name_of(node_capacity: NodeCapacity) -> str:
 class PlacingRoles:
     """A context manager that keeps the same GPUs available while a gang's roles are placed one by one.
 
-    A GPU that is filled by a program outside ffd normally counts as free only while ffd uses no GPU of its node.
-    Placing the first role would therefore hide that GPU from the other roles.
+    Suppose that a program outside ffd fills the memory of one of a node's 4 GPUs. ffd offers that GPU only while it
+    uses no GPU of the node. After a first role takes 2 GPUs, a second role would therefore find only 1. Inside this
+    context, it finds 2.
 
     Undo all allocations before leaving the context. Otherwise, the cached numbers of replicas that fit are wrong.
     """

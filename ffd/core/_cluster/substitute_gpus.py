@@ -38,7 +38,10 @@ def is_one_node_job(task: Task, fit: BatchFit) -> bool:
 
 
 def is_other_model(model: str, fit: BatchFit) -> bool:
-    """Return whether `model` is known to differ from the GPU model of `fit.pool`, the task's node pool."""
+    """Return whether `model` differs from the task's usual GPU model. Return False if either is unknown.
+
+    The usual model is that of `fit.pool`, the group of nodes chosen for the task.
+    """
     usual = fit.pool.node.gpu_type
     return bool(model and usual) and model != usual
 

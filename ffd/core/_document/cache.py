@@ -177,10 +177,10 @@ def input_sources(task: Task) -> list[str]:
 
 
 def outputs_read(task: Task, parent: Task, indirect: Sequence[str] = ()) -> list[str]:
-    """Return the names of the outputs and artifacts of `parent` that the cache key or `foreach` of `task` uses.
+    """Return the names of the outputs and artifacts that `task` reads from its dependency `parent`.
 
-    `parent` is a dependency of `task`. `indirect` lists further variables, such as `tasks.fit.outputs.loss`, that the
-    task reads through a sub-workflow's top-level `outputs`.
+    Only reads in the task's cache key or `foreach` count. For example, `tasks.fit.outputs.loss` gives `loss` if
+    `parent` is `fit`. `indirect` lists more such variables, which the task reads through a sub-workflow's `outputs`.
     """
     names = [name for source in input_sources(task) for name in references(source)]
     matches = filter(None, map(_OUTPUT.match, [*names, *indirect]))

@@ -27,10 +27,12 @@ def read_pattern(pattern: str, path: Path, faults: Diagnostics) -> str:
 
 
 def link_readers(tasks: tuple[Task, ...], sites: Sequence[Site], path: Path, faults: Diagnostics) -> tuple[Task, ...]:
-    """Return `tasks`, updated for the expressions that read `tasks.NAME.checkpoints`.
+    """Return `tasks` with flags set on the producers and readers of checkpoints.
 
-    A task that can process each checkpoint while NAME still runs gets `follows_checkpoints`. NAME gets
-    `Checkpoint.keeps_all` if its checkpoints are also needed later. `sites` lists all expressions of the file.
+    If `eval` has `foreach: tasks.train.checkpoints` and can start while `train` runs, `eval` gets
+    `follows_checkpoints`. If a task needs the checkpoints later, `train` gets `keeps_all`, which preserves them.
+
+    `sites` lists all expressions of the file. `path` is the location of `tasks` in the file, for diagnostics.
     """
     producers = [task for task in tasks if task._lists_checkpoints]
     if not producers:
@@ -73,8 +75,11 @@ def _check_producer(task: Task, path: Path, faults: Diagnostics) -> None:
 def _can_follow(task: Task, producer: str, uses: list[tuple[str, str]], path: Path, faults: Diagnostics) -> bool:
     """Return whether the task can process each checkpoint of `producer` while `producer` still runs.
 
-    Its `foreach` must be the list of these checkpoints. Warn if it is, but something else makes the task wait. `uses`
-    has (reading task, attribute) for each reference to `tasks.PRODUCER` in the file.
+    This requires `foreach: tasks.PRODUCER.checkpoints`. If such a task must still wait, for example for approval, add a
+    warning to `faults`. `path` is the location of the file's task list.
+
+    `uses` lists the file's references to the producer. `("eval", "checkpoints")` means that the task `eval` reads
+    `tasks.PRODUCER.checkpoints`.
     """
     variable = f"tasks.{producer}.checkpoints"
     if not isinstance(task.foreach, Template) or task.foreach.parts[1].strip() != variable:

@@ -438,10 +438,10 @@ def _output_types(subworkflow: Subworkflow) -> dict[str, OutputType]:
 
 
 def _declared_results(children: list[Child], producers: Mapping[str, list[Task]]) -> dict[str, OutputType]:
-    """Return the type of each entry in a sub-workflow's top-level `outputs`.
+    """Return the types of a sub-workflow's top-level `outputs` by name, without the redundant entries.
 
-    Omit an entry such as `loss: ${{ tasks.fit.outputs.loss }}` if only `fit` has a `loss`. The parent can read that
-    output anyway, so declaring it must not change the compiled tasks or their cache keys.
+    `loss: ${{ tasks.fit.outputs.loss }}` is redundant if no other task has a `loss`, because the parent can then read
+    `loss` without it. Omitting it ensures that adding such a line changes no cache key.
 
     `children` are the sub-workflow's copies. `producers` maps an output's name to the tasks that have it.
     """

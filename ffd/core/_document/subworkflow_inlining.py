@@ -132,10 +132,12 @@ def searched_results(subworkflow: Subworkflow) -> dict[str, _Result]:
 
 
 def with_searched_results(subworkflow: Subworkflow) -> Subworkflow:
-    """Return the sub-workflow with its tasks' outputs added to its top-level `outputs`.
+    """Return the sub-workflow as if its author had declared its tasks' outputs in the top-level `outputs`.
 
-    An output is added only if exactly one task has it. This shortens the parent's expressions in a fan-out: reading a
-    declared output takes one reference, whereas an undeclared output takes one for each copy of the sub-workflow.
+    Skip the names that several tasks use.
+
+    This keeps the parent's expressions short. With 100 copies of the sub-workflow, reading an undeclared output
+    compiles to 100 references, but reading a declared output compiles to one.
     """
     searched = searched_results(subworkflow)
     added = {key: each for key, each in searched.items() if len(subworkflow.outputs[key.partition(".")[0]]) == 1}
@@ -198,7 +200,10 @@ def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostic
 
 
 def _check_reserved_names(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics) -> None:
-    """Report a task or parameter whose name could clash with a sub-workflow copy that `foreach` creates at run time."""
+    """Report a task or parameter whose name could clash with a sub-workflow copy that `foreach` creates at run time.
+
+    `inlined` is the parent workflow after inlining. `used` maps the name of each task with `use` to its sub-workflow.
+    """
     joins = {copy.task for copy in inlined.subworkflows if copy.template is not None}
     if not joins:
         return
@@ -237,10 +242,12 @@ def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagno
 
 
 def _inline_within_limits(spec: Spec, used: Mapping[str, Subworkflow], budget: Budget) -> Spec:
-    """Inline the sub-workflows in `used`, which maps the name of each task with `use` to its sub-workflow.
+    """Return `spec` with its sub-workflows inlined. `used` maps the name of each task with `use` to its sub-workflow.
 
     An expression that reads an undeclared output grows with the number of copies of the sub-workflow. If it gets too
     large, add such outputs to the sub-workflow's top-level `outputs`, which avoids the growth, and try again.
+
+    `budget` counts the submission's size against its limits. A failed first try is not counted.
     """
     totals = budget.totals.copy()
     try:
@@ -305,7 +312,11 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
 
 
 def copy_labels(bindings: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return `SubworkflowCopy.label` for each copy: a hash of its fan-out values, and a counter for duplicates."""
+    """Return a label for each sub-workflow copy that identifies it by its values instead of its position.
+
+    `bindings` has each copy's `foreach` or `matrix` values. The label is `HASH.1`, where HASH is a hash of these
+    values. A second copy with the same values gets `HASH.2`.
+    """
     counts: Counter[str] = Counter()
     labels = []
     for binding in bindings:

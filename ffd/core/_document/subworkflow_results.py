@@ -72,7 +72,10 @@ class ResultReader:
         self.sites.append(Site("", path, _with_field(source, "uri"), "any", False, 1))
 
     def add_to(self, spec: Spec) -> Spec:
-        """Type-check the results, and return `spec` with them. Its sub-workflows must not be inlined yet."""
+        """Type-check the file's top-level `outputs`, and return the workflow `spec` with them as its `results`.
+
+        Call this before inlining the sub-workflows of `spec`.
+        """
         if not self._sources:
             return spec
         scope = Scope.of_spec(spec)

@@ -49,9 +49,10 @@ def variables_in(value: Any) -> list[str]:
 
 
 def item_arguments(task: Task, given: Given) -> dict[str, Any]:
-    """Return the entries of `with` that read the `foreach` item, and nothing else that is only known at run time.
+    """Return the entries of the task's `with` that can be evaluated as soon as its `foreach` list is computed.
 
-    The result is empty if the `foreach` list is already known at submission.
+    These read the item but no other run-time value: `${{ item * 2 }}` qualifies, and
+    `${{ tasks.a.outputs.sizes[item] }}` does not. The result is empty if the list is already known at submission.
 
     `given` holds the parameters of the workflow that contains `task`.
     """

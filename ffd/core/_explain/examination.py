@@ -68,9 +68,9 @@ class Examination:
         return allowed_models(self.state.tenancy, self.tenant, self.subject.ask, size)
 
     def is_held(self) -> bool:
-        """Return whether the scheduler has found that starting this gang would delay another gang's reservation.
+        """Return whether the scheduler has held the item back, because starting it would delay a gang's reservation.
 
-        This only reads the scheduler's cached decision. Gangs with the same resource request and a similar duration
-        share that decision. It expires when the capacity or the queue changes.
+        This only reads the scheduler's cached decision, which expires when the capacity or the queue changes. Items
+        with the same resource request and a similar duration share one decision.
         """
         return self.lane.kind.held_at == (self.state.capacity.version, self.state.ready_queue.stamp)

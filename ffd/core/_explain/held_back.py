@@ -107,13 +107,13 @@ def _held(exam: Examination, why: str, **facts: int) -> Check:
 
 
 def _is_before(exam: Examination, reservation: Reservation, candidate: Candidate) -> bool:
-    """Return whether the examined item, given as `candidate`, must avoid delaying this reservation.
+    """Return whether `reservation` takes precedence over the examined item, which then must not delay it.
 
-    It must if the reservation's gang is ahead of it in the queue, and the reservation is already in force (see
-    `backfill.is_enforced`).
+    The reservation must be in force (see `backfill.is_enforced`), and its gang must be ahead of the item in the queue.
+    `candidate` gives the item's place in the queue.
 
-    An item that keeps its nodes for a retry counts as first in the queue. If it now needs more replicas than it had, it
-    counts as last.
+    An item that has kept its nodes for a retry is ahead of all reservations. If the retry needs more replicas than
+    before, the item is behind all of them instead.
     """
     state = exam.state
     if not is_enforced(state, reservation):
