@@ -175,7 +175,8 @@ class SetTtl(Command, frozen=True, kw_only=True):
 
     Attributes:
         may_shorten: Whether the user may choose a shorter period than the current one.
-        success_ms, failure_ms: The retention periods in effect, which the daemon sets. 0 means forever.
+        success_ms, failure_ms: How long the daemon keeps a successful or an unsuccessful workflow by default.
+            0 means forever. The daemon fills these in, so that the core can work out the current period.
         rows: The stored rows of a finished workflow, as in `Retry`.
     """
 

@@ -335,7 +335,7 @@ class ItemsRequeued(Event, frozen=True, gc=False):
     Attributes:
         items: The indices of the items that are ready again, by task.
         waiting: The downstream tasks that had ended without starting, and that wait for their dependencies again.
-        cause: The failure that the workflow still has apart from the retried items, if any.
+        cause: Why the workflow is still failing, such as a failed task that was not retried. None if it is not.
     """
 
     workflow: int
@@ -531,7 +531,7 @@ class AttentionNeeded(Event, frozen=True, gc=False):
 
 
 class AttentionCleared(Event, frozen=True, gc=False):
-    """An item no longer needs attention for the reason `kind`."""
+    """A problem that `AttentionNeeded` announced is over. `kind` names it, such as "nan" or "no_progress"."""
 
     attempt: AttemptId
     kind: str
@@ -540,7 +540,7 @@ class AttentionCleared(Event, frozen=True, gc=False):
 class FirstStepSeen(Event, frozen=True, gc=False):
     """An attempt reported its first training step, which shows whether it resumed from a checkpoint.
 
-    A later event for the same attempt corrects the step's number.
+    The event can repeat with a corrected number, e.g. if a program logs its settings at step 0 and resumes at 100.
     """
 
     attempt: AttemptId

@@ -213,7 +213,10 @@ class TimerFired(Report, frozen=True, gc=False):
 
 
 class _AttentionChecked(Report, frozen=True, gc=False):
-    """An item needs attention for the reason `kind`, or no longer does if `attention` is None."""
+    """The outcome of checking an item for a problem that its owner should look at.
+
+    `kind` names the problem, such as "nan". `attention` describes it, or is None if the item does not have it.
+    """
 
     attempt: AttemptId
     kind: str
@@ -221,10 +224,12 @@ class _AttentionChecked(Report, frozen=True, gc=False):
 
 
 class _StepSeen(Report, frozen=True, gc=False):
-    """An attempt's program has reported a training step.
+    """An attempt's program has reported a training step. The first one shows whether it resumed from a checkpoint.
 
-    `step` is the step's number. 0 (`STEP_UNKNOWN`) says nothing about where the attempt resumed. -1
-    (`STEP_NOT_COMPARABLE`) means that the program does not count from the beginning of the training.
+    `step` is the step's number, or one of two values that cannot show this:
+
+    * 0 (`STEP_UNKNOWN`): many programs log step 0 at every start, even when they resume.
+    * -1 (`STEP_NOT_COMPARABLE`): the program does not count its steps from the beginning of the training.
     """
 
     attempt: AttemptId

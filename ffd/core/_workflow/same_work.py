@@ -175,9 +175,10 @@ def _producers_of_paths(live: LiveWorkflow, name: str) -> list[str]:
 
 
 def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
-    """Return whether the dependency `need` is a sub-workflow of which `task` uses a specific part.
+    """Return whether `task` depends on something inside the sub-workflow that `need` names.
 
-    Such a part is one of the sub-workflow's tasks, or a result that it declares.
+    It does if it needs one of the inner tasks, or reads a result that the sub-workflow declares. The other inner tasks
+    then do not automatically count as upstream. Return False if `need` names an ordinary task.
     """
     if not dag.tasks[need.task].is_workflow:
         return False

@@ -74,9 +74,10 @@ def _generations(dag: Dag, name: str) -> dict[str, int]:
 
 
 def _awaits_same_copies(name: str, old: Inputs, new: Inputs) -> bool:
-    """Return whether a task that waits for a computed list would create the same copies under both definitions.
+    """Return whether a sub-workflow whose copies do not exist yet is the same in the `old` and `new` workflow.
 
-    Return True if the task waits for a list in neither definition.
+    `name` is the task with `use`. Until its list is computed, only the templates for its copies can be compared. Return
+    True if neither workflow has a list left to compute for `name`, and False if only one has.
     """
     if not old.dag.awaits_list(name) or not new.dag.awaits_list(name):
         return old.dag.awaits_list(name) == new.dag.awaits_list(name)

@@ -30,7 +30,7 @@ def result_of(dag: Dag, variable: str) -> tuple[str, str] | None:
 
 
 def result_sources(dag: Dag, name: str, key: str) -> list[str]:
-    """Return the expression of a result in each copy of the sub-workflow `name`."""
+    """Return the expressions that define the result `key` of the join task `name`, one for each copy."""
     return [copy.results[key] for copy in dag.copies.get(name, ())]
 
 
@@ -48,7 +48,10 @@ def results_read(dag: Dag, sources: Iterable[str]) -> list[tuple[str, str]]:
 
 
 def required_results(dag: Dag, name: str) -> list[tuple[str, str]]:
-    """Return the results that a copy must have to be listed in `tasks.<name>.succeeded`."""
+    """Return (join task, key) for each result that a copy needs in order to appear in `tasks.<name>.succeeded`.
+
+    `name` is the join task. For the module's example, return `[("trial", "loss")]`.
+    """
     task = dag.tasks.get(name)
     if task is None:
         return []
@@ -56,7 +59,10 @@ def required_results(dag: Dag, name: str) -> list[tuple[str, str]]:
 
 
 def sources_behind(dag: Dag, sources: Iterable[str]) -> dict[str, list[str]]:
-    """Return the expressions of all results that `sources` read, also through other results, keyed by `TASK.KEY`."""
+    """Return the expressions that define each result that `sources` read, keyed by `TASK.KEY`, such as `trial.loss`.
+
+    If those expressions read further results, these are included too.
+    """
     found: dict[str, list[str]] = {}
     if not dag.copies:
         return found

@@ -23,10 +23,10 @@ from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 
 
 def succeeded_items(live: LiveWorkflow, name: str) -> dict[int, dict[str, Any]]:
-    """Return the outputs of each item that succeeded with all declared outputs, keyed by index in ascending order.
+    """Return {item index: outputs} for the task `name`, in index order.
 
-    If `name` is a sub-workflow, it may also define values for its parent as expressions. The caller must evaluate these
-    expressions, and drop each item for which a value is missing.
+    An item is included only if it succeeded and has all declared outputs. For a sub-workflow, each copy is one item.
+    Outputs that a sub-workflow defines as expressions are not checked here, so the caller must check them.
     """
     task = live.tasks[name]
     spec = task.vertex.spec

@@ -122,10 +122,12 @@ class DirectoryBlobStore:
         return usage.free - reserved_bytes
 
     def _append(self, incoming: Path, data: bytes, is_moved: bool) -> None:
-        """Append `data` to a file in `.incoming/`. Raise OSError if that would leave too little free disk space.
+        """Append `data` to the file `incoming`. Raise OSError if that would leave too little free disk space.
 
-        `is_moved` marks a log or an archived workflow. Storing it frees space elsewhere, so it may fill the disk
-        further. The file is reopened on each call, because a cancelled asyncio task could not close it.
+        `is_moved` means that ffd is moving the data here from elsewhere, as with logs and archived workflows. A move
+        frees space at its source, so less space has to stay free here.
+
+        The file is reopened on each call, because a cancelled asyncio task could not close it.
         """
         free = self._free_bytes(is_moved)
         if free is not None and len(data) > free:

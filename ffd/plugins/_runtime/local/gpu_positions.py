@@ -52,7 +52,7 @@ class GpuPositions:
         return set(self.gpus) - held
 
     def node(self) -> Node:
-        """Return the node that `arrange` last built, marking the GPUs whose memory other programs now fill."""
+        """Describe this machine for the scheduler, including the positions of the GPUs that other programs fill."""
         filled = tuple(position for position, uuid in enumerate(self.gpus) if uuid in self.filled)
         return replace(self._arranged, filled_gpus=filled)
 

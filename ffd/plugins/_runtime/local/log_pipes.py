@@ -167,7 +167,10 @@ class FilterWaits:
         self._is_stopping = is_stopping
 
     def begin(self, ended: Exit, log: str) -> bool:
-        """Start waiting for the other processes of the replica that `ended`. Return False if no wait is needed."""
+        """Start waiting for a replica's remaining processes. Return False if no wait is needed.
+
+        `ended` is the exit status of the replica's main process, and `log` is the path of its log file.
+        """
         self._pipes.drain(log)
         return self._wait(ended, log, time.monotonic() + FILTER_WAIT_S)
 

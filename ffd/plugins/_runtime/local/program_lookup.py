@@ -10,7 +10,10 @@ from ffd.plugins._runtime.launch import Unstartable
 
 
 def find_task_program(launch: Launch, name: str, cwd: str, env: dict[str, str]) -> str:
-    """Return the path of the command `name`, and check that the task's launcher is installed."""
+    """Return the absolute path of the command `name`, given the task's working directory and environment.
+
+    Raise Unstartable if the command, or a torchrun or mpirun that the task needs, is missing or not executable.
+    """
     program = _find_program(name, cwd, env)
     if launch.launcher == "torchrun" and launch.script:
         _find_program("torchrun", cwd, env)

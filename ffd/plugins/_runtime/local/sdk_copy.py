@@ -58,8 +58,8 @@ class SdkCopy:
     def add_loader(self, root: str, launch: Launch, env: dict[str, str], has_image: bool) -> None:
         """Add the import shim to PYTHONPATH in `env`, so that the task can import ffd.
 
-        Skip this if `_may_set_python_path` forbids it. The shim is always added for a task with an image, for a
-        function that runs under Ray, and if ffd runs from a bundle.
+        The shim is required if the task has an image, if it is a function that runs under Ray, or if ffd was installed
+        as a self-contained bundle. Otherwise, it is added only if that is safe (`_may_set_python_path`).
 
         `root` is the directory that holds the SDK's copies.
         """
@@ -84,13 +84,11 @@ class SdkCopy:
 
 
 def _may_set_python_path(root: str, launch: Launch, env: dict[str, str]) -> bool:
-    """Return whether a directory below `root` can join a task's PYTHONPATH.
+    """Return whether ffd can safely add to PYTHONPATH in the task's environment `env`. It cannot in two cases:
 
-    A task that would have no PYTHONPATH and that mentions the variable is left alone, because it may depend on the
-    variable being unset, as in `${PYTHONPATH:-src}`.
-
-    `root` is the directory that holds the SDK's copies. If its path contains a colon, the result is False. A task with
-    `code` counts as having a PYTHONPATH.
+    * `root`, the directory of the SDK's copies, has a colon in its path. PYTHONPATH would split the path there.
+    * The task may rely on PYTHONPATH being unset, as in `${PYTHONPATH:-src}`. This is assumed if its script, arguments
+      or inline files mention the variable, and neither `env` nor the task's `code` field sets it.
     """
     if os.pathsep in root:
         return False

@@ -31,7 +31,7 @@ _DROPPED = re.compile(
 
 
 def for_job(daemon: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables with which a job is submitted."""
+    """Return the environment for sbatch: the exportable variables of the `daemon` environment, and their checksums."""
     variables = _exported(daemon)
     return {**variables, CHECKSUMS: json.dumps(_checksums(variables))}
 

@@ -91,13 +91,15 @@ def key_of(waiting: _BatchWaiting) -> GroupKey:
 
 @dataclass
 class Refusals:
-    """The groups of pending gangs for which Slurm has refused or delayed a job.
+    """What to request differently after Slurm has refused or delayed jobs.
+
+    Each attribute is a set of groups. A group is all pending gangs with the same request.
 
     Attributes:
-        groups: The groups that get no job for now.
-        crowded: Those that ask for a smaller job, because a larger one had to wait.
-        oversized: Those that ask for a smaller job, because a larger one was refused.
-        any_model: Those that ask for any GPU model, because a job for their pool's usual model had to wait.
+        groups: Submit no job for these groups for now.
+        crowded: Submit a smaller job, because a larger one had to wait.
+        oversized: Submit a smaller job, because a larger one was refused.
+        any_model: Accept any GPU model, because a job for a specific model had to wait.
     """
 
     groups: set[GroupKey] = field(default_factory=set)
@@ -176,13 +178,13 @@ def _has_choice_of_model(waiting: _BatchWaiting, pool: Pool) -> bool:
 
 
 def _with_suitable_model(jobs: list[Holding], waiting: _BatchWaiting, has_choice: bool) -> list[Holding]:
-    """Return the jobs whose GPU model suits the pending gangs `waiting`, best first.
+    """Return the jobs whose GPU model suits `waiting`, a group of pending gangs, best first.
 
-    Gangs that need the pool's own ("usual") model can use only jobs that ask for it. Other gangs prefer jobs that
-    accept any model.
+    A job asks Slurm either for one specific model or for any model. Gangs that need the specific model can use only the
+    first kind. Other gangs can use both, and prefer the second.
 
-    `has_choice` means that the gangs could get a new job for any model. They then ignore a queued job for the usual
-    model, unless it has waited so long that its place is worth keeping. Even then, they ignore another group's job.
+    `has_choice` means that these other gangs could get a new job for any model, which may start sooner. A queued job
+    for the specific model is then left out, unless it has already waited long and belongs to no other group.
     """
     usual = [job for job in jobs if not job.size.takes_any_model]
     if not waiting.accepts_substitutes:

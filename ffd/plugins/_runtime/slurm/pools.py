@@ -163,7 +163,8 @@ def _any_model(
 
     Args:
         table: The pool's settings.
-        gpu_kinds: For each kind of GPU node, its pool and its hosts that have only whole GPUs of one model.
+        gpu_kinds: A (pool, host names) pair for each kind of GPU node. The names omit hosts with MIG slices or
+            with mixed GPU models.
         gpu_hosts: All hosts with GPUs.
     """
     if table.gpu_type or pool.gres == "gpu":

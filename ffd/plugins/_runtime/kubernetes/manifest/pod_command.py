@@ -190,7 +190,10 @@ def runs_in_shell(launch: Launch) -> bool:
 
 
 def is_wrapped(settings: KubernetesSettings, launch: Launch, credentials: dict[str, str]) -> bool:
-    """Return whether the program runs under the task wrapper, or under the relay that copies output to the sidecar."""
+    """Return whether the program runs under the task wrapper, or under the relay that copies output to the sidecar.
+
+    `credentials` lets the pod call the daemon. If it is empty, the pod gets no sidecar and no relay.
+    """
     return launch.staging is not None or sidecar.is_wanted(settings, launch.resources, credentials)
 
 

@@ -85,7 +85,8 @@ def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool) -> li
     Args:
         is_script: Whether the program runs under one of ffd's shells, which do not forward SIGTERM.
         is_wrapped: Whether it runs under the task wrapper or the relay.
-        uses_entrypoint: Whether the main process may be an init such as tini, which hides the program's handlers.
+        uses_entrypoint: Whether the image's entrypoint starts the program. The main process may then be an init such
+            as tini, so the hook cannot tell whether the program itself handles SIGTERM.
     """
     if is_script and is_wrapped:
         script = SIGNAL_TASK

@@ -46,7 +46,7 @@ def with_fast_network(settings: KubernetesSettings, task: Task, project: str) ->
 
 
 def _takes_whole_nodes(task: Task, node_gpus_count: int) -> bool:
-    """Return whether the task can have several replicas, each with all GPUs of a node."""
+    """Return whether the task can have several replicas that each fill a node with `node_gpus_count` GPUs."""
     roles = role_tasks(task)
     is_gang = task.gang.replicas > 1 or any("replicas" in role.request_fields for role in roles)
     return is_gang and all(role.resources.gpu_count >= node_gpus_count for role in roles)

@@ -31,7 +31,10 @@ _CONTINUED_STATES = ("REQUEUED", "RESIZING", "PREEMPTED", "NODE_FAIL")  # Anothe
 
 
 def unknown_result(problem: str) -> Exit:
-    """Return a failure whose cause is never retried automatically, because the job may have done its work."""
+    """Return the failure to report when a job's result is unknown. `problem` tells the user why it is unknown.
+
+    ffd never retries this failure automatically, because the job may have done its work.
+    """
     return Exit(kind="output", message=f"{problem}; check the job and its files before you use `ffd retry`")
 
 
@@ -70,7 +73,10 @@ class History(msgspec.Struct):
         return self.is_complete or bool(self.lost)
 
     def add_queued(self, rows: list[Row], now_s: float) -> None:
-        """Update the job's state from its rows in the output of squeue."""
+        """Update the job's state from its rows in the output of squeue, read at the Unix time `now_s`.
+
+        Only a listing taken soon after the submission is trusted to show every element of an array.
+        """
         is_early = now_s - self.submitted_s < REMEMBERED_S
         rows = [row for row in rows if row.restarts_count or self._has_submit_time(row)]
         self._add(rows)
@@ -119,7 +125,7 @@ class History(msgspec.Struct):
             self.rows[row.label] = row
 
     def elements(self) -> list[Row]:
-        """Return the rows in the order of their array indices."""
+        """Return the latest row of each known element of the job, sorted by array index."""
         return sorted(self.rows.values(), key=lambda row: (len(row.label), row.label))
 
     def waiting_text(self) -> str:

@@ -49,12 +49,12 @@ _log = logging.getLogger(__name__)
 
 
 class Record(msgspec.Struct):
-    """What is saved about an attempt. Later versions must be able to read it.
+    """The saved state from which a later daemon continues an attempt. Later versions must be able to read it.
 
     Attributes:
         started_s: The Unix time from which the job may have written files, or 0 until it has started.
-        readers_count: The number of wrapper processes that have read its metrics. A restarted wrapper adds one.
-        doubt: Why its output files may have another job's lines, or "".
+        readers_count: How many wrapper processes have read the job's metrics. A restarted wrapper adds one.
+        doubt: The reason to suspect that another job writes to this job's output files, or "".
     """
 
     attempt: AttemptId
@@ -275,7 +275,8 @@ class ScriptJob:
     async def _read_metrics(self, history: History, result: Exit | None) -> dict[str, str]:
         """Ask the wrapper to read the job's new metric values and send them to the daemon.
 
-        `result` is None while the job runs. If it is a success, return the task outputs that come from metrics.
+        `history` gives the paths of the job's output files. `result` is how the job ended, or None while it runs.
+        Return the task outputs that come from metrics, which exist only once the job has succeeded.
         """
         record = self.record
         if not record.metrics or not record.started_s or self._launch is None:

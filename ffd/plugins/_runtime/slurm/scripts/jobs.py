@@ -60,8 +60,11 @@ class ScriptJobs:
     async def open(self, own_dir: str, store_dir: str) -> None:
         """Load the attempts that an earlier daemon saved, and start polling Slurm.
 
-        A loaded attempt continues when the core repeats its launch or stop request. `own_dir` is on the daemon's disk,
-        and `store_dir` is on the shared file system.
+        A loaded attempt continues when the core repeats its launch or stop request.
+
+        Args:
+            own_dir: The directory on the daemon's disk under which the attempts' state is saved.
+            store_dir: The directory on the shared file system under which the jobs' files are kept.
         """
         context = self._context
         context.own_dir = f"{own_dir}/scripts"
