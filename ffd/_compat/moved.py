@@ -1986,9 +1986,13 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.plugins._runtime.local.prepare": {
         "CALL_MODULE": "ffd._compat.removed:CALL_MODULE",
+        "CheckpointLink": "ffd.plugins._runtime.local.directories:CheckpointLink",
         "Here": "HostContext",
         "PACKAGE_HOME": "ffd._compat.removed:PACKAGE_HOME",
+        "SCHEME": "ffd.plugins._runtime.local.directories:SCHEME",
         "TORCHRUN_GRACE_MS": "ffd.plugins._runtime.launch:TORCHRUN_GRACE_MS",
+        "resolve_paths": "ffd.plugins._runtime.local.directories:resolve_paths",
+        "write_file": "ffd.plugins._runtime.local.directories:write_file",
     },
     "ffd.plugins._runtime.local.processes": {
         "punch_hole": "ffd.plugins._runtime.sparse_files:punch_hole",

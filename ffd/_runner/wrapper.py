@@ -9,6 +9,9 @@ Both runtimes start it as described in `ffd.plugins._runtime.staging`. It exits 
 wrapper itself fails, it writes the reason to the log and as an FFD_FAILURE line to $FFD_OUTPUT, and exits with 1.
 Before it exits with a status other than 0, it stores the artifacts with `store_on_failure` (`artifacts.failure_store`).
 
+`setup.plan` holds the runtime's instructions, which say what features the task uses (see `Plan`). `output` is the
+path of the file from which the runtime reads the task's outputs. The exit code -N means that signal N ended a process.
+
 Imports take most of the wrapper's time, so a feature's modules are imported only if the task uses it. An upgrade cannot
 change them, because the wrapper runs from a copy of the SDK that belongs to one version.
 """
@@ -66,6 +69,8 @@ def main(command: Sequence[str]) -> NoReturn:
     env = dict(os.environ)
     plan = _pop_plan(env)
     output = env["FFD_OUTPUT"]
+
+    # These stay None if SIGTERM or an error comes before they are created.
     setup = None
     failure_store = None
     try:
@@ -81,13 +86,13 @@ def main(command: Sequence[str]) -> NoReturn:
     except (StagingError, FfdError) as error:
         code = 1
         _report_failure(error, output)
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    if code and failure_store is not None:
+
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # A stop must not interrupt the cleanup.
+    if code != 0 and failure_store is not None:
         failure_store.store(code)
-    # Only a pod has a list of `shared` directories. It needs no cleanup, because its files are deleted with it.
-    if setup is not None and plan["shared"] is None:
+    if setup is not None and not setup.is_pod:  # A pod's files are deleted with it.
         shutil.rmtree(plan["scratch"], ignore_errors=True)
-        setup.remove_copies()
+        setup.remove_copies()  # the code and inputs that the program has not changed
     exit_as(code)
 
 
@@ -124,91 +129,121 @@ def _raise_stopped(number: int, frame: object) -> None:
 def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore) -> int:
     """Run the setup steps and the program, then pass on its outputs and store its artifacts.
 
-    Return the program's exit code, or -N if signal N ended it. A program with artifacts that exits with 0 after a stop
-    request counts as ended by SIGTERM.
-
-    `setup.plan` says which features the task uses (see `Plan` for its keys). `cleanup` closes the helpers that run
-    beside the program. `failure_store` learns which artifacts to store if the attempt fails.
+    Return the code with which the wrapper must exit. `cleanup` closes the helpers that run beside the program.
+    `failure_store` learns which artifacts to store if the attempt fails.
     """
-    plan = setup.plan
-    env = setup.env
-    output = env["FFD_OUTPUT"]
+    output = setup.env["FFD_OUTPUT"]
     for step in STEPS:
         step(setup)
-    artifacts: list[Artifact] = []
-    if plan["stored"]:  # the artifacts to upload
-        from ffd._runner.artifacts.leftovers import Leftovers
-        from ffd._runner.artifacts.store import locate_artifacts, store_artifacts
+    artifacts = _artifacts_to_store(setup)
+    _redirect_limited_output(setup)
+    program = _find_program(command[0], setup.env)
 
-        artifacts = locate_artifacts(setup)
-    if "output_bytes" in plan:  # The wrapper passes the outputs on, so the runtime's limit does not apply to them.
-        with failing_as("cannot create $FFD_OUTPUT"):
-            env["FFD_OUTPUT"] = setup.temporary_path("output")
-        env.pop("FFD_OUTPUT_BYTES", None)
-    program = _find_program(command[0], env)
-    # The reader is forked, so it comes before anything that starts a lasting thread.
-    reader = None
-    if "metrics" in plan:
-        reader = cleanup.enter_context(closing(_metrics_reader(setup)))
-    # Inspect the artifacts' paths before the program runs, to recognize files that other attempts left there.
-    leftovers = {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
-    progress = ProgressWatch(setup)
-    _verify_checkpoint(setup, "after it was saved")
-    reporter = _checkpoint_reporter(setup)
+    metrics_reader = _start_metrics_reader(setup, cleanup)  # It forks, so it must precede all lasting threads.
+    leftovers = _find_leftovers(setup, artifacts)
+    progress = ProgressWatch(setup)  # warns of saved work that the next attempt would not get
+    _verify_checkpoint(setup, when="after it was saved")
+    checkpoint_reporter = _checkpoint_reporter(setup)
+    redirections = metrics_reader.redirections if metrics_reader else []
+    run_program = partial(_run, setup, program, command, artifacts, failure_store, redirections)
 
-    if "service" not in plan:  # A service starts without waiting for the other replicas.
+    if "service" not in setup.plan:  # A service starts without waiting for the other replicas.
         setup.daemon.wait_for_gang("ready")
     cleanup.enter_context(sending_keepalives(setup))
-    with progress.watching(), reporting_checkpoints(setup), reporting_use(env, plan.get("reports_use", False)):
-        redirections = reader.redirections if reader else []
-        forwards_stop = plan.get("forwards_stop", False)
-        run = partial(_run, program, command, env, forwards_stop, artifacts, failure_store, redirections)
-        code, was_stopped = _supervise(setup, run, reporter)
+    reports_use = setup.plan.get("reports_use", False)
+    with progress.watching(), reporting_checkpoints(setup), reporting_use(setup.env, reports_use):
+        code, was_stopped = _supervise(setup, run_program, checkpoint_reporter)
 
-    _collect_results(setup, output, reader, progress, has_succeeded=code == 0, was_stopped=was_stopped)
+    _collect_results(setup, output, metrics_reader, progress, has_succeeded=code == 0, was_stopped=was_stopped)
     if code != 0:
         return code
-
     _write_setup_warnings(setup, output)
     if artifacts:
         if was_stopped:
-            return -signal.SIGTERM  # The artifacts may be incomplete.
-        lines = store_artifacts(setup, artifacts)
-        lines += _leftover_warnings(artifacts, leftovers)
-        with failing_as("cannot write $FFD_OUTPUT"):
-            append_lines(output, lines)
-    return code
+            return -signal.SIGTERM  # Although the program exited with 0, its artifacts may be incomplete.
+        _store_and_register(setup, output, artifacts, leftovers)
+    return 0
+
+
+def _artifacts_to_store(setup: Setup) -> list[Artifact]:
+    """Return the artifacts that the wrapper must upload after the program has succeeded."""
+    if not setup.plan["stored"]:
+        return []
+    from ffd._runner.artifacts.store import locate_artifacts
+
+    return locate_artifacts(setup)
+
+
+def _redirect_limited_output(setup: Setup) -> None:
+    """If the runtime limits the size of $FFD_OUTPUT, give the program a temporary file without that limit instead.
+
+    `_pass_on_outputs` later delivers the file's content.
+    """
+    if "output_bytes" in setup.plan:
+        with failing_as("cannot create $FFD_OUTPUT"):
+            setup.env["FFD_OUTPUT"] = setup.temporary_path("output")
+        setup.env.pop("FFD_OUTPUT_BYTES", None)
+
+
+def _find_leftovers(setup: Setup, artifacts: list[Artifact]) -> dict[str, Leftovers]:
+    """Return the files that other attempts left at each artifact's path, by name. Call this before the program runs."""
+    if not artifacts:
+        return {}
+    from ffd._runner.artifacts.leftovers import Leftovers
+
+    return {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
+
+
+def _store_and_register(setup: Setup, output: str, artifacts: list[Artifact], leftovers: dict[str, Leftovers]) -> None:
+    """Upload the artifacts and list them in `output`, with a warning for each that has another attempt's files."""
+    from ffd._runner.artifacts.store import store_artifacts
+
+    lines = store_artifacts(setup, artifacts)
+    lines += _leftover_warnings(artifacts, leftovers)
+    with failing_as("cannot write $FFD_OUTPUT"):
+        append_lines(output, lines)
 
 
 def _collect_results(
     setup: Setup,
     output: str,
-    reader: MetricsReader | None,
+    metrics_reader: MetricsReader | None,
     progress: ProgressWatch,
     has_succeeded: bool,
     was_stopped: bool,
 ) -> None:
     """After the program has ended, check its inputs, keep its checkpoint, and pass on its outputs and last metrics.
 
-    `output` is the runtime's output file. `has_succeeded` means that the exit code was 0, which is possible even if the
-    program was asked to stop (`was_stopped`). This also updates `setup.copies`, the files to remove at the end.
+    `has_succeeded` means that the exit code was 0, which is possible even if the program was asked to stop
+    (`was_stopped`). This also updates `setup.copies`, the copied code and inputs that the wrapper deletes at its exit.
     """
     if not was_stopped:
-        _verify_checkpoint(setup, "while the task ran")
+        _verify_checkpoint(setup, when="while the task ran")
     add_unchanged_copies(setup)
-    last_values: list[str] = []
-    if reader:
-        last_values = reader.finish(has_succeeded=has_succeeded)
-    # The program may have moved or replaced the link to its checkpoint directory.
-    if has_succeeded and not was_stopped:
-        follow_moved_link(setup)
-    elif not save_replacement(setup):  # A directory that replaced the link is saved for the next attempt.
-        progress.check(has_ended=True)
+    metric_lines: list[str] = []
+    if metrics_reader:
+        metric_lines = metrics_reader.finish(has_succeeded=has_succeeded)
+    _handle_changed_checkpoint_link(setup, progress, is_task_done=has_succeeded and not was_stopped)
     if setup.shared_inputs:
         setup.shared_inputs.finish(has_succeeded=has_succeeded)
-    content = _pass_on_outputs(setup, output, last_values, has_succeeded=has_succeeded)
-    if setup.directory and _has_artifact_in(setup.directory, content):
-        setup.copies.clear()  # An artifact that stays at its path may contain copies or link to them.
+
+    program_outputs = _pass_on_outputs(setup, output, metric_lines, has_succeeded=has_succeeded)
+    if setup.directory and _has_artifact_in(setup.directory, program_outputs):
+        setup.copies.clear()  # Delete nothing: the artifact stays in this directory, and may need the copied files.
+
+
+def _handle_changed_checkpoint_link(setup: Setup, progress: ProgressWatch, is_task_done: bool) -> None:
+    """Keep the checkpoint even if the program has moved or replaced `out`, the link to its checkpoint directory.
+
+    If the task is done, follow a move (`mv out results/model`), so that the artifact `results` is stored whole.
+    Otherwise, save a replacement (`rm out; mv out.new out`) for the next attempt.
+    """
+    if is_task_done:
+        follow_moved_link(setup)
+        return
+    has_saved = save_replacement(setup)
+    if not has_saved:
+        progress.check(has_ended=True)  # Warn if the program wrote work that the next attempt will not get.
 
 
 def _verify_checkpoint(setup: Setup, when: str) -> None:
@@ -232,10 +267,13 @@ def _checkpoint_reporter(setup: Setup) -> CheckpointReporter | None:
     return CheckpointReporter(setup)
 
 
-def _metrics_reader(setup: Setup) -> MetricsReader:
+def _start_metrics_reader(setup: Setup, cleanup: ExitStack) -> MetricsReader | None:
+    """Return the reader of the task's `metrics`, which `cleanup` will close, or None if the task has none."""
+    if "metrics" not in setup.plan:
+        return None
     from ffd._runner.curves.launcher import MetricsReader
 
-    return MetricsReader(setup)
+    return cleanup.enter_context(closing(MetricsReader(setup)))
 
 
 def _supervise(
@@ -265,60 +303,84 @@ def _find_program(name: str, env: dict[str, str]) -> str:
     raise StagingError(f"the command {name} {problem} (working directory: {os.getcwd()})")
 
 
+class _SignalHandler:
+    """Handles the signals that the wrapper receives during one run of the program.
+
+    Attributes:
+        forwards_signals: Whether the runtime signals only the wrapper, which must then signal the program.
+        pid: The program's PID, or None unless it is running.
+        processes: The program and its descendants, or None until it has started.
+        was_stopped: Whether SIGTERM has arrived.
+    """
+
+    def __init__(self, failure_store: FailureStore, forwards_signals: bool) -> None:
+        self._failure_store = failure_store
+        self.forwards_signals = forwards_signals
+        self.pid: int | None = None
+        self.processes: ProgramProcesses | None = None
+        self.was_stopped = False
+
+    def handle(self, number: int, frame: object) -> None:
+        """Record a SIGTERM as a request to stop. Forward any signal that the program does not get by itself."""
+        if number == signal.SIGTERM:
+            self.was_stopped = True
+            self._failure_store.note_stop()
+            if self.processes is not None:
+                self.processes.note_sigterm()
+        if self.forwards_signals and self.pid is not None:
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+
 def _run(
+    setup: Setup,
     program: str,
     command: Sequence[str],
-    env: dict[str, str],
-    forwards_stop: bool,
     artifacts: list[Artifact],
     failure_store: FailureStore,
-    redirections: Sequence[tuple[int, int, int]] = (),
+    redirections: Sequence[tuple[int, int, int]],
 ) -> tuple[int, bool]:
-    """Run the program. Return its exit code (-N for signal N), and whether it was asked to stop.
+    """Run the program once. Return its exit code, and whether it was asked to stop.
 
-    `program` is the path of `command[0]`. With `forwards_stop`, the wrapper passes the signals that it receives on to
-    the program. `redirections` are file actions for `os.posix_spawn`. `failure_store` is told of a stop request, so
-    that it can store the `artifacts` that have `store_on_failure`.
+    `program` is the path of `command[0]`, and `redirections` are file actions for `os.posix_spawn`. If some `artifacts`
+    have `store_on_failure`, `failure_store` kills a program that outlasts its grace period, to leave time for them.
     """
-    pid = 0
-    received: list[int] = []
-    processes: ProgramProcesses | None = None
-
-    def on_signal(number: int, frame: object) -> None:
-        """Record a signal, and pass it on if `forwards_stop` is set. `pid` is 0 unless the program is running."""
-        received.append(number)
-        if number == signal.SIGTERM:
-            failure_store.note_stop()
-            if processes is not None:
-                processes.note_sigterm()
-        if forwards_stop and pid:
-            with suppress(ProcessLookupError):
-                os.kill(pid, number)
-
+    signals = _SignalHandler(failure_store, forwards_signals=setup.plan.get("forwards_stop", False))
     for number in GROUP_SIGNALS:
-        signal.signal(number, on_signal)
-    pid = _spawn(program, command, env, redirections)
-    processes = ProgramProcesses(pid)
-    if signal.SIGTERM in received:  # It may have arrived before the program existed.
+        signal.signal(number, signals.handle)
+    pid = signals.pid = _spawn(program, command, setup.env, redirections)
+    processes = signals.processes = ProgramProcesses(pid)
+    if signals.was_stopped:  # SIGTERM may have arrived before the program existed.
         os.kill(pid, signal.SIGTERM)
+
     with failure_store.watching(processes, artifacts):
-        status = _wait_for_child(pid)
-        pid = 0  # The PID can now be reused, so `on_signal` must not signal it.
-        code = os.waitstatus_to_exitcode(status)
-        if forwards_stop:
-            processes.terminate_rest()
-        processes.note_exit(code)
-        processes.wait()
-    will_store_artifacts = bool(artifacts) and status == 0 and signal.SIGTERM not in received
+        code = _wait_for_program(pid, processes, signals)
+    will_store_artifacts = bool(artifacts) and code == 0 and not signals.was_stopped
     wait_for_filters(will_store_artifacts)  # Commands such as `tee` may still be writing the program's output.
-    # A pod gets SIGTERM from its stop hook and again from the kubelet. The second must not interrupt the steps that
-    # keep a stopped program's checkpoint, exit status and last points.
-    if signal.SIGTERM not in received:
+
+    # From now on, a first SIGTERM interrupts the wrapper. A second one, which a pod gets from the kubelet, must not:
+    # the stopped program's checkpoint and results still have to be saved.
+    if not signals.was_stopped:
         signal.signal(signal.SIGTERM, _raise_stopped)
-    if failure_store.has_killed:  # The wrapper killed the program after its grace period. Report an ordinary stop.
+    if failure_store.has_killed:  # Report an ordinary stop instead of the wrapper's own SIGKILL.
         code = -signal.SIGTERM
-    was_stopped = signal.SIGTERM in received
-    return code, was_stopped
+    return code, signals.was_stopped
+
+
+def _wait_for_program(pid: int, processes: ProgramProcesses, signals: _SignalHandler) -> int:
+    """Wait for the program's main process, `pid`, and return its exit code.
+
+    If the task is being stopped, also wait for its other `processes`, which may still be saving a checkpoint.
+    """
+    status = _wait_for_child(pid)
+    signals.pid = None  # The PID can now be reused, so it must get no more signals.
+    code = os.waitstatus_to_exitcode(status)
+
+    if signals.forwards_signals:  # A stop has then reached only the main process.
+        processes.terminate_rest()
+    processes.note_exit(code)
+    processes.wait()
+    return code
 
 
 def _spawn(
@@ -358,7 +420,7 @@ def exit_as(code: int) -> NoReturn:
 # ------------------------------------------------------------------------------------------------------------ outputs
 
 
-def _pass_on_outputs(setup: Setup, output: str, last_values: list[str], has_succeeded: bool) -> str:
+def _pass_on_outputs(setup: Setup, output: str, metric_lines: list[str], has_succeeded: bool) -> str:
     """Add the program's outputs and last metrics to the runtime's `output` file. Return what the program wrote.
 
     If the runtime limits that file's size (`output_bytes`), the program has written to a temporary file instead.
@@ -367,7 +429,7 @@ def _pass_on_outputs(setup: Setup, output: str, last_values: list[str], has_succ
         content = _read_end(setup.env["FFD_OUTPUT"])
         if "output_bytes" in setup.plan:  # Otherwise, the program wrote to `output` directly.
             append_lines(output, fit_outputs(setup, content, has_succeeded))
-        append_lines(output, last_values)
+        append_lines(output, metric_lines)
     return content
 
 
@@ -434,28 +496,35 @@ def fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
     Kubernetes reports the end of the log.
     """
     lines = content.split("\n")
-    artifacts = [line for line in lines if line.startswith(ARTIFACT)]
+    artifact_lines = [line for line in lines if line.startswith(ARTIFACT)]
     if not has_succeeded:
-        failures = [line for line in lines if line.startswith("FFD_FAILURE=")]
-        return artifacts + failures[-1:]
-    other_lines = [line for line in lines if not line.startswith(ARTIFACT)]
-    rest = "\n".join(other_lines).strip("\ufeff \n")
-    if not rest:
-        return artifacts
-    size_bytes = len(rest.encode()) + 2  # `append_lines` adds two newlines
+        failure_lines = [line for line in lines if line.startswith("FFD_FAILURE=")]
+        return artifact_lines + failure_lines[-1:]
+
+    output_lines = [line for line in lines if not line.startswith(ARTIFACT)]
+    outputs_text = "\n".join(output_lines).strip("\ufeff \n")  # U+FEFF is a byte order mark.
+    if not outputs_text:
+        return artifact_lines
+    size_bytes = len(outputs_text.encode()) + 2  # `append_lines` adds two newlines
     if size_bytes <= min(setup.plan["output_bytes"], INLINE_OUTPUT_BYTES):
-        return [rest, *artifacts]
-    is_text = not rest.lstrip().startswith("{")
+        return [outputs_text, *artifact_lines]
+
     try:
-        if is_text:
-            outputs = _parse_text_outputs(rest)
-        else:
-            outputs = json.loads(rest)
-        setup.daemon.post("outputs", {"outputs": outputs, "is_text": is_text})
+        _send_outputs(setup.daemon, outputs_text)
     except (FfdError, ValueError, RecursionError) as error:
         notice(f"cannot send the outputs in $FFD_OUTPUT to the daemon: {error}")
-        return [rest, *artifacts]  # The runtime reports that the file is too large.
-    return artifacts
+        return [outputs_text, *artifact_lines]  # The runtime reports it if they do not fit.
+    return artifact_lines
+
+
+def _send_outputs(daemon: DaemonLink, text: str) -> None:
+    """Parse the outputs in `text`, which is a JSON object or `NAME=VALUE` lines, and send them to the daemon."""
+    is_json = text.lstrip().startswith("{")
+    if is_json:
+        outputs = json.loads(text)
+    else:
+        outputs = _parse_text_outputs(text)
+    daemon.post("outputs", {"outputs": outputs, "is_text": not is_json})
 
 
 def _parse_text_outputs(text: str) -> dict[str, str]:

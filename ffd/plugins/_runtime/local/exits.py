@@ -55,8 +55,8 @@ class Exits:
         self._clean_up = clean_up
         self._report = report
         self._boot_id = boot_id  # Shows whether the machine has rebooted since a replica started.
-        self._output_bytes = output_bytes  # The size limit for a replica's output file.
-        self._tail_bytes = tail_bytes  # The size limit for the log excerpt in a report.
+        self._output_bytes = output_bytes
+        self._tail_bytes = tail_bytes
         self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
         self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
         self._orphan_killer = OrphanKiller()
@@ -80,40 +80,46 @@ class Exits:
         is_being_stopped = bool(replica.kill_at_s)
         if is_being_stopped or replica.has_run_commands:
             self._kill_orphans(replica)
-        elif message.is_free:
-            # The record is unlocked (`is_free`), so no search for leftover processes is needed.
-            facts = RecordContents(
-                exit_code=message.exit,
-                signal=message.signal,
-                is_interrupted=message.is_interrupted,
-                lost_log_bytes=message.lost_log_bytes,
-            )
-            self._finalize(replica, facts)
-        else:
+            return
+
+        is_record_locked = not message.is_free
+        if is_record_locked:  # A leftover process may still have the file open, so check it again.
             self.finalize_from_record(replica)
+            return
+
+        # This is the usual case. No process is left, and the message has the status, so the file need not be read.
+        record = RecordContents(
+            exit_code=message.exit,
+            signal=message.signal,
+            is_interrupted=message.is_interrupted,
+            lost_log_bytes=message.lost_log_bytes,
+        )
+        self._finalize(replica, record)
 
     def finalize_from_record(self, replica: Replica) -> None:
         """Report a replica's exit, using the exit status saved in its record file.
 
-        If that file is still locked or has no final status, some of the replica's processes may be alive. In that case,
-        kill them first.
+        If that file is missing, is still locked or has no final status, some of the replica's processes may be alive.
+        In that case, kill them first.
         """
         snapshot = self._records.read_record(replica.key)
         if snapshot is None or snapshot.is_held:
             self._kill_orphans(replica)
-        elif snapshot.facts.has_ended or snapshot.facts.is_barred:
-            # The replica has exited, or was stopped before it started (`is_barred`).
-            self._finalize(replica, snapshot.facts)
+            return
+
+        record = snapshot.facts
+        was_stopped_before_start = record.is_barred
+        if record.has_ended or was_stopped_before_start:
+            self._finalize(replica, record)
         else:
             self._kill_orphans(replica)
 
     def _kill_orphans(self, replica: Replica) -> None:
-        """Kill all of a replica's remaining processes, and then report its exit."""
-        replica.is_over = True
-        # The replica's processes are recognized by the path of its stop file in their environment.
-        self._orphan_killer.kill_marked(
-            f"{replica.own}{STOP}", lambda: self.call_with_retry(self._on_orphans_killed, replica)
-        )
+        """Start killing a replica's remaining processes. Its exit is reported once they are gone."""
+        replica.is_over = True  # Further requests to stop it are ignored.
+        # Each of the replica's processes has this path in its environment, which marks it as the replica's.
+        stop_file = f"{replica.own}{STOP}"
+        self._orphan_killer.kill_marked(stop_file, lambda: self.call_with_retry(self._on_orphans_killed, replica))
 
     def _on_orphans_killed(self, replica: Replica) -> None:
         """Report the exit once the leftover processes are gone. Without a record, the exit status is unknown."""
@@ -127,7 +133,7 @@ class Exits:
         """Clean up after a replica that has no processes left, and report its exit."""
         # `kill_at_s` is the end of the grace period, or 0 if the replica was not being stopped.
         is_past_grace = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
-        exited = self._exit_report(replica.key, replica.own, record, is_past_grace)
+        exited = self._exit_report(replica.key, prefix=replica.own, record=record, is_past_grace=is_past_grace)
         self._clean_up(replica)
         self.report(exited)
 
@@ -142,12 +148,14 @@ class Exits:
         got_sigkill = signal.SIGKILL in (status.signal, status.code - 128)  # A shell reports signal N as code 128 + N.
         if got_sigkill and is_unexplained and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
-        at_ms = now_ms()
+
+        ended_at_ms = now_ms()
         # The replica may have exited while the daemon was down, so prefer the time of the record's last change.
         if record.has_ended and record.changed_by_ms:
-            at_ms = min(record.changed_by_ms, at_ms)
+            ended_at_ms = min(record.changed_by_ms, ended_at_ms)
+
         exited = exit_report.exit_report(
-            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, at_ms
+            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, ended_at_ms
         )
         if record.lost_log_bytes:
             exited = _with_lost_log(exited, record.lost_log_bytes, f"{prefix}.log")

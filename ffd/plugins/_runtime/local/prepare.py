@@ -34,21 +34,21 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from ffd._portable.checkpoint_dir import KEPT_SUFFIX, CheckpointLink, can_link
+from ffd._portable.checkpoint_dir import KEPT_SUFFIX, can_link
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
-from ffd.core.spec import _IMAGE_ID, _INHERIT_ENV, SCHEME, WHOLE_MILLIS
+from ffd.core.spec import _IMAGE_ID, _INHERIT_ENV, WHOLE_MILLIS
 from ffd.errors import Refusal
 from ffd.plugins import checksums
 from ffd.plugins._runtime.gang_roles import HEAD_LAUNCHERS, port_count, replica_ranks
 from ffd.plugins._runtime.launch import SHELL_WAITS, Unstartable, grace_env
 from ffd.plugins._runtime.launcher_command import under_launcher
-from ffd.plugins._runtime.local import container, gang_env, mask_secrets
+from ffd.plugins._runtime.local import container, directories, gang_env, mask_secrets
 from ffd.plugins._runtime.local.container import IMAGE_VALUE, Container
 from ffd.plugins._runtime.local.directory_pool import DirectoryPool
 from ffd.plugins._runtime.local.environment import install_srun, sbatch_variables, whole_environment
 from ffd.plugins._runtime.local.images import Images
-from ffd.plugins._runtime.local.inline_files import SharedFiles, resolve_paths, write_atomically, write_file
+from ffd.plugins._runtime.local.inline_files import SharedFiles, write_atomically
 from ffd.plugins._runtime.local.machine import Devices
 from ffd.plugins._runtime.local.processes import MARK
 from ffd.plugins._runtime.local.program_lookup import find_task_program
@@ -204,104 +204,102 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     """
     pool = here.folders
     prefix = replica_path(pool.root, order.attempt, rank)
-    if order.checkpoint_in_run_dir:
+    if order.checkpoint_in_run_dir:  # The path contains $FFD_RUN_DIR, whose value only the runtime knows.
         path = order._expanded_checkpoint_path(run_dir_of(pool.root, order))
         order = replace(order, checkpoint_path=path, checkpoint_in_run_dir=False)
-    _check_volumes(order)
+    directories.check_volumes(order)
     pool.make(prefix.rpartition("/")[0])
 
-    inherits_env = order.env.get(_INHERIT_ENV) == "1"
-    base = _inherited_by(here, order)
-    base = here._with_temporary_dirs(order, rank, base)
-    image = _container(here, order, rank, base)
-    variables = _task_variables(order, base, image)
+    inherited_env = here._with_temporary_dirs(order, rank, _inherited_by(here, order))
+    image = _container(here, order, rank, inherited_env)
+    variables = _task_variables(order, inherited_env, image)
     variables |= env
-    if inherits_env or here.is_in_slurm:
-        _add_srun_to_path(variables, pool.root, image)
-    if order.secrets:
-        variables |= _secret_variables(here, order)
-    _add_replica_env(variables, here, order, rank, prefix)
-    here.sdk.add_loader(pool.root, order, variables, has_image=bool(image))
-    here.sdk.add_stack_hook(pool.root, order, variables)
+    _add_runtime_variables(variables, here, order, rank, prefix, image)
 
     # The program runs in `cwd`. The outermost process starts in `host_cwd`, which must exist on this machine.
-    if image and _is_workdir_in_image(order):
+    if image and directories.is_workdir_in_image(order):
         cwd = order.workdir
         host_cwd = "/"
     else:
-        cwd = _working_directory(pool, order, prefix)
+        cwd = directories.working_directory(pool, order, prefix)
         host_cwd = cwd
-    if inherits_env:
+    if _has_inherit_env(order):  # Such a task may be a script that expects the variables of a Slurm job.
         variables = sbatch_variables(cwd, order.resources.cpu_millis) | variables
-    checkpoint_link = ""
-    if order.checkpoint_path and _is_scratch(cwd, prefix) and _is_relative(order.checkpoint_path):
-        checkpoint_link = _redirect_checkpoints(pool, order, variables)
-    if order.files or order.roles:
-        _provide_files(here, order, prefix, cwd)
-    # With `code` or `inputs` (`is_private`), the task wrapper adds those files first and then creates the link.
-    is_linked_by_wrapper = order.staging and order.staging.is_private
-    if checkpoint_link and not is_linked_by_wrapper:
-        _link_checkpoint(order, os.path.join(cwd, checkpoint_link), variables["FFD_CHECKPOINT_DIR"])
+    checkpoint_link = _fill_working_directory(here, order, prefix, cwd, variables)
 
     command = _command(order, rank, here, prefix, variables, leader_record, image)
-    if not command:
-        raise Unstartable("the task has no command to run")
-    if "\0" in "".join(command):
-        raise Unstartable("the command contains a NUL character")
+    _check_command(command)
     program, command, variables = _add_wrappers(
-        here, order, command, variables, rank=rank, prefix=prefix, cwd=cwd, checkpoint=checkpoint_link, image=image
+        here, order, command, variables, rank=rank, prefix=prefix, cwd=cwd, checkpoint_link=checkpoint_link, image=image
     )
     # A GPU task adopts its orphaned descendants, so that all processes that may hold a GPU can be found.
     return Prepared(program, command, cwd=host_cwd, env=variables, log=f"{prefix}.log", adopts=order.resources.has_gpus)
 
 
+def _fill_working_directory(host: HostContext, launch: Launch, prefix: str, cwd: str, env: dict[str, str]) -> str:
+    """Write the task's `files` to `cwd`, and make the checkpoints that it saves there outlive the attempt.
+
+    Each attempt has a new scratch directory. So with `checkpoint: {path: out}`, `out` in such a directory becomes a
+    link to a lasting directory, which FFD_CHECKPOINT_DIR in `env` also names. Return "out", or "" if there is no link.
+    """
+    checkpoint_link = ""
+    if directories.saves_checkpoints_in_scratch(launch, prefix, cwd):
+        env["FFD_CHECKPOINT_DIR"] = directories.checkpoint_dir(host.folders, launch)
+        if can_link(launch.checkpoint_path, launch.workdir):
+            checkpoint_link = launch.checkpoint_path
+
+    if launch.files or launch.roles:  # Another gang role may have files for the same directory.
+        directories.provide_files(host.shared_files, launch, prefix, cwd)
+
+    # The task wrapper must add `code` and `inputs` before the link exists, so it then creates the link itself.
+    has_code_or_inputs = launch.staging and launch.staging.is_private
+    if checkpoint_link and not has_code_or_inputs:
+        directories.link_checkpoint(launch, os.path.join(cwd, checkpoint_link), env["FFD_CHECKPOINT_DIR"])
+    return checkpoint_link
+
+
 def _add_wrappers(
-    here: HostContext,
-    order: Launch,
+    host: HostContext,
+    launch: Launch,
     command: tuple[str, ...],
-    variables: dict[str, str],
+    env: dict[str, str],
     *,
     rank: int,
     prefix: str,
     cwd: str,
-    checkpoint: str,
+    checkpoint_link: str,
     image: Container | None,
 ) -> tuple[str, tuple[str, ...], dict[str, str]]:
     """Wrap a task's command, and return the executable, arguments and environment of the outermost process.
 
-    Each layer is added only if the task needs it:
+    Each layer is added only if the task needs it, starting from the right:
 
-        secret masking -> container -> task wrapper -> artifact checks -> command
+        secret masking -> container -> task wrapper -> shell wrapper -> command
 
-    This also adds the wrappers' settings to `variables`. `checkpoint` is the relative path that the task wrapper
-    must link to the checkpoint directory, or "".
+    This also adds the wrappers' settings to `env`. `checkpoint_link` is the relative path that the task wrapper must
+    link to the checkpoint directory, or "".
     """
-    pool = here.folders
-    if order.staging or image:
-        # The program may come from the image, or from code or a Python environment that does not exist yet.
-        program = command[0]
+    if launch.staging or image:
+        # It is looked up later, because it may come from the image, or from files that the task wrapper will fetch.
+        executable = command[0]
     else:
-        program = find_task_program(order, command[0], cwd, variables)
-    artifact_places = declared_places(order)
-    if artifact_places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
-        options = _wrapper_options(pool.root, order, image)
-        variables |= sdk_check_env(order, None, options)  # None means that all directories outlive the task.
-        command = wrap_with_artifacts((program, *command[1:]), artifact_places, order.idle_ms, options=options)
-        inherits_env = order.env.get(_INHERIT_ENV) == "1"
-        if inherits_env and BASH and not image:  # Other shells drop exported functions, such as `module`.
-            command = (BASH, "--posix", *command[1:])
-        program = command[0]
-    if order.staging:
-        command = _in_task_wrapper(here, order, rank, prefix, command, variables, checkpoint, image)
-        program = command[0]
+        executable = find_task_program(launch, command[0], cwd, env)
+
+    has_upstream_files = launch.inputs or launch.upstream_artifacts or launch.upstream_run_dirs
+    if declared_places(launch) or has_upstream_files:  # There are artifacts to register, or files to check.
+        command = _in_shell_wrapper(host, launch, (executable, *command[1:]), env, image)
+        executable = command[0]
+    if launch.staging:
+        command = _in_task_wrapper(host, launch, rank, prefix, command, env, checkpoint_link, image)
+        executable = command[0]
     if image:
-        caches = _create_cache_dirs(here)
-        command, variables = image.wrap(command, cwd, variables, (pool.root, *caches, uv_program()))
-        program = command[0]
-    if order.secrets and order.confidential_secrets():
-        command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
-        program = command[0]
-    return program, command, variables
+        mounts = (host.folders.root, *_create_cache_dirs(host), uv_program())
+        command, env = image.wrap(command, cwd, env, mounts)
+        executable = command[0]
+    if launch.secrets and launch.confidential_secrets():
+        command = (sys.executable, "-I", "-S", mask_secrets.__file__, executable, *command)
+        executable = command[0]
+    return executable, command, env
 
 
 def _create_cache_dirs(host: HostContext) -> tuple[str, str]:
@@ -310,49 +308,6 @@ def _create_cache_dirs(host: HostContext) -> tuple[str, str]:
     for cache in caches:
         os.makedirs(cache, mode=0o700, exist_ok=True)
     return caches
-
-
-def _task_variables(launch: Launch, inherited: dict[str, str], image: Container | None) -> dict[str, str]:
-    """Combine a task's inherited variables, its `env` and its IDs. A container inherits from its image instead."""
-    variables: dict[str, str] = {}
-    if image:
-        # In `PATH=/opt/bin:$PATH`, `$PATH` becomes a placeholder that the container replaces with the image's value.
-        declared = expand_self_references(launch, dict.fromkeys(launch.env, IMAGE_VALUE))
-    else:
-        declared = expand_self_references(launch, inherited)
-        variables |= inherited
-    variables |= grace_env(launch)
-    variables |= declared
-    variables |= launch.identity()
-    return variables
-
-
-def _add_srun_to_path(variables: dict[str, str], root: str, image: Container | None) -> None:
-    """Put ffd's replacement for Slurm's `srun` first on the task's PATH, for scripts that were written for Slurm."""
-    if image:
-        shell = "/bin/sh"
-        default_path = IMAGE_VALUE  # A placeholder for the image's own PATH.
-    else:
-        shell = BASH or "/bin/sh"
-        default_path = os.defpath
-    srun_dir = install_srun(root, shell)
-    path = variables.get("PATH", default_path)
-    variables["PATH"] = f"{srun_dir}:{path}"
-
-
-def _inherited_by(host: HostContext, launch: Launch) -> dict[str, str]:
-    """Return the variables that a task inherits: its submitter's if they are known, and otherwise the daemon's.
-
-    Only basic variables such as PATH and HOME (`INHERITED`) are passed on, unless the task sets `inherit_env`.
-    """
-    environ = host._environ(launch)
-    variables = host.inherited
-    if launch.submitter_env:
-        variables = {name: value for name, value in variables.items() if name not in INHERITED}
-        variables |= {name: environ[name] for name in INHERITED if name in environ}
-    if launch.env.get(_INHERIT_ENV) == "1":
-        return variables | whole_environment(host.credential_variables, environ)
-    return variables
 
 
 def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str, str]) -> Container | None:
@@ -370,7 +325,8 @@ def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str
                 "set local.containers, or pass --containers to `ffd retry`"
             )
         return None
-    # This raises if the image has not been pulled yet. Do it first, so that even MPI ranks that run nothing wait.
+    # Until the image has been pulled, this raises and the start is postponed. That must apply to the whole gang,
+    # so it also runs for the ranks that need no container.
     image = Container(host.images, launch, inherited, host._environ(launch))
     if _only_waits(host, launch, rank):
         return None
@@ -380,138 +336,6 @@ def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str
 def _only_waits(host: HostContext, launch: Launch, rank: int) -> bool:
     """Return whether a replica only waits, because the gang's first replica starts all processes, as with MPI."""
     return rank != replica_ranks(launch).start and host._runs_all_ranks(launch)
-
-
-# ------------------------------------------------------------------------------------------------------------ files
-
-
-def _secret_variables(here: HostContext, launch: Launch) -> dict[str, str]:
-    """Return the task's secrets as environment variables.
-
-    Access to secret files is checked again, because the settings may have changed since the submission.
-    """
-    files = launch.runtime_secrets()
-    try:
-        tenant_policy.check_secrets(files.values(), launch.project, here.secrets)
-    except Refusal as error:
-        raise Unstartable(error.message) from None
-    values = {variable: read_secret(here.secrets_dir, name) for variable, name in files.items()}
-    return {**values, **launch.secret_values, "FFD_SECRET_NAMES": ",".join(launch.confidential_secrets())}
-
-
-def expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:
-    """Replace self-references in the task's variables with the inherited values, as in `PATH=/opt/bin:$PATH`.
-
-    Both `$NAME` and `${NAME}` are expanded, but only in the value of NAME itself.
-    """
-    expanded = {}
-    for name, value in launch.env.items():
-        if "$" in value:
-            inherited_value = inherited.get(name, "")
-            value = inherited_value.join(launch.split_at_self_references(name))
-        expanded[name] = value
-    return expanded
-
-
-def _is_workdir_in_image(launch: Launch) -> bool:
-    """Return whether a container's `workdir` refers to a directory in its image instead of one on this machine."""
-    if not launch.workdir.startswith("/") or launch.files:
-        return False
-    return not os.path.isdir(launch.workdir)
-
-
-def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
-    """Return the replica's working directory.
-
-    A relative or empty `workdir` is resolved against the directory from which the workflow was submitted. If there is
-    no such directory in the launch request, a scratch directory is created and used instead. Raise Unstartable if the
-    resulting directory does not exist.
-    """
-    base = launch.base_dir
-    if not base and not launch.workdir.startswith("/"):
-        base = f"{prefix}.work"
-        pool.make(base)
-        if not launch.workdir:
-            return base
-        if _is_scratch(os.path.join(base, launch.workdir), prefix):
-            os.makedirs(os.path.join(base, launch.workdir), exist_ok=True)
-    cwd = base
-    if launch.workdir:
-        cwd = os.path.join(base, launch.workdir)
-    if not os.path.isdir(cwd):
-        raise Unstartable(f"the working directory {cwd} does not exist on this machine")
-    return cwd
-
-
-def _check_volumes(launch: Launch) -> None:
-    """Raise Unstartable unless every volume's mount path exists. The local runtime does not mount volumes."""
-    for volume in launch.volumes:
-        if not os.path.isdir(volume.mount):
-            claim = volume.claim
-            if volume.sub_path:
-                claim += f"/{volume.sub_path}"
-            raise Unstartable(
-                f"the mount path {volume.mount} of volume {claim} is not a directory on this machine; "
-                "create a directory or symlink at that path"
-            )
-
-
-def _is_scratch(path: str, prefix: str) -> bool:
-    """Return whether `path` is in the replica's scratch directory, which no other attempt uses."""
-    return f"{os.path.normpath(path)}/".startswith(f"{prefix}.work/")
-
-
-def _is_relative(path: str) -> bool:
-    """Return whether `path` is neither a URI nor an absolute path."""
-    return not (SCHEME.match(path) or os.path.isabs(path))
-
-
-def _redirect_checkpoints(pool: DirectoryPool, launch: Launch, env: dict[str, str]) -> str:
-    """Set FFD_CHECKPOINT_DIR in `env` to a lasting directory, because the next attempt gets a new scratch directory.
-
-    Return the task's own checkpoint path if it can be made a link to that directory, and otherwise "".
-    """
-    env["FFD_CHECKPOINT_DIR"] = _checkpoint_dir(pool, launch)
-    if can_link(launch.checkpoint_path, launch.workdir):
-        return launch.checkpoint_path
-    return ""
-
-
-def _link_checkpoint(launch: Launch, path: str, directory: str) -> None:
-    """Replace `path` by a link to the checkpoint directory. Any `files` under `path` become the first checkpoint."""
-    link = CheckpointLink.at(path, directory)
-    try:
-        # `recover` cleans up after a killed attempt, and returns whether the checkpoint directory is empty.
-        needs_initial_content = os.path.isdir(path) and link.recover()
-        link.create(needs_initial_content, str(launch.attempt.attempt))
-    except Refusal as error:
-        raise Unstartable(f"{error.message}; {error.hint}") from None
-
-
-def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> None:
-    """Write the task's `files`. Outside a scratch directory, coordinate with other replicas through `SharedFiles`."""
-    if _is_scratch(cwd, prefix):
-        for path, content in resolve_paths(launch.files, cwd).items():
-            write_file(path, content, cwd)
-        return
-    if launch.roles:
-        launch = replace(launch, files=files_of_all_roles(launch))
-    if launch.files:
-        host.shared_files.provide(launch, prefix, cwd)
-
-
-def files_of_all_roles(launch: Launch) -> dict[str, str]:
-    """Merge the `files` of all gang roles. A gang reserves them together, so that two gangs cannot deadlock."""
-    files: dict[str, tuple[str, str]] = {}
-    for role in launch.roles:
-        for name, content in role.files.items():
-            first_role, first_content = files.setdefault(os.path.normpath(name), (role.name, content))
-            if content != first_content:
-                raise Unstartable(
-                    f"files: the gang roles {first_role} and {role.name} share a working directory on this machine, "
-                    f"but have different content for {name}; give the two files different names"
-                )
-    return {name: content for name, (_, content) in files.items()}
 
 
 # ---------------------------------------------------------------------------------------------------------- command
@@ -541,15 +365,24 @@ def _command(
         command = ("torchrun", *launch.argv)
     else:
         command = launch.argv
-    rank_in_role = rank - replica_ranks(launch).start
+
     if host._runs_all_ranks(launch):
+        rank_in_role = rank - replica_ranks(launch).start
         command = gang_env.mpi_command(command, rank_in_role, env["WORLD_SIZE"], leader_record)
-        if rank_in_role == 0:
-            return _with_launcher(host, launch, command, image, is_alone=True)
-    elif launch.launcher in HEAD_LAUNCHERS and command:
-        # The first replica runs the program, and the launcher lends it the other replicas' resources, as with Ray.
+        if rank_in_role != 0:
+            return command  # This command only waits for the first rank.
+        return _with_launcher(host, launch, command, image, is_alone=True)
+    if launch.launcher in HEAD_LAUNCHERS and command:
+        # As with Ray, every replica runs the launcher to form a cluster, and only the first runs the program.
         return _with_launcher(host, launch, command, image, is_alone=False)
     return command
+
+
+def _check_command(command: tuple[str, ...]) -> None:
+    if not command:
+        raise Unstartable("the task has no command to run")
+    if "\0" in "".join(command):
+        raise Unstartable("the command contains a NUL character")
 
 
 def _with_launcher(
@@ -561,8 +394,27 @@ def _with_launcher(
     return under_launcher(launch, command, python, sdk, is_alone=is_alone)
 
 
+def _in_shell_wrapper(
+    host: HostContext, launch: Launch, command: tuple[str, ...], env: dict[str, str], image: Container | None
+) -> tuple[str, ...]:
+    """Return `command` inside the shell wrapper, which verifies the task's inputs and registers its artifacts.
+
+    Also add the variables to `env` with which the SDK verifies the inputs that the program asks for while it runs.
+    """
+    options = _wrapper_options(host.folders.root, launch, image)
+    env |= sdk_check_env(launch, None, options)  # None means that all directories outlive the task.
+    command = wrap_with_artifacts(command, declared_places(launch), launch.idle_ms, options=options)
+    if _has_inherit_env(launch) and BASH and not image:
+        # Run the wrapper in bash, because other shells drop inherited shell functions, such as `module`.
+        return (BASH, "--posix", *command[1:])
+    return command
+
+
 def _wrapper_options(root: str, launch: Launch, image: Container | None) -> WrapperOptions:
-    """Return the options of the shell wrapper that checks the task's inputs and artifacts."""
+    """Return the shell wrapper's options: its directories under `root`, its helper commands, and the task's settings.
+
+    The helpers that need the daemon's Python cannot run in a container. `WrapperOptions` describes each option.
+    """
     # This command detects which files the program empties, to tell overwriting from appending.
     truncation_watcher = ":"  # The shell command that does nothing.
     if sys.platform == "linux" and not image:
@@ -591,48 +443,62 @@ def _in_task_wrapper(
     prefix: str,
     command: tuple[str, ...],
     env: dict[str, str],
-    checkpoint: str,
+    checkpoint_link: str,
     image: Container | None,
 ) -> tuple[str, ...]:
     """Return the command that runs `command` in the task wrapper, and add the wrapper's instructions to `env`.
 
-    `checkpoint` is the relative path that must be a link to the checkpoint directory, or "" if no link is needed.
+    `checkpoint_link` is the relative path that must be a link to the checkpoint directory, or "" if none is needed.
     """
-    assert launch.staging is not None
-    if _only_waits(host, launch, rank):
-        # This replica only waits, so the wrapper has nothing to fetch or store.
+    if _only_waits(host, launch, rank):  # The wrapper then has nothing to fetch or store.
         launch = replace(launch, staging=Staging())
-        checkpoint = ""
-    assert launch.staging is not None
-    has_scratch_dir = not launch.base_dir and not launch.workdir.startswith("/")
-    directory = ""
-    if launch.staging.is_private or has_scratch_dir:  # `is_private` means that the task has `code` or `inputs`.
-        directory = f"{prefix}.work"
-    # Only an `ffd shell` for an existing task has this setting, which names that task's checkpoint directory.
-    original_checkpoint = launch._shell_setting("checkpoint_dir")
-    if original_checkpoint:
-        original_checkpoint = f"{host.folders.root}/{original_checkpoint}"
+        checkpoint_link = ""
+
+    root = host.folders.root
     python = container.PYTHON if image else sys.executable
-    sdk = os.path.dirname(host.sdk.install(host.folders.root))
     image_id = image.identity if image else ""
-    command, plan = wrap(
+    command, plan_variables = wrap(
         launch,
         command,
         python,
-        sdk,
-        directory=directory,
-        scratch=f"{prefix}.staging",
-        shared=None,  # The replicas share all directories except `directory`.
-        records=f"{host.folders.root}/{CHECKSUMS_DIR}",
-        checkpoint=checkpoint,
-        # With `checkpoint.each`, the wrapper keeps the checkpoints here for the tasks that read them.
-        kept_dir=launch.staging.each and _checkpoint_dir(host.folders, launch) + KEPT_SUFFIX,
-        original_checkpoint=original_checkpoint,
+        sdk=os.path.dirname(host.sdk.install(root)),
+        directory=_private_dir(launch, prefix),
+        scratch=f"{prefix}.staging",  # for the wrapper's temporary files
+        shared=None,  # The replicas share all directories except the private one.
+        records=f"{root}/{CHECKSUMS_DIR}",
+        checkpoint=checkpoint_link,
+        kept_dir=_checkpoint_dir_for_readers(host.folders, launch),
+        original_checkpoint=_checkpoint_dir_for_shell(root, launch),
         python_host=local_host(host.python, host._envs_dir(), host.envs_bytes, image_id, host._environ(launch)),
-        **sharing_plan(launch, host._inputs_dir(), host.inputs_bytes),
+        **sharing_plan(launch, host._inputs_dir(), host.inputs_bytes),  # the cache of read-only inputs
     )
-    env |= plan
+    env |= plan_variables
     return command
+
+
+def _private_dir(launch: Launch, prefix: str) -> str:
+    """Return the replica's scratch directory, or "" if it has none because it works in an existing directory."""
+    assert launch.staging is not None
+    has_code_or_inputs = launch.staging.is_private
+    if has_code_or_inputs or directories.needs_scratch_dir(launch):
+        return f"{prefix}.work"
+    return ""
+
+
+def _checkpoint_dir_for_readers(pool: DirectoryPool, launch: Launch) -> str:
+    """Return where a task with `checkpoint.each` keeps checkpoints for the tasks that read them, or "" without it."""
+    assert launch.staging is not None
+    if not launch.staging.each:
+        return ""
+    return directories.checkpoint_dir(pool, launch) + KEPT_SUFFIX
+
+
+def _checkpoint_dir_for_shell(root: str, launch: Launch) -> str:
+    """If this is an `ffd shell` for an existing task, return that task's checkpoint directory. Otherwise return ""."""
+    relative_path = launch._shell_setting("checkpoint_dir")
+    if not relative_path:
+        return ""
+    return f"{root}/{relative_path}"
 
 
 def _write_script(launch: Launch, prefix: str) -> str:
@@ -656,7 +522,8 @@ def link_sdk(root: str) -> None:
     New tasks use `SdkCopy` instead. A working link is left unchanged, because it may point to the Python environment
     that those older tasks started with.
     """
-    # The link's age shows when ffd 0.1 used this directory, so save that period before the link changes.
+    # ffd 0.1 kept no record of the `files` that it wrote, so they are recognized by their age. The link's timestamp
+    # shows when that version was in use, so save it before the link changes.
     note_unrecorded_period(root)
     link = f"{root}/{SDK_FOLDER}/ffd"
     os.makedirs(os.path.dirname(link), mode=0o700, exist_ok=True)
@@ -681,6 +548,96 @@ def _function_command(launch: Launch, host: HostContext, prefix: str, env: dict[
 # ------------------------------------------------------------------------------------------------------ environment
 
 
+def _has_inherit_env(launch: Launch) -> bool:
+    return launch.env.get(_INHERIT_ENV) == "1"
+
+
+def _task_variables(launch: Launch, inherited: dict[str, str], image: Container | None) -> dict[str, str]:
+    """Combine a task's inherited variables, its `env` and its IDs. A container inherits from its image instead."""
+    variables: dict[str, str] = {}
+    if image:
+        # In `PATH=/opt/bin:$PATH`, `$PATH` becomes a placeholder that the container replaces with the image's value.
+        declared = expand_self_references(launch, dict.fromkeys(launch.env, IMAGE_VALUE))
+    else:
+        declared = expand_self_references(launch, inherited)
+        variables |= inherited
+    variables |= grace_env(launch)
+    variables |= declared
+    variables |= launch.identity()
+    return variables
+
+
+def _add_runtime_variables(
+    env: dict[str, str], host: HostContext, launch: Launch, rank: int, prefix: str, image: Container | None
+) -> None:
+    """Add what the runtime provides to `env`: ffd's `srun`, the secrets, the replica's own variables, and the SDK."""
+    root = host.folders.root
+    if _has_inherit_env(launch) or host.is_in_slurm:  # The task may be a script that was written for Slurm.
+        _add_srun_to_path(env, root, image)
+    if launch.secrets:
+        env |= _secret_variables(host, launch)
+    _add_replica_env(env, host, launch, rank, prefix)
+    host.sdk.add_loader(root, launch, env, has_image=bool(image))  # for `import ffd`
+    host.sdk.add_stack_hook(root, launch, env)  # for `ffd stack`
+
+
+def _add_srun_to_path(variables: dict[str, str], root: str, image: Container | None) -> None:
+    """Put ffd's replacement for Slurm's `srun` first on the task's PATH, for scripts that were written for Slurm."""
+    if image:
+        shell = "/bin/sh"
+        default_path = IMAGE_VALUE  # A placeholder for the image's own PATH.
+    else:
+        shell = BASH or "/bin/sh"
+        default_path = os.defpath
+    srun_dir = install_srun(root, shell)
+    path = variables.get("PATH", default_path)
+    variables["PATH"] = f"{srun_dir}:{path}"
+
+
+def _inherited_by(host: HostContext, launch: Launch) -> dict[str, str]:
+    """Return the variables that a task inherits: its submitter's if they are known, and otherwise the daemon's.
+
+    Only basic variables such as PATH and HOME (`INHERITED`) are passed on, unless the task sets `inherit_env`.
+    """
+    environ = host._environ(launch)
+    variables = host.inherited
+    if launch.submitter_env:  # Drop all of the daemon's basic variables, even those that the submitter lacks.
+        variables = {name: value for name, value in variables.items() if name not in INHERITED}
+        variables |= {name: environ[name] for name in INHERITED if name in environ}
+    if _has_inherit_env(launch):
+        return variables | whole_environment(host.credential_variables, environ)
+    return variables
+
+
+def _secret_variables(host: HostContext, launch: Launch) -> dict[str, str]:
+    """Return the task's secrets as environment variables, with FFD_SECRET_NAMES listing those to hide in its log.
+
+    Some values come with the launch request, and the others are read from files on this machine. The project's access
+    to those files is checked again, because the settings may have changed since the submission.
+    """
+    file_by_variable = launch.runtime_secrets()
+    try:
+        tenant_policy.check_secrets(file_by_variable.values(), launch.project, host.secrets)
+    except Refusal as error:
+        raise Unstartable(error.message) from None
+    from_files = {variable: read_secret(host.secrets_dir, name) for variable, name in file_by_variable.items()}
+    return {**from_files, **launch.secret_values, "FFD_SECRET_NAMES": ",".join(launch.confidential_secrets())}
+
+
+def expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:
+    """Replace self-references in the task's variables with the inherited values, as in `PATH=/opt/bin:$PATH`.
+
+    Both `$NAME` and `${NAME}` are expanded, but only in the value of NAME itself.
+    """
+    expanded = {}
+    for name, value in launch.env.items():
+        if "$" in value:
+            inherited_value = inherited.get(name, "")
+            value = inherited_value.join(launch.split_at_self_references(name))
+        expanded[name] = value
+    return expanded
+
+
 def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, rank: int, prefix: str) -> None:
     """Add the replica-specific variables, such as its rank and file paths, to `env`.
 
@@ -688,29 +645,39 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     environment, the workflow file, the attempt's IDs (such as `FFD_TASK`) and the task's credentials.
     """
     pool = host.folders
-    directory = f"{pool.root}/{launch.attempt.path()}"
+    attempt_dir = f"{pool.root}/{launch.attempt.path()}"
     env["FFD_RANK"] = str(rank)
     env["FFD_OUTPUT"] = f"{prefix}.output"
-    env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or _checkpoint_dir(pool, launch)
+    env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or directories.checkpoint_dir(pool, launch)
     env["FFD_RUN_DIR"] = run_dir_of(pool.root, launch)
     pool.make(env["FFD_RUN_DIR"])
-    env["FFD_SPOOL_DIR"] = directory
+    env["FFD_SPOOL_DIR"] = attempt_dir  # where the SDK saves what it cannot send to the daemon
     env[MARK] = f"{prefix}{STOP}"  # $FFD_STOP_FILE, whose unique value also identifies the replica's processes.
-    resources = launch.resources
-    env["FFD_GPU_COUNT"] = str(resources.gpu_count + resources.mig_count)
-    if resources.gpu_count or resources.mig_count:
-        env[host.devices.variable] = _visible_gpus(host, launch, rank)
-    elif host.is_in_slurm:
-        # Hide the Slurm job's GPUs from a task that requested none.
-        env[host.devices.variable] = ""
-    if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
-        env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
+
+    _add_gpu_variables(env, host, launch, rank)
     if launch.is_gang or launch.roles:
-        pool.make(directory)
-        env.update(host._gang_variables(launch, rank, directory))
+        pool.make(attempt_dir)
+        env.update(host._gang_variables(launch, rank, attempt_dir))
+
     if "\0" in "".join((*env, *env.values())):
         name = next(name for name, value in env.items() if "\0" in name + value)
         raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")
+
+
+def _add_gpu_variables(env: dict[str, str], host: HostContext, launch: Launch, rank: int) -> None:
+    """Tell the replica through `env` how many GPUs it has, which they are, and its fraction of a shared GPU."""
+    resources = launch.resources
+    device_count = resources.gpu_count + resources.mig_count  # A MIG device is a partition of a GPU.
+    env["FFD_GPU_COUNT"] = str(device_count)
+
+    visibility_variable = host.devices.variable  # such as CUDA_VISIBLE_DEVICES
+    if device_count:
+        env[visibility_variable] = _visible_gpus(host, launch, rank)
+    elif host.is_in_slurm:
+        env[visibility_variable] = ""  # Hide the Slurm job's GPUs from a task that requested none.
+
+    if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
+        env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
 
 
 def _visible_gpus(host: HostContext, launch: Launch, rank: int) -> str:
@@ -730,18 +697,3 @@ def run_dir_of(root: str, launch: Launch) -> str:
     """Return the task's $FFD_RUN_DIR. An `ffd shell` for an existing task uses that task's run directory."""
     workflow = launch._shell_setting("run_workflow", launch.attempt.workflow)
     return f"{root}/{workflow}/{RUN}/{launch.run_subdir}".rstrip("/")
-
-
-def _checkpoint_dir(pool: DirectoryPool, launch: Launch) -> str:
-    """Return the checkpoint directory, which all attempts of one task instance (item) share.
-
-    If a manual retry discards the checkpoints, later attempts get a new directory. The directory is created only if the
-    task declares `checkpoint`.
-    """
-    attempt = launch.attempt
-    # `forgotten_count` is the number of the last attempt whose checkpoints were discarded, or 0.
-    suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
-    path = f"{pool.root}/{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
-    if launch.keeps_checkpoint:
-        pool.make(path)
-    return path

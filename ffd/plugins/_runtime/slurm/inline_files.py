@@ -11,8 +11,9 @@ from collections.abc import Sequence
 import msgspec
 
 from ffd.core.effects import Launch
+from ffd.plugins._runtime.local.directories import files_of_all_roles
 from ffd.plugins._runtime.local.inline_files import FileInUse, SharedFiles
-from ffd.plugins._runtime.local.prepare import files_of_all_roles, replica_path
+from ffd.plugins._runtime.local.prepare import replica_path
 from ffd.plugins._runtime.slurm.protocol import Key
 
 
