@@ -96,11 +96,13 @@ def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
 
 
 def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
-    """Return the first quota, from the tenant up to the root, that has no room for the `requested` amount.
+    """Return the first quota, from the tenant up to the root, that has no room for the `requested` amount, or None.
 
-    A tenant *withholds* the idle quota that it does not lend, and its `reserve` is the total that its children
-    withhold. A borrower must leave the reserve free (rule 2). The request itself can shrink the reserve: if a child
-    withholds 16 GPUs and requests 10, its parent is checked with a reserve that is 10 lower.
+    A tenant *withholds* the idle quota that it does not lend. A parent's `reserve` is the sum of what its children
+    withhold, and borrowers must leave it free (rule 2).
+
+    If `vision` withholds 16 GPUs, `research` has a reserve of 16. A request by `vision` for 10 GPUs comes out of those
+    16, so `research` is checked with a reserve of 6.
     """
     if resource not in tenant.quota_resources:
         return None  # No level has a quota for this resource.
@@ -137,7 +139,8 @@ def allowed_models(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas
     The gang may be spread across any of these models. None means that quotas do not restrict the choice. An empty tuple
     means that every model is blocked, and `model_block` gives the reason.
 
-    For a gang with unequal roles, which may use a different model in each role, the result is a `ModelLimits`.
+    Unequal roles can each use a different model, so for them every model with some quota left is listed. The tuple is
+    then a `ModelLimits`, which also says how much of each model the gang may use.
     """
     if not ask.gpu_count or not tenant.has_quota:
         return None
@@ -290,8 +293,8 @@ def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, r
 def exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
     """Return a quota of the tenant or an ancestor that `requested` would exceed even at zero usage, or None.
 
-    A quota's `bound` is its nominal amount plus its borrowing limit. Quota that other tenants do not lend (`kept`) is
-    ignored here.
+    Only each quota's `bound` counts: its nominal amount plus its borrowing limit. With 32 nominal GPUs and 8 to borrow,
+    a request for 48 can never start.
     """
     for node in tenant.chain():
         quota = node.row.quotas.get(resource)
@@ -318,8 +321,10 @@ def other_models(
 ) -> list[tuple[str, ...]]:
     """List the GPU models to try next for a gang that could not get quota for the model `blocked`.
 
-    `allowed` is the result of `allowed_models`, where None allows all models. Each entry of the list is for one
-    placement search. If h100 is blocked, the list could be [("a100",), ("l4",)].
+    Each entry is for one placement search. If h100 is blocked, the list could be [("a100",), ("l4",)]. For unequal
+    roles, an entry is a `ModelLimits`, which also limits the amounts, for example to 8 of a100 and 1 of l4.
+
+    `allowed` names the models for which the tenant has quota, or is None for all.
     """
     if type(ask) is not RoleRequest:
         candidates = allowed or tenancy.models_for(ask)

@@ -109,7 +109,7 @@ def reserve(
     end_times: dict[AttemptId, int] = {}
 
     def by_end_time() -> Iterator[AttemptId]:
-        """Yield each useful attempt that still runs, once, and record when it ends in `end_times`."""
+        """Yield the running attempts whose resources the gang could use, earliest end first, and fill `end_times`."""
         for end_ms, _, attempt in expected_ends:
             if attempt in state.allocations and useful_attempts.includes(attempt) and attempt not in end_times:
                 end_times[attempt] = end_ms
@@ -189,7 +189,10 @@ def forbids_backfill(state: State, reservation: Reservation) -> bool:
 
 
 def backfill_deadline_ms(state: State, reservations: list[Reservation]) -> int:
-    """Return the time by which a gang must end to delay none of the reservations (in the past if no gang can)."""
+    """Return the time by which a gang on reserved nodes must end, which is the earliest start of the `reservations`.
+
+    If one of them forbids backfill, return a time in the past, so that no gang ends early enough.
+    """
     if any(forbids_backfill(state, reservation) for reservation in reservations):
         return _IMPOSSIBLE_DEADLINE_MS
     return min(reservation.start_at_ms for reservation in reservations)
@@ -231,7 +234,8 @@ def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:
 def register_preemption(state: State, found: Reservation) -> None:
     """Record `found`, the reservation of a gang whose preemption victims are about to be stopped.
 
-    It is stored under the gang's shape. If several gangs of one shape preempt at once, each further one has a `key`.
+    Reservations are stored by shape. If another gang of this shape is already preempting, `found.key` is a copy of the
+    shape, so that one reservation does not overwrite the other.
     """
     reservation = found
     assert reservation.lane is not None
@@ -245,9 +249,9 @@ def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple
     The gang must have the resource request for which the reservation was made. Any such gang uses up an ordinary
     reservation.
 
-    A reservation created by preemption is used up only by a gang of the same project that takes the reserved capacity
-    or quota. If the gang starts without them, the reservation passes to the next gang in the queue, so that the victims
-    were not stopped for nothing (invariant L7).
+    A preemption's reservation is used up only if a gang of the same project takes the reserved capacity or quota.
+    Suppose that a gang preempts on n1, but starts on n2, which became free first. If there is quota for both, n1 stays
+    reserved for the next gang in the lane, so the victims were not stopped for nothing (invariant L7).
     """
     if not is_usable_by(reservation, lane):
         return False
@@ -269,8 +273,9 @@ def conflicts(
 ) -> list[Reservation]:
     """Return the reservations that a new gang at `places` would delay if it ran past their start times.
 
-    Reservations created by preemption are guarantees, so they must also all fit at the same time. Other reservations
-    are only forecasts and may overlap each other.
+    Each reservation is checked alone. Those of preemptions are also checked together, because all of their gangs must
+    be able to start. If two preemptions each need 4 GPUs of an 8-GPU node, a new 4-GPU gang there leaves room for only
+    the first, so the second is returned.
     """
     nodes = {place.node for place in places}  # membership tests only
     overlapping: list[Reservation] = []

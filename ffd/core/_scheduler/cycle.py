@@ -184,11 +184,10 @@ class Cycle:
         return proposal
 
     def _next_around_holds(self) -> Proposal | None:
-        """Return the next proposal while there are recovery holds, which most gangs must see as resources in use.
+        """Return the next proposal, or None, while failed gangs are keeping their nodes for a retry (recovery holds).
 
-        First try the gangs whose victims have ended and the recovering gangs. Then go through the queue with the held
-        resources set aside. Last, try the recovering gangs that need more replicas than they had, and the gangs that
-        may override a hold.
+        Gangs that already have nodes waiting for them go first. The normal queue follows, and sees the held nodes as
+        busy. Last come recovering gangs that need more replicas than before, and gangs that may take held nodes away.
         """
         proposal = self._admit_preemptor() or self._schedule_recovering(self._recovering)
         if proposal is not None:
@@ -229,7 +228,7 @@ class Cycle:
         return None
 
     def _before_admission(self, proposal: Proposal) -> None:
-        """Release what was reserved for a gang that is about to start, and wake the gangs that its start may help."""
+        """Release what was reserved for a gang that is about to start, and have the gangs that it affects retried."""
         state = self._state
         lane = proposal.lane
         shape = lane.kind.shape
@@ -297,8 +296,8 @@ class Cycle:
     def _claim_nominal_quota(self, candidate: Candidate, workflow: LiveWorkflow) -> Proposal | None:
         """Propose a start or a preemption for a gang that is within its nominal quota but is held back, or return None.
 
-        After waiting for the policy's `patience_ms`, the gang may take nodes that are reserved or held for borrowers,
-        because it could preempt those gangs as soon as they started.
+        Suppose that the free nodes are reserved for gang B, which would borrow quota. This gang could preempt B as soon
+        as B started. It may therefore take B's nodes, once it has waited for the policy's `patience_ms`.
         """
         lane = candidate.lane
         reservation = self._enforced.get(lane.kind.shape)
@@ -323,7 +322,8 @@ class Cycle:
     def _admit_ahead_of_borrowers(self, candidate: Candidate) -> Proposal | None:
         """Try to start a gang while ignoring the reservations and holds of gangs that would borrow quota.
 
-        `is_insisting` grants that right. After a success it stays set until `next` has released the ignored holds.
+        They are ignored while `is_insisting` is set. After a success, `next` still needs that flag to tell which holds
+        the gang has taken, so `next` clears it.
         """
         self._obligations.is_insisting = True
         proposal = self._admitter.try_admit(candidate)
@@ -341,7 +341,7 @@ class Cycle:
         return self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
 
     def postponed_lanes(self) -> dict[Lane, None]:
-        """Return the groups of pending gangs (lanes) whose search for preemption victims was left for the next cycle.
+        """Return the lanes whose search for preemption victims was left for the next cycle, as an ordered set.
 
         Call this after the cycle has ended.
         """
@@ -421,10 +421,10 @@ class Cycle:
         return None  # A gang that is only held back does not preempt.
 
     def _override_holds(self) -> Proposal | None:
-        """Propose giving the resources of a recovering gang to a gang that could have preempted it while it ran.
+        """Propose giving a pending gang the nodes or quota that a failed gang keeps for its retry, or return None.
 
-        If the held resources are not enough, the gang may also preempt running attempts. The proposal names the
-        recovery holds that end as a result. Return None if no pending gang can make use of a hold.
+        Gang A may take the recovery hold of gang B if A could preempt a running B. If the held resources are not
+        enough, A may also preempt running attempts. The proposal names the recovery holds that end as a result.
         """
         state = self._state
         for candidate, overridable_holds in overriding_gangs(state, self._now_ms):
@@ -588,11 +588,10 @@ class Cycle:
         return None
 
     def _ensure_reservation_slot(self, shape: Shape) -> bool:
-        """Make room for a new reservation if possible, and return whether there is room.
+        """Return whether a gang of `shape` may add a reservation without exceeding `max_reservations`.
 
-        `max_reservations` limits the number of reservations (see `reservation_slots`). At the limit, remove one whose
-        gang is further back in the queue. Such a reservation is not in `_enforced`, because the cycle has not reached
-        it.
+        At the limit, first try to make room by removing the reservation of a gang that is further back in the queue.
+        The cycle has not reached those gangs yet, so their reservations are not in `_enforced`.
         """
         state = self._state
         if has_free_slot(state, shape):
@@ -701,7 +700,7 @@ class Cycle:
         lane = candidate.lane
         shape = lane.kind.shape
         if shape in state.reservations:
-            self.needs_rerun = True  # The new reservation may replace this one, which may have held back other gangs.
+            self.needs_rerun = True  # Replacing the shape's old reservation may let held-back gangs start.
 
         # Reservations are stored by shape, so a second preemption for the same shape needs a key of its own.
         reservation = with_storage_key(state, reservation, shape)

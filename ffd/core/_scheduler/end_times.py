@@ -28,8 +28,8 @@ _MAX_SEQUENCE = 1 << 62  # above every admission sequence number
 def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
     """Return the running attempts, sorted by when they are expected to end.
 
-    Each entry is (end time, admission sequence number, attempt), and all end times are after `now_ms`. If `with_gpus`
-    is set, only attempts with GPUs are listed.
+    Each entry is (end time, sequence, attempt). All end times are after `now_ms`. The sequence numbers the attempts in
+    order of admission, to break ties. If `with_gpus` is set, only attempts with GPUs are listed.
 
     The list can contain outdated entries. The caller must skip attempts that no longer have an allocation, and use only
     the first entry of an attempt that appears twice.
@@ -51,7 +51,10 @@ def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]
 
 
 def _insert_sorted(state: State, entries: list[End], added: list[tuple[int, AttemptId]], now_ms: int) -> None:
-    """Add an entry to the sorted list `entries` for each (admission sequence number, attempt) in `added`."""
+    """Estimate when each attempt in `added` will end, and insert it into the sorted list `entries`.
+
+    `added` has (sequence, attempt) pairs. The sequence numbers the attempts in order of admission, to break ties.
+    """
     if len(added) * _ENTRIES_PER_INSERTION > len(entries):  # One sort is faster than this many insertions.
         entries += (_estimated_entry(state, sequence, attempt, now_ms) for sequence, attempt in added)
         entries.sort()

@@ -188,9 +188,10 @@ class GangAdmitter:
             state.ready_queue.block(lane, state.capacity.version)
 
     def _places_that_delay_nobody(self, options: BackfillPlacement, duration_ms: int) -> tuple[Place, ...] | None:
-        """Return the best placement if the gang ends before others need those nodes, else the unreserved one or None.
+        """Choose a placement from `options` that delays no reservation, or return None if there is none.
 
-        `duration_ms` is the gang's expected run time, or 0 if that is unknown.
+        A gang may use reserved nodes only if it ends before they are needed. `duration_ms` is its expected run time, or
+        0 if that is unknown.
         """
         ends_at_ms = self._now_ms + duration_ms if duration_ms else FOREVER_MS
         if ends_at_ms <= options.until_ms:
@@ -279,8 +280,9 @@ class GangAdmitter:
     def admit_on_reserved_nodes(self, candidate: Candidate, reservation: Reservation) -> Proposal | None:
         """Propose starting the gang on the nodes that preemption freed for it. Return None if it cannot use them.
 
-        This is the fallback for when the best placement would conflict with another gang's reservation. Only other
-        preemptions can prevent the start. If a hold could, the victims would have been stopped for nothing.
+        This is the fallback for when the best placement would delay another gang. The gang must be within quota and
+        leave room for other preemptions. It ignores all other reservations, including those of starving gangs, so that
+        its victims were not stopped for nothing.
         """
         lane = candidate.lane
         workflow, name = task_of(self._state, candidate)

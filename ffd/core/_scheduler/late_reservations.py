@@ -107,9 +107,10 @@ def has_pending_gang(state: State, reservation: Reservation) -> bool:
 
 
 def trusted_forecast(state: State, shape: Shape, deadline_ms: int) -> Reservation | None:
-    """Return the reservation for `shape` if a gang can rely on it to choose between waiting and preempting.
+    """Return the stored reservation for `shape` if it reliably tells whether a gang can start by `deadline_ms`.
 
-    The gang waits if it is expected to start by `deadline_ms`. None means that the caller must compute a new forecast.
+    The gang waits if it can start by then, and preempts otherwise. An ordinary reservation may be too optimistic, so it
+    is trusted only if it starts too late. None means that the caller must compute a new forecast.
     """
     reservation: Reservation | None = state.reservations.get(shape)
     if reservation is None:
@@ -124,7 +125,8 @@ def trusted_forecast(state: State, shape: Shape, deadline_ms: int) -> Reservatio
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:
     """Return the overdue reservation `found` with a new start time, or None if it should be dropped.
 
-    The gang keeps its nodes only if it is waiting for a task there that has outlasted its estimate.
+    If a task on the reserved nodes has outlasted its estimate, the gang keeps those nodes and tries to add spare ones.
+    If the tasks that it waits for are not late, it reserves afresh, possibly on other nodes.
     """
     overdue = found
     replicas_by_node = by_node(overdue.ask, overdue.places)

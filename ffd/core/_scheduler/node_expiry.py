@@ -57,10 +57,10 @@ class NodeNeeds(NamedTuple):
 
 
 def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
-    """Return how much time a node must have left for a task and, on a batch system, how many GPUs it may have.
+    """Return what a task requires of a node: a minimum of time left and, on a batch system, a maximum of GPUs.
 
-    The GPU limit keeps a small task from prolonging a large, costly allocation. It does not apply to a short task, or
-    to one that must run near another task.
+    The maximum keeps, say, a 1-GPU task from prolonging the costly allocation of an 8-GPU node. It does not apply to a
+    short task, or to one that must run near another task.
     """
     capacity = state.capacity
     duration_ms = estimate_ms(state, live, task)
@@ -119,9 +119,10 @@ def is_eligible_for_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -
 def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
     """Return whether a task must stay off a node's GPUs although its request allows any model.
 
-    A substitute is wrong for a task that accepts no substitutes. Once the task has failed on a substitute
-    (`needs_usual_model`), every model but the usual one is wrong. Both rules apply only to a task that leaves the
-    model open. If it names a model, ordinary placement enforces that.
+    Suppose that the usual model is H100. An A100 node that was taken as a substitute is wrong unless the task accepts
+    substitutes. Any other A100 node is wrong only after the task has failed on a substitute (`needs_usual_model`).
+
+    Return False for a task that names a GPU model or GPU memory, because placement already enforces those.
     """
     if is_substitute(node):
         return leaves_model_open(task) and not accepts_substitutes(live, task, fit)

@@ -26,7 +26,7 @@ _MAX_SCANNED_ENTRIES: Final = 4 * MAX_PARALLEL_PREEMPTIONS  # per heap, with a m
 
 
 def is_preempting(state: State, shape: Shape) -> bool:
-    """Return whether a preemption is in progress under the reservation that is stored for `shape`."""
+    """Return whether the reservation stored for `shape` has preemption victims. Ignore copies of the shape."""
     reservation: Reservation | None = state.reservations.get(shape)
     return reservation is not None and bool(reservation.victims)
 

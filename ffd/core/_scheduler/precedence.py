@@ -120,14 +120,17 @@ def overrides_reservation(state: State, lane: Lane, live: LiveWorkflow, reservat
 
 
 def overrides_hold(state: State, lane: Lane, live: LiveWorkflow, hold: Hold) -> bool:
-    """Return whether a gang in `lane` may ignore a hold, because it could reclaim from the hold's gang anyway."""
+    """Return whether a gang in `lane` may take the nodes that `hold` keeps for a starving gang.
+
+    It may if it has the stronger quota guarantee, because it could preempt the starving gang as soon as that started.
+    """
     return _could_reclaim(state, lane, live, hold.tenant, hold.usage)
 
 
 def is_any_reserved_to_borrow(state: State) -> bool:
-    """Return whether any ordinary reservation or hold could be overridden, because its gang is not fully guaranteed.
+    """Return whether any gang with an ordinary reservation or a hold might be borrowing quota once it starts.
 
-    This is a quick check that can give a false positive. For example, a gang whose tenant has children always counts.
+    False means that no gang can override them, so the caller need not try. True means only that it is worth trying.
     """
     owners = [_tenant_and_usage(state, reservation) for reservation in state.reservations.values()]
     owners += [(hold.tenant, hold.usage) for hold in state.ready_queue.holds.values()]
@@ -137,8 +140,8 @@ def is_any_reserved_to_borrow(state: State) -> bool:
 def _might_borrow(tenant: Tenant, usage: Amounts) -> bool:
     """Return whether other work might be able to reclaim from a gang of `tenant` that uses `usage`.
 
-    The gang has one guarantee for each ancestor of its tenant, against the other work below that ancestor. It is safe
-    only if all of them are `FULL`. It has no guarantee against the tenant's own sub-projects.
+    The gang is safe only if nominal quota fully protects it at every level. A gang of `lab/llm` needs protection both
+    within `lab` and within the whole cluster. Nothing protects it from a sub-project such as `lab/llm/eval`.
     """
     guarantees = claims_of(tenant, usage)
     ancestors = tenant.chain()[1:]
@@ -161,7 +164,8 @@ def _tenant_and_usage(state: State, reservation: Reservation) -> tuple[Tenant, A
 def _could_reclaim(state: State, lane: Lane, live: LiveWorkflow, owner: Tenant, usage: Amounts) -> bool:
     """Return whether a gang in `lane` could reclaim from a gang of the tenant `owner` that started and used `usage`.
 
-    The two guarantees are compared where the project paths part: for `lab/llm` and `lab/vision`, within `lab`.
+    That takes a stronger quota guarantee at the level where the two projects compete. `lab/llm` and `lab/vision`
+    compete within `lab`, so `llm` can reclaim if it stays within its nominal quota and `vision` does not.
     """
     ancestor = common_ancestor(live.tenant, owner)
     other_guarantee = claims_of(owner, usage).get(ancestor, NONE)

@@ -66,8 +66,8 @@ def find_places(
 ) -> tuple[Place, ...] | None:
     """Return a placement for each replica in rank order, or None if the gang does not fit now.
 
-    For a task that accepts `[H100, A100]`, try the nodes with H100s and then those with A100s. Each quick search
-    ignores other differences between nodes, and is repeated with more care only if it has chosen unequal nodes.
+    For a task that accepts `[H100, A100]`, try the nodes with H100s and then those with A100s. If the chosen nodes turn
+    out to differ in their GPUs or RDMA networks, search again among nodes that match each other.
     """
     if _needs_role_placement(space, ask, gang, replicas, domains, models):
         with PlacingRoles(space):
@@ -113,8 +113,10 @@ def _improve_mixed_placement(
 ) -> tuple[Place, ...] | None:
     """Place a gang again on more uniform nodes, because `mixed_places` mixes GPU models or RDMA networks.
 
-    Try the most uniform sets of nodes that could ever hold the gang, best first. Return None if none has room now, so
-    that the gang waits. `searched_node_set` is the set in which `mixed_places` was found.
+    Suppose that it mixes H100s and A100s. If the cluster has enough of one model, use only one, and return None if too
+    few are free now. If neither model could ever hold the gang alone, accept a mix.
+
+    `searched_node_set` is the set of nodes in which `mixed_places` was found.
     """
     fit_index = fit_index_of(space)
     for node_set in model_choices(space, ask, gang, replicas, domains, models):
