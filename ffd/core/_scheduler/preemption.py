@@ -291,8 +291,8 @@ def _model_groups_for_equal_replicas(
 ) -> list[Models]:
     """List the GPU models of each victim search, for a gang whose replicas all have the same request.
 
-    There is one search for each of the `models` that the gang could use, given the nodes and its tenant's limits. If
-    the gang may mix models, a last search covers all `models`.
+    With A100 and H100 as `models`, the result is [(A100,), (H100,)], followed by (A100, H100) if the gang may mix them.
+    A model gets no search of its own if the nodes or the tenant's limits rule it out.
     """
     min_replicas = shape.sizes()[-1]
     node_groups = fit_index_of(state.capacity).groups
@@ -354,9 +354,10 @@ def _could_be_preempted_in_turn(simulation: SimulatedEviction, solution: Solutio
 def _could_victim_preempt_back(
     simulation: SimulatedEviction, victim: Victim, preemptor_claims: Claims, *, runs_count: int
 ) -> bool:
-    """Return whether a victim, once queued again, could start a loop by having a stronger claim than its preemptor.
+    """Return whether stopping `victim` risks a loop in which gangs keep preempting each other.
 
-    In `simulation`, the victims must have ended and the preemptor must have started.
+    The victim returns to the queue. If quotas then cover it more firmly than the gang that stopped it (the preemptor),
+    it can take the resources back. In `simulation`, the victims must have ended and the preemptor must have started.
     """
     rule = victim[VICTIM_RULE]
     is_reclaim_or_priority = rule not in (FAIR_SHARE, RECOVERY)
@@ -468,22 +469,26 @@ def _has_borrower(state: State, parent: Tenant) -> bool:
 
 
 def _clear_outdated_borrower_cache(state: State) -> None:
-    """Clear the cached results of `_has_borrower` if the allocations or tenant settings changed, or in a dry run."""
+    """Clear the cached results of `_has_borrower` if the allocations or tenant settings have changed.
+
+    A dry run always clears them, because its usage is only simulated.
+    """
     queue = state.ready_queue
     versions = state.allocations.version, state.tenancy.rules_count
     is_dry_run = queue.journal.is_open
-    if is_dry_run:  # Its results must not be reused.
+    if is_dry_run:
         queue.borrowers = {}
-        queue.borrowers_at = (NEVER, NEVER)
+        queue.borrowers_at = (NEVER, NEVER)  # matches no versions, so the next call clears the cache too
     elif queue.borrowers_at != versions:
         queue.borrowers = {}
         queue.borrowers_at = versions
 
 
 def _has_borrowing_child(state: State, parent: Tenant) -> bool:
-    """Return whether a child of `parent` uses more than its nominal quota of a resource that `parent` lends out.
+    """Return whether a child of `parent` borrows, which means that it uses more than its nominal quota.
 
-    For a child without quotas, look for a borrower below it, because its own children's quotas may cover its usage.
+    A child without quotas is judged by its sub-projects: `lab` does not borrow if all of its work is within the quotas
+    of `lab/a` and `lab/b`. Only the resources that some child may be borrowing (`parent.lent`) need a check.
     """
     for child in parent.children.values():
         if child.row.quotas:
@@ -513,7 +518,8 @@ def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
 def lends(level: Tenant, asked: Amounts) -> bool:
     """Check cheaply whether the tenant `level` may have lent out quota for one of the requested resources.
 
-    Return True if the tenant has a quota for the resource, and any tenant with the same parent is borrowing it.
+    Siblings borrow from a common pool, so the lender is unknown. If `lab/a` has a GPU quota and any child of `lab`
+    borrows GPUs, `lab/a` counts as a possible lender.
     """
     parent = level.parent
     if parent is None:
@@ -557,8 +563,8 @@ def defer_preemption_until_ms(
 ) -> int:
     """Return until when a gang should put off preempting, or 0 if it has no reason to wait.
 
-    Waiting pays if the attempts expected to end by the deadline would free enough quota and capacity. The result is
-    then the first of their end times, at which the caller should decide again.
+    Waiting pays if the attempts expected to end by the deadline would free enough quota and capacity. If they should
+    end at 10:02 and 10:04, the result is 10:02, so that the caller decides again as soon as one could be overdue.
 
     The default deadline is `patience_ms` from now. `block` is unused, and remains for backward compatibility.
     """
@@ -576,7 +582,10 @@ def defer_preemption_until_ms(
 
 
 def _expected_ends(state: State, candidates: ReleaseCandidates, now_ms: int, deadline_ms: int) -> dict[AttemptId, int]:
-    """Return the expected end time of each of the `candidates` that should end by the deadline and is not stopping."""
+    """Map each running attempt that should end by `deadline_ms` to its expected end time.
+
+    `candidates` selects the attempts whose end could help the pending gang. Stopping attempts are left out.
+    """
     allocations = state.allocations
     ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
     end_times: dict[AttemptId, int] = {}
@@ -664,9 +673,10 @@ def is_safe_from_reclaim(
 
 
 def _has_stronger_rival(state: State, ancestor: Tenant, own_side: Tenant, ask: Resources, guarantee: int) -> bool:
-    """Return whether a pending gang under another child of `ancestor` could reclaim from a gang under `own_side`.
+    """Return whether a pending gang could reclaim from a gang that is about to start, at one level of the tenant tree.
 
-    The gang at risk has the resource request `ask`, and `guarantee` under `ancestor`.
+    If `ancestor` is `lab` and the starting gang is in `lab/a` (`own_side`), the rivals are in `lab/b`, `lab/c` and so
+    on. `ask` is the starting gang's request, and `guarantee` says how firmly quotas cover it under `lab`.
     """
     # The queue groups the pending gangs below a tenant by their request, and then by child tenant.
     for similar_gangs in state.ready_queue.branches.get(ancestor.path, {}).values():
@@ -680,7 +690,7 @@ def _has_stronger_rival(state: State, ancestor: Tenant, own_side: Tenant, ask: R
 
 
 def _has_stronger_claim(state: State, branch: Branch, ancestor: Tenant, guarantee: int) -> bool:
-    """Return whether a pending gang in `branch` has a guarantee above `guarantee` among the tenants below `ancestor`.
+    """Return whether a pending gang in `branch` could reclaim from a gang that has `guarantee` under `ancestor`.
 
     `branch` is the part of the ready queue that holds similar gangs of one tenant and its descendants. An elastic gang
     counts at its minimum size, which it will eventually accept.

@@ -51,13 +51,15 @@ class VictimSearchBudget:
     """
 
     def __init__(self, state: State) -> None:
+        """Start the budget of one cycle, with `left_count` searches to spend."""
         self.left_count = MAX_SEARCHES_PER_CYCLE if state.policy.preempt != "off" else 0
         self.failed = FailedVictimSearches(state)
         self._state = state
         self._is_dry_run = state.ready_queue.journal.is_open
-        self._rate = state.ready_queue.front_search_rate
+        self._rate = state.ready_queue.front_search_rate  # the rate limit in force, until the checks begin
         self._was_rate_limited = False
         self._checks_count = 0
+        # the (tenant, request, priority) of each search in this cycle
         self._searched: dict[tuple[Tenant, Shape, int], None] = {}  # membership tests only
         self._postponed: dict[Lane, None] = {}  # lanes skipped because the budget ran out
 
@@ -98,9 +100,10 @@ class VictimSearchBudget:
         return shape.is_search_deferred((live.tenant.path, priority), self._change_counters(), now_ms)
 
     def _record_not_entitled(self, lane: Lane, live: LiveWorkflow) -> None:
-        """Record that a gang may not preempt, so that its `patience_ms` starts over when it becomes entitled.
+        """Record that no rule lets a gang preempt now, which counts as finding no victims.
 
-        A lane that is already waiting for a deferred search keeps its current period.
+        Also forget since when it was entitled, so that it waits a full `patience_ms` if it becomes entitled again. Keep
+        that time if the lane already has a deferred search.
         """
         is_deferred = bool(self._state.ready_queue.preemption_deferred.get(lane))
         if not self._is_dry_run and not is_deferred:
@@ -166,9 +169,9 @@ class VictimSearchBudget:
             lane.entitled_at_ms = now_ms
 
     def allow_check(self) -> bool:
-        """Count one more check of a lane, and return whether the cycle may make it.
+        """Return whether the cycle may check one more lane for preemption. Call this once before each check.
 
-        Checks end when no search is left to follow up on them, or after `MAX_CHECKS_PER_CYCLE`.
+        A check can lead to a search, so the answer is False once no search is left, or after `MAX_CHECKS_PER_CYCLE`.
         """
         is_first_check = self._checks_count == 0
         if is_first_check:
@@ -184,7 +187,10 @@ class VictimSearchBudget:
         return self._has_search_left()
 
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
-        """Defer the gang's next victim search until `until_ms`, when it should have started or may find victims."""
+        """Defer the gang's next victim search until `until_ms`.
+
+        By then, either running attempts should have ended by themselves, or one is old enough to be preempted.
+        """
         if not self._is_dry_run:
             self._state.ready_queue.preemption_deferred[lane] = until_ms
             lane.kind.shape.defer_search((live.tenant.path, live.row.priority), until_ms, self._change_counters())
@@ -205,6 +211,9 @@ class VictimSearchBudget:
         has_excluded_nodes: bool,
     ) -> None:
         """Record that a search found no victims, and decide when to search again.
+
+        Search again when allocations, nodes or quotas change, or when an attempt becomes old enough to be preempted.
+        Until then, also skip the tenant's other lanes with this request and priority, unless they could fare better.
 
         Args:
             block: The quota that blocks the gang, or None if it lacks capacity.
@@ -287,7 +296,8 @@ class VictimSearchBudget:
         self.failed.add(live.tenant, shape, live.row.priority)
         if shape.ask.has_gpus and not self._is_dry_run:
             cpu_tasks_matter = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=has_searched)
-            # With `ANY_STAMP`, the cached failure stays valid when tasks without GPUs start or end.
+            # The cached failure expires when `allocations.version` changes, which is when any task starts or ends.
+            # `ANY_STAMP` matches every version, so only `_change_counters` can then make the failure expire.
             stamp = state.allocations.version if cpu_tasks_matter else ANY_STAMP
             shape.record_failed_search((live.tenant.path, live.row.priority), self._change_counters(), stamp)
 
@@ -360,7 +370,8 @@ def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *
 
     If they cannot, a failed search need not be repeated whenever one of those tasks starts or ends.
 
-    `is_without_room` is True if a search ran and failed, and False if the gang was not entitled to preempt.
+    `is_without_room` says why the gang has no victims: True if it may preempt but a search could not make room for it,
+    and False if it may not preempt at all.
     """
     if state.policy.fair_share_preemption:
         return True  # Tasks without GPUs count toward the shares, which decide who may preempt.

@@ -136,8 +136,10 @@ def _makes_room_for(state: State, preemption: Reservation, reservation: Reservat
 def _gangs_first_in_line(state: State, shape: Shape, reservation: Reservation, excluded: Lane) -> list[Candidate]:
     """List the pending gangs that could use `reservation` next, and so determine its place in the queue.
 
-    The project that made the reservation has one lane with the reserved request (`shape`) for each expected duration.
-    Return the first gang of each, except for the lane `excluded`. Return no gangs if the reserving workflow has ended.
+    Any gang of the reserving project with the same request (`shape`) can use it. Short and long gangs wait in separate
+    lanes, so return the first gang of each lane. Return no gangs if the reserving workflow has ended.
+
+    `excluded` is the lane of the gang that the caller compares with them, which must not wait for itself.
     """
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
@@ -174,8 +176,8 @@ def _delayed_reservations(
 ) -> list[Reservation]:
     """Return the reservations in `ahead` that a gang from `lane` would delay by starting at `places`.
 
-    The gang would start at `start_at_ms`, after the attempts in `ended`, such as its victims, have stopped. It delays
-    a reservation if it may still be running when that is due, and the two do not fit on the nodes together.
+    For example, a two-hour gang that starts at 10:00 delays a reservation for 11:00, unless the nodes have room for
+    both gangs. `ended` lists the attempts that will have stopped by `start_at_ms`, such as the gang's victims.
     """
     ends_at_ms = FOREVER_MS  # unless the gang's duration is known
     if lane.kind.duration_ms:

@@ -35,9 +35,9 @@ class Proposal:
         self.places = places
         self.lane = lane
         self.reservation = promise
-        # The cycle sets these two if the gang may take resources from recovery holds.
-        self.changes_holds = False
-        self.ended_holds: tuple[AttemptId, ...] = ()
+        # The cycle sets these two if the gang may take nodes or quota that failed gangs keep for their retries.
+        self.changes_holds = False  # whether those recovery holds must be planned again
+        self.ended_holds: tuple[AttemptId, ...] = ()  # the failed attempts that lose their holds
         self.victims: tuple[AttemptId, ...] = promise.victims if promise is not None else ()
 
 
@@ -75,8 +75,9 @@ def verify(state: State, proposal: Proposal) -> bool:
 
 
 def _can_be_stopped(state: State, victim: AttemptId) -> bool:
+    """Return whether the attempt `victim` has neither ended nor begun to stop."""
     current = state.current(victim)
     if current is None:
         return False
-    _, _, item, _ = current
+    _workflow, _task, item, _attempt = current
     return item.state in ("launching", "running")

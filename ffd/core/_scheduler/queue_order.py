@@ -64,6 +64,11 @@ class Candidate:
     __slots__ = ("entry", "lane", "order", "rank", "urgency")
 
     def __init__(self, path: tuple[Key, ...], rank: int, entry: Entry, order: int, lane: Lane) -> None:
+        """Describe the gang that waits as `entry` in `lane`.
+
+        The first four arguments form its sort key, `urgency`: its tenants' fair-share order (`path`), its priority
+        (`rank`), its submission order (`entry`), and the index of its kind (`order`), which only breaks ties.
+        """
         self.rank = rank
         self.entry = entry
         self.order = order
@@ -178,8 +183,10 @@ def _first_in_lane(state: State, lane: Lane, *, include_blocked: bool = False) -
     """Return the rank and entry of a lane's first gang, or None if the lane is empty or blocked.
 
     A lane is blocked if its gangs did not fit and the free capacity has not changed since. `include_blocked` returns
-    the gang anyway. A blocked lane with a reservation is still visited once per cycle, so that the cycle keeps later
-    gangs off the reserved nodes.
+    the gang anyway.
+
+    A blocked gang with a reservation is also returned, once per cycle. The cycle must meet it at its place in the queue
+    to know which gangs come later and must stay off the reserved nodes.
     """
     is_blocked = lane.blocked_at == state.capacity.version
     if is_blocked and not include_blocked:
@@ -208,7 +215,7 @@ def _update_child_heap(state: State, branch: Branch) -> None:
     """
     for child in branch.fresh:
         key = _sort_key(child, _cached_share(state, child.tenant))
-        is_in_heap = child.is_stale  # as opposed to a new child
+        is_in_heap = child.is_stale  # A changed child is stale and has an entry. A new child has none yet.
         child.is_stale = False
         child.is_known = True
         if is_in_heap and key == child.key:
@@ -216,8 +223,8 @@ def _update_child_heap(state: State, branch: Branch) -> None:
         child.key = key
         heappush(branch.heap, (key, child))
 
-        # While the parent has run out of a resource to lend, searches skip all borrowing children. That must end if
-        # this child borrows only other resources.
+        # If the parent has no GPUs left to lend, for example, searches skip all borrowing children. Stop skipping them
+        # if this child borrows only CPUs and still has GPU quota of its own.
         exhausted_resource = branch.closed_pool
         if exhausted_resource and key[KEY_BORROWS] and child.tenant.has_unused_quota(exhausted_resource):
             branch.closed_pool = ""
@@ -251,6 +258,7 @@ def own_key_of(state: State, tenant: Tenant) -> Key:
     """Return the fair-share sort key for gangs that were submitted to `tenant` itself and not to a child tenant.
 
     These gangs compete with the child tenants as if they belonged to one more child, which is always borrowing.
+    The key is (whether it borrows, its share, when it was last served, its path), and that child's path is empty.
     """
     return True, own_share_billionths(state.tenancy, tenant), tenant.served_at_count, ""
 
@@ -326,9 +334,11 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
 
 
 def _close_below(parent: Branch, child: Branch, lane: Lane, resource: str) -> None:
-    """Skip the gangs under `child`, because the quota of its `parent` had too little of `resource` for one of them.
+    """Skip the gangs that would fail like the one in `lane`, for which the quota of `parent` lacked `resource`.
 
-    That gang waits in `lane`. The skipped branch goes into `parent.refused`, so that it reopens when `parent` changes.
+    If the quota of `lab` (`parent`) refuses a gang under `lab/a` (`child`), normally skip all similar gangs under
+    `lab/a`. If `lab/a` was borrowing, skip its borrowing siblings too. `parent.refused` lists what to reopen when the
+    usage or settings of `lab` change.
     """
     unlent_idle_quota = child.tenant.reserve.get(resource)
     if unlent_idle_quota:

@@ -101,7 +101,11 @@ def deserves_hold(item: Item, attempt: Attempt, cause: Cause) -> bool:
 
 
 def is_held_cause(cause: Cause) -> bool:
-    """Return whether a multi-node gang may keep its nodes after `cause`. It may, unless it was stopped to free them."""
+    """Return whether a multi-node gang may keep its nodes when its attempt ends with `cause`.
+
+    It keeps them after a crash, a hang or the drain of one node. It loses them if it reached its time limit or was
+    preempted for another gang, because the purpose of those stops is to free the nodes.
+    """
     if cause.kind == "timeout":
         # These two messages mean that the gang hung. Any other timeout is a limit on run time.
         return cause.message.startswith((IDLE_TIMEOUT, _STALLED))
@@ -112,11 +116,13 @@ def is_held_cause(cause: Cause) -> bool:
 
 
 def has_holds_left(state: State, progress: _Progress | None, holds_without_progress: int, restart_at_ms: int) -> bool:
-    """Return whether a gang may have one more hold: it has had few in a row, or can restart within its period.
+    """Return whether a gang may have one more hold.
+
+    It gets `MAX_HOLDS_IN_A_ROW` holds without new progress, and more only if it can restart before its period ends.
 
     Args:
-        progress: The gang's last progress, which counts the holds since then, or None if none is recorded.
-        holds_without_progress: The number of holds that it has had in a row. Used only if `progress` is None.
+        progress: The record of the gang's last progress, or None. Its `holds_count` is the number of holds in a row.
+        holds_without_progress: The same number for a gang that has no such record.
         restart_at_ms: The earliest time at which its next attempt can start.
     """
     if not state.policy.recovery_ms:
@@ -129,7 +135,8 @@ def has_holds_left(state: State, progress: _Progress | None, holds_without_progr
 def period_end_ms(state: State, progress: _Progress | None) -> int:
     """Return the end of the period in which a gang gets any number of holds, or 0 if it has made no progress.
 
-    The period starts with the first hold after the gang's last progress, or now if it has not had that hold yet.
+    The period lasts as long as the gang has trained, up to `recovery_ms`. It starts with the first hold after the last
+    progress, or now if there has been no such hold. After 30 minutes of training and a hold at 10:00, it ends at 10:30.
     """
     if progress is None:
         return 0
@@ -168,7 +175,10 @@ def has_grown(task: Task, item: Item) -> bool:
 
 
 def may_use_hold(live: LiveWorkflow, name: str, item: Item) -> bool:
-    """Return whether an item of the task `name` can still run again, at once or after a paused restart."""
+    """Return whether an item of the task `name` can still run again, so that keeping its nodes is worthwhile.
+
+    The task must not be aborted. Its workflow, `live`, must be running, or be suspended while the item is restarted.
+    """
     is_paused = live.row.state == "suspended" and item.restarted_from is not None
     return (live.row.state == "running" or is_paused) and not live.is_aborted(name)
 
@@ -206,10 +216,11 @@ def _has_holds_left_after(state: State, item: Item, attempt: Attempt, progress: 
 
 
 def _shortened_end_ms(state: State, progress: _Progress | None, start_ms: int, earlier_holds: int) -> int:
-    """Return the end of a hold that starts at `start_ms` and is limited to the gang's period, as in a pause.
+    """Return when a hold expires if its nodes are likely to sit idle, for example because the gang is paused.
 
-    A gang that has hardly trained has almost no period, so its first few holds get a minimum length of ten minutes.
-    `earlier_holds` counts the holds between the gang's last progress and this hold.
+    Such a hold ends with the gang's period, which is very short if the gang has hardly trained. The first three holds
+    in a row therefore last at least ten minutes from `start_ms`, or `recovery_ms` if that is less. `earlier_holds`
+    counts the holds between the gang's last progress and this hold.
     """
     end_ms = period_end_ms(state, progress)
     if earlier_holds >= MAX_HOLDS_IN_A_ROW:

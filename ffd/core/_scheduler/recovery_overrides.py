@@ -223,10 +223,10 @@ def _search_victims(
 def holds_ended_by(
     state: State, candidate: Candidate, places: tuple[Place, ...], overridden: Sequence[RecoveryHold]
 ) -> tuple[AttemptId, ...]:
-    """Return the failed attempts whose holds, among `overridden`, end if the gang starts at `places`.
+    """Return the holds that end if the pending gang starts at `places`, each as the ID of its failed attempt.
 
-    A hold ends if the gang takes one of its nodes or needs its quota. It does not end if the gang only takes a node
-    that the hold was waiting for, because another node can serve as the replacement.
+    `overridden` lists the holds that the gang may override. One ends if the gang takes a held node or needs the held
+    quota. Taking a replacement node that the hold is still waiting for does not end it, as another node will do.
     """
     taken_nodes = {place.node for place in places}  # membership tests only
     ended = [hold for hold in overridden if any(node in taken_nodes for node in hold.by_node)]

@@ -124,7 +124,11 @@ def listed_nodes(state: State, task: Task, item: Item, now_ms: int) -> list[str]
 
 
 def _may_wait_for_batch_node(state: State, task: Task, item: Item, now_ms: int) -> bool:
-    """Return whether an item has a recent recovery hold, and a batch system such as Slurm could add a node for it."""
+    """Return whether a failed gang should wait for a batch system, such as Slurm, to replace a node that it avoids.
+
+    The batch system must have more nodes than the gang needs. It may never grant one, so the gang waits only during the
+    first `BATCH_WAIT_MS` of its recovery hold.
+    """
     if item.recovery is None:
         return False
     give_up_at_ms = item.recovery.since_at_ms + BATCH_WAIT_MS
@@ -255,9 +259,10 @@ def _may_move(state: State, proposal: Proposal) -> bool:
 
 
 def _models_for_move(state: State, proposal: Proposal) -> tuple[str, ...] | None:
-    """Return the GPU models on which a proposed gang needs no further quota, or None (any node) if it uses no GPUs.
+    """Return the GPU models that a proposed gang may use on other nodes, so that moving it needs no further quota.
 
-    A gang on H100s stays on H100s. A gang on 8 H100s and 2 A100s gets those amounts as its limits.
+    For a gang on H100s, the result is (H100,). For a gang on 8 H100s and 2 A100s, it is a `ModelLimits`: a tuple of
+    both models that also carries those amounts as limits. A gang without GPUs gets None, which allows any node.
     """
     ask = proposal.lane.kind.shape.ask
     models = state.models_of(proposal.places, ask)  # one per replica, or a single entry if all are equal

@@ -103,16 +103,17 @@ def _request_searches(state: State) -> None:
             shape.deferred_searches.clear()
             queue.preemption_checks[lane] = None
         elif lane not in queue.preemption_deferred:
-            # The lane has no right to preempt and no postponed search. If it regains the right, its wait starts over.
+            # The lane has no right to preempt and no deferred search. If it regains the right, its wait starts over.
             lane.entitled_at_ms = NEVER
     if queue.preemption_checks:
         queue.is_dirty = True  # Ask for a scheduling cycle.
 
 
 def _may_override_borrower(state: State, lane: Lane) -> bool:
-    """Return whether a lane's gang might start on the free nodes that are reserved for a gang that would borrow quota.
+    """Return whether a lane's gang might take free nodes that a borrower has reserved.
 
-    For that, it must fit the free capacity, and a nominal quota must cover it.
+    A borrower is a gang that would exceed its tenant's nominal quota. Its reservation gives way to a gang that a
+    nominal quota covers and that fits now.
     """
     shape = lane.kind.shape
     if shape.blocked_at == state.capacity.version:
@@ -178,8 +179,8 @@ def has_unreviewed_changes(state: State) -> bool:
 def next_check_ms(state: State) -> int | None:
     """Return the time at which the scheduler must run again even if no input arrives, or None.
 
-    This is the earliest of: a check of the recovery holds, a postponed or unfinished search, the moment when an item
-    stops avoiding a node, and the next review. With an empty queue, only the recovery holds count.
+    This is the earliest of: a check of the recovery holds, a victim search that was left for later, the moment when an
+    item stops avoiding a node, and the next review. With an empty queue, only the recovery holds count.
     """
     queue = state.ready_queue
     times: list[int] = []
@@ -188,7 +189,7 @@ def next_check_ms(state: State) -> int | None:
     if not queue.lanes:
         return min(times, default=None)
 
-    times += queue.preemption_deferred.values()  # when each postponed search is due
+    times += queue.preemption_deferred.values()  # when each deferred search is due
     if queue.avoidance_ends_ms != _UNSET:
         times.append(queue.avoidance_ends_ms)
     if queue.preemption_checks:  # The last cycle had no budget left for these searches.
