@@ -90,7 +90,11 @@ def restart(work: StepContext, command: Restart) -> None:
 def _apply_restart(
     work: StepContext, live: LiveWorkflow, command: Restart, items: Items, review: RestartReview | None
 ) -> Restarted:
-    """Emit the events of a restart that has passed all checks, and return the response for the client."""
+    """Emit the events of a restart that has passed all checks, and return the response for the client.
+
+    `items` are the items to restart. Each normally keeps its nodes for a limited time, through a recovery hold. If one
+    cannot (`NOT_HELD`), the response warns that the task must queue again.
+    """
     row = live.row
     name = command.task
     old_task = live.dag.tasks[name]
@@ -151,7 +155,8 @@ def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, 
             if item.state != "backoff" and item.state not in TERMINAL:
                 work.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, index, item.number)))
 
-    # Flag the tasks that keep results from the old code or inputs, and every task that builds on these results.
+    # Both lists name tasks whose results are kept although their code (`older_code`) or inputs (`outdated_items`) have
+    # changed. Flag these tasks, and every task that builds on their results.
     outdated_tasks = with_downstream(diff.dag, (*review.older_code, *review.outdated_items))
     work.emit(
         ev.WorkflowUpdated(
@@ -167,7 +172,7 @@ def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, 
             outdated_items=review.outdated_items,
             outdated_checkpoints=review.outdated_checkpoints,
             older_code=outdated_tasks,
-            weakened_gates=review.weakened_gates,
+            weakened_gates=review.weakened_gates,  # tasks whose manual approval becomes less strict
             expansions=diff.dag.computed.expansions,
         )
     )
@@ -229,7 +234,7 @@ def _target_text(live: LiveWorkflow, command: Restart) -> str:
 
 
 def _select_items(live: LiveWorkflow, command: Restart) -> Items:
-    """Return the selected items that have had an attempt and have not ended.
+    """Return the selected items that have had an attempt and have not ended, keyed by their latest attempt's ID.
 
     Raise `Refusal` if the task cannot be restarted now. The result is empty only when the command updates a task that
     reads another task's checkpoints, because such a task can be idle between two checkpoints.
@@ -282,8 +287,8 @@ def _check_update(state: State, live: LiveWorkflow, command: Restart, review: Re
 def _check_nothing_is_starting(live: LiveWorkflow, command: Restart, unfinished: list[str]) -> None:
     """Raise `Refusal` if another of the `unfinished` tasks is launching, or if a cached result is being verified.
 
-    Both depend on the old definition. A new leader must be able to rebuild the same launch request, and the cached
-    result was found with the old cache key.
+    The definition must not change at these moments. After a failover, an unfinished launch is repeated and must be
+    identical. A result that is being verified was found with the old definition's cache key.
     """
     starting = [name for name, _ in live.artifact_checks]
     for name in unfinished:

@@ -42,8 +42,8 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
 def _skip_used_numbers(work: StepContext, report: _CommitsLost, active_attempt_numbers: list[int]) -> None:
     """Move the counters for workflow IDs, run numbers and attempt numbers past all values that may have been used.
 
-    `report` has the highest values that the daemon found outside the database. The backup may have higher ones, also
-    from an earlier restore: new runs start at `first_number`, and new attempts above `attempt_floor`.
+    For each counter, take the highest value known inside the database (`state`) or outside it (`report`), and add a
+    safety margin. Afterwards, run numbers start at `first_number`, and attempt numbers above `attempt_floor`.
     """
     state = work.state
     next_workflow = max(state.next_workflow, report.next_workflow)
@@ -64,16 +64,17 @@ def _skip_used_numbers(work: StepContext, report: _CommitsLost, active_attempt_n
 def _rerun_uncertain_attempts(
     work: StepContext, active: list[tuple[AttemptId, Attempt, LiveWorkflow]], known_to_runtime: set[AttemptId]
 ) -> None:
-    """End each active attempt that the runtime no longer has, and stop each one that has set outputs.
+    """Make the `active` attempts run again if the lost commits may have contained their results.
 
-    Neither uses up a retry. Leave an attempt alone if it is already stopping.
+    An attempt that the runtime no longer knows has an unknown outcome, so end it. An attempt with outputs may have
+    changed them since the backup, so stop it. Neither uses up a retry. Skip attempts that are already stopping.
     """
     for attempt, running, live in active:
         if running.stop_cause is not None:
             continue
         if attempt not in known_to_runtime:
             work.emit(ev.AttemptEnded(attempt, "failed", RESTORED, {}))
-        elif running.outputs:  # a lost commit may have had newer values
+        elif running.outputs:
             work.emit(ev.AttemptStopping(attempt, RESTORED, work.stop_grace_ms(live.dag.tasks[attempt.task])))
 
 

@@ -22,7 +22,7 @@ from ffd.core.spec import Gang
 
 
 def failure_of(gang: Gang, attempt: Attempt, rank: int, cause: Cause | None, at_ms: int, tail: str) -> Cause | None:
-    """Return the gang's failure that results from a replica's exit, or None.
+    """Return why the exit of replica `rank` fails its attempt, or None if the exit is harmless.
 
     `cause` is None if the replica exited with 0. That is still a failure if it is a service that the gang needs.
 
@@ -33,7 +33,7 @@ def failure_of(gang: Gang, attempt: Attempt, rank: int, cause: Cause | None, at_
         return None
 
     stop = attempt.stop_cause
-    others_have_succeeded = stop is not None and stop.kind == "leader-done"
+    others_have_succeeded = stop is not None and stop.kind == "leader-done"  # the stop that follows success
     if role.is_service and others_have_succeeded:
         return None
     if cause is not None:

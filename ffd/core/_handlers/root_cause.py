@@ -55,7 +55,8 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
 def _outranks(cause: Cause, at_ms: int, known: Cause, known_at_ms: int) -> bool:
     """Return whether the failure `cause` is more likely the root cause than the failure `known`, reported earlier.
 
-    Compare them by `PRECEDENCE`, then by their messages and logs, then by time (0 if unknown), and last by rank.
+    `at_ms` and `known_at_ms` are the times of the two failures, or 0 if unknown. The first comparison that tells the
+    failures apart decides: kind (`PRECEDENCE`), message, end of the log (`tail`), time, and finally rank.
     """
     position = _precedence_index(cause)
     known_position = _precedence_index(known)
@@ -88,8 +89,8 @@ def _outranks(cause: Cause, at_ms: int, known: Cause, known_at_ms: int) -> bool:
 def _precedence_index(cause: Cause) -> int:
     """Return the cause's index in `PRECEDENCE`. A cause with a lower index is more likely the root cause.
 
-    An `output` failure counts as an `error`. An error without an exit code or signal means that the program never ran,
-    so it has the separate position `UNSTARTED`.
+    A failure to deliver a valid result (`output`) counts as an `error`. An error without an exit code or signal means
+    that the program never ran, so it has the separate position `UNSTARTED`.
     """
     if cause.kind not in ("error", "output"):
         return PRECEDENCE.index(cause.kind)

@@ -72,8 +72,8 @@ class StepContext:
     def _program_grace_ms(self, task: Task) -> int:
         """Return how long the task's program may take to exit after SIGTERM before it is killed.
 
-        A task with `checkpoint` settings has its own grace period. Other tasks use `limits.stop_grace_ms`.
-        `max_grace_ms` applies to every kind of stop, because a task that is already stopping cannot be preempted.
+        A task with `checkpoint` settings has its own grace period. Other tasks use `limits.stop_grace_ms`. Both are
+        capped at `max_grace_ms`, because other work cannot get a stopping task's resources until it exits.
         """
         grace_ms = task.checkpoint.grace_ms if task.checkpoint else self.state.limits.stop_grace_ms
         return min(grace_ms, self.state.policy.max_grace_ms)

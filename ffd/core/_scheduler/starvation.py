@@ -82,12 +82,13 @@ def update_holds(state: State) -> None:
     are always checked.
     """
     queue = state.ready_queue
-    holds: dict[Lane, Hold] = {}
+    holds: dict[Lane, Hold] = {}  # These replace all current holds, so a lane that is skipped below loses its hold.
     plans_count = 0
     for position, candidate in enumerate(_starving_gangs(state)):
         lane = candidate.lane
         previous: Hold | None = queue.holds.get(lane)
-        if previous is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
+        is_over_budget = position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS
+        if previous is None and is_over_budget:
             continue
 
         live, task = _task_of(state, candidate)
@@ -99,6 +100,7 @@ def update_holds(state: State) -> None:
             continue
         if _postpone_if_ineligible(state, lane, live, task):
             continue
+
         if previous is not None and not _is_outdated(state, previous, waits_for_nodes=waits_for_nodes):
             # Keep the plan, but follow any change to the workflow.
             holds[lane] = previous._replace(tenant=live.tenant, priority=live.row.priority)
@@ -142,9 +144,10 @@ def _awaited_quota(state: State, lane: Lane, tenant: Tenant, hold: Hold | None) 
 
 
 def _postpone_hold(state: State, lane: Lane) -> None:
-    """Make a lane whose gang cannot fit count as starving again after `_RETRY_MS`, or `starvation_ms` if that is less.
+    """Stop treating a lane as starving for a while, because its gang cannot fit at present.
 
-    A node may be down. If the whole wait started over at every failure, a very large gang would never get a hold.
+    The pause lasts `_RETRY_MS`, or `starvation_ms` if that is less. It is short because a node may just be down. If the
+    whole wait started over at every node failure, a very large gang would never get a hold.
     """
     credited_wait_ms = max(0, state.policy.starvation_ms - _RETRY_MS)
     lane.stalled_at_ms = state.now_ms - credited_wait_ms
@@ -194,8 +197,8 @@ def _starving_gangs(state: State) -> list[Candidate]:
 def _may_have_hold(state: State, lane: Lane, cutoff_ms: int) -> bool:
     """Return whether a lane that has waited long enough may get or keep a hold.
 
-    Enough gangs must have overtaken it, and it must not have a recovery hold already. To get a new hold, its project
-    must also not have used one after `cutoff_ms`.
+    Enough gangs must have overtaken it, and it must not have a recovery hold already. A project that used a hold
+    recently gets no new one. Recently means after `cutoff_ms`, which is `starvation_ms` before now.
     """
     queue = state.ready_queue
     overtakes_count = queue.admitted_count - lane.stalled_at_count
@@ -329,7 +332,11 @@ def _plan_hold(state: State, candidate: Candidate, previous: Hold | None, *, hol
 
 
 def _is_renewal(previous: Hold | None, *, holds_nodes: bool) -> bool:
-    """Return whether a new hold repeats the hold `previous`. Extending a hold from quota to nodes does not count."""
+    """Return whether a new hold is another try at the hold `previous`, and therefore allows no backfill.
+
+    `holds_nodes` says whether the new hold sets aside nodes as well as quota. Adding nodes to a hold that had only
+    quota is normal progress, and not a renewal.
+    """
     if previous is None:
         return False
     held_nodes_before = bool(previous.reservation.places)
@@ -359,9 +366,10 @@ def _earliest_fit(
 def _awaited_attempts(
     state: State, tenant: Tenant, held_places: tuple[Place, ...], ended: list[AttemptId]
 ) -> tuple[AttemptId, ...]:
-    """Return the attempts that a hold waits for, because they use its nodes or share a limited quota with `tenant`.
+    """Return the attempts that must end before a starving gang of `tenant` can start at `held_places`.
 
-    They are chosen from `ended`, whose end the hold's plan has simulated, and from the attempts that are stopping.
+    `ended` lists the running attempts that the planner removed, in a simulation, until the gang fitted. Of these and
+    the stopping attempts, only those matter that use a held node or share a quota limit with the gang.
     """
     nodes = {place.node for place in held_places}  # membership tests only
     limiting = _limiting_tenants(tenant)
@@ -488,10 +496,10 @@ def _ends_in_time(state: State, hold: Hold, ends_at_ms: int) -> bool:
 
 
 def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Place, ...], binding: list[Hold]) -> None:
-    """Record that a gang from `lane` is about to start, and release the holds that it uses or overrides.
+    """Update the holds because a gang from `lane` is about to start as `attempt`, at `places`.
 
-    `binding` lists the holds that the gang had to respect. A recovering gang releases no holds: if it takes held nodes,
-    their holds are planned again.
+    A gang with its own hold uses it up. Another gang may take held resources, except from the holds in `binding`. A
+    hold that loses resources is released, or only planned again if the gang is recovering from a failure.
     """
     queue = state.ready_queue
     _restart_wait(state, lane)
@@ -533,7 +541,9 @@ def _release_overridden_holds(
 ) -> None:
     """Release each hold whose nodes or quota a gang from `lane` takes by starting at `places`.
 
-    A hold stays if it is in `binding`, the holds that the gang has respected, or if the gang only backfills it.
+    This happens when the gang takes precedence over a hold, for example through a much higher priority. `binding` lists
+    the holds that the gang had to respect, which stay. A hold also stays if the gang should end before the held
+    resources are needed.
     """
     ask = lane.kind.shape.ask
     tenant = state.workflows[attempt.workflow].tenant

@@ -83,9 +83,9 @@ class Entitlement:
             self._may_use_recovery_rule = self._recovery_mode == "all"
 
     def rule_against(self, project: Tenant, usage: Amounts) -> int | None:
-        """Return the rule under which a running gang of `project` may be preempted, or None. Priority is ignored.
+        """Return the rule under which the pending gang may preempt a running gang of `project`, or None.
 
-        `usage` holds the resources that the running gang uses.
+        `usage` is what the running gang uses. The result is never LOWER_PRIORITY, which is checked separately.
         """
         ancestor = self._common_ancestor(project)
         victim_guarantee = guarantee_below(ancestor, project, usage)
@@ -236,7 +236,11 @@ class Entitlement:
 
 
 def _weakest_claims(state: State, shape: Shape, tenant: Tenant, models: Models) -> Claims:
-    """Return the claims that a pending gang can count on at its smallest size, whichever GPU `models` it gets."""
+    """Return how firmly nominal quotas would cover a pending gang if it got the least favorable of the GPU `models`.
+
+    For example, if the gang fits in the nominal quota for H100s but would have to borrow L4s, its guarantee on L4s
+    counts. The result has a guarantee per ancestor of `tenant`, for the gang's smallest size.
+    """
     min_replicas = shape.sizes()[-1]
     usage_per_model = possible_usages(state.tenancy, shape.ask, min_replicas, models or ())
     claims_per_model = [claims_of(tenant, usage) for usage in usage_per_model]
@@ -249,7 +253,8 @@ def _weakest_claims(state: State, shape: Shape, tenant: Tenant, models: Models) 
 def _recovery_mode(state: State, shape: Shape) -> str:
     """Return the `recovery_preemption` setting that applies to a pending gang: "off", "quota" or "all".
 
-    It is "off" unless the gang has a recovery hold, requests GPUs, and needs no more replicas than it had before.
+    The setting says which gangs may use the RECOVERY rule: none, those that nominal quota fully covers, or all. The
+    result is "off" unless the gang has a recovery hold, requests GPUs, and needs no more replicas than before.
     """
     if shape.owner is None:  # Only a gang with a recovery hold owns its shape.
         return "off"
@@ -265,7 +270,11 @@ def _child_of(ancestor: Tenant, project: Tenant) -> Tenant:
 
 
 def _unprotected_victims(state: State, allocations: list[tuple[int, AllocationEntry]], now_ms: int) -> list[Victim]:
-    """Turn one project's (rule, allocation) pairs into victims with costs, leaving out the protected attempts."""
+    """Return a `Victim`, which includes the cost of preemption, for each attempt that may be stopped now.
+
+    `allocations` pairs attempts of one project with the rule that allows their preemption. Leave out the attempts that
+    `preemptible: false` or `min_runtime_ms` protects, and those that are not launching or running.
+    """
     victims: list[Victim] = []
     protected_by_quota: dict[AttemptId, None] | None = None  # computed when first needed
     for rule, (sequence, attempt, workflow) in allocations:
@@ -409,7 +418,10 @@ def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
 
 
 def best_claims(state: State, shape: Shape, tenant: Tenant, replicas: int = 0) -> Claims:
-    """Return a pending gang's claims, taking for each ancestor the strongest guarantee on any usable GPU model.
+    """Return how firmly nominal quotas would cover a pending gang if it got the most favorable GPU model.
+
+    The result has a guarantee per ancestor of `tenant`. For example, if the gang fits in the nominal quota for H100s
+    but would have to borrow L4s, its guarantee on H100s counts.
 
     `replicas` is the size of the gang. With 0, use the smallest size that the gang currently accepts.
     """

@@ -134,17 +134,21 @@ class State(TenantState):
         self._transition_workflow(e.workflow, "WorkflowStarted").row.started_at_ms = at_ms
 
     def _workflow_suspended(self, e: ev.WorkflowSuspended, at_ms: TimestampMs) -> None:
-        """Suspend a workflow. `suspensions` lists alternating start and end times, between which queue timers pause."""
+        """Suspend a workflow, and pause its `timeout.queue` and `gang.wait` timers.
+
+        `row.suspensions` lists the times of the pauses: (start, end, start, ...).
+        """
         row = self._transition_workflow(e.workflow, "WorkflowSuspended").row
-        if e.stops_clocks:
+        if e.stops_clocks:  # False only in events from older releases
             row.suspensions = (*row.suspensions, at_ms)
         self.ready_queue.mark_dirty()  # other workflows' items may now be first in their lanes
 
     def _workflow_resumed(self, e: ev.WorkflowResumed, at_ms: TimestampMs) -> None:
         """End a workflow's suspension, and queue its ready items again."""
         live = self._transition_workflow(e.workflow, "WorkflowResumed")
-        # Older releases stored no suspension time. Count the whole run as suspended, which resets the queue timers.
         if e.restarts_clocks:
+            # An older release suspended the workflow without recording when. Treat it as suspended since its start,
+            # so that timers such as `timeout.queue` begin again from zero.
             live.row.suspensions = (live.row.started_at_ms,)
         end_suspension(live.row, at_ms)
         self._requeue(live)
@@ -231,7 +235,8 @@ class State(TenantState):
     def _task_opened(self, e: ev.TaskOpened, at_ms: TimestampMs) -> None:
         """Start a task: create its items and queue them.
 
-        A task already has items if a manual retry had to wait for approval. Only its unsuccessful items then run again.
+        A task that needs approval is opened again when its manual retry is approved. It then keeps its existing items,
+        and only the failed and cancelled ones run again.
         """
         count = e.item_count
         live, task = self._transition_task(e.workflow, e.task, "TaskOpened")
@@ -382,10 +387,10 @@ class State(TenantState):
         item.live.started = ()  # All replicas have started, so the list of their ranks is no longer needed.
 
     def _replica_ended(self, e: ev.ReplicaEnded, at_ms: TimestampMs) -> None:
-        """Record the exit code of one replica of a gang.
+        """Record the exit code of one replica of a gang, and keep track of which failure ended the attempt.
 
-        The event has a `root_cause` if this replica's failure explains the attempt's end better than the known cause.
-        It has only `failed_at_ms` for the gang's first failure, whose cause `AttemptStopping` records.
+        The gang's first failure sets just the time here, because `AttemptStopping` records its cause. A failure that is
+        reported later but is the better explanation (`e.root_cause`) replaces both the cause and the time.
         """
         running = self._live_attempt(e.attempt)
         assert running.exited is not NO_EXITS, e.attempt.label()
@@ -456,8 +461,8 @@ class State(TenantState):
     ) -> None:
         """Update the task's duration estimate and the nodes' failure history with an attempt that has ended.
 
-        An attempt that resumed from a checkpoint makes its task look too short. Its run time therefore counts only if
-        the task has no run timeout from which to estimate the duration.
+        An attempt that resumed from a checkpoint did only part of the work, so its run time is misleading. Ignore that
+        time if the task has a run timeout, which can serve as the estimate. Otherwise, it is better than nothing.
         """
         is_success = e.outcome == "succeeded"
         did_all_work = e.teaches
