@@ -206,7 +206,8 @@ def step(
 def _advance_clock(state: State, now_ms: int) -> None:
     """Move the state's time forward to `now_ms`. If the clock was set back, time stands still until it catches up."""
     if now_ms < state.now_ms:
-        # The rate limits on searches for work to preempt refill with time, so they would stay exhausted until then.
+        # Searches for work to preempt have two rate limits, which normally refill as time passes. Refill them here, or
+        # a clock that was set back by an hour could block preemption for an hour.
         state.ready_queue.front_search_rate.refill()
         state.ready_queue.check_search_rate.refill()
     state.now_ms = max(state.now_ms, now_ms)
@@ -264,7 +265,8 @@ def _schedule(work: StepContext) -> bool:
     One scheduling cycle is normally enough. Another cycle is needed if a task fails as soon as it is scheduled, because
     that frees its resources again. Once the cycles together have reached the work limit, the next step runs the rest.
 
-    Setting `queue.is_dirty` asks for another cycle, in this step or the next.
+    A False result makes the caller request that step at once. Setting `queue.is_dirty` is weaker: it asks for another
+    cycle, but does not cause a step.
     """
     state = work.state
     queue = state.ready_queue
@@ -345,7 +347,10 @@ def _update_recovery_holds(work: StepContext) -> None:
 
 
 def _set_schedule_timer(work: StepContext) -> None:
-    """Make sure that a step runs when the scheduler next has to decide about a preemption or a recovery hold."""
+    """Make sure that a step runs when the scheduler next has to decide about a preemption or a recovery hold.
+
+    The scheduler has a single timer. Set it if it is unset (`NEVER`), or if it would fire too late.
+    """
     queue = work.state.ready_queue
     at_ms = next_check_ms(work.state)
     if at_ms is not None and (queue.timer_at_ms == NEVER or at_ms < queue.timer_at_ms):

@@ -29,8 +29,9 @@ def copies_added(state: PersistentState, e: ev.CopiesAdded, at_ms: int) -> None:
 def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
     """Switch the workflow to another graph. The caller must then count the dependencies again.
 
-    Tasks that exist in both graphs keep their state. The highest attempt number of each removed task is saved in
-    `row.gone`, so that attempt IDs stay unique if the task returns.
+    Tasks that exist in both graphs keep their state. A removed task can *return*: one retry drops `test` from the
+    workflow file, and a later retry adds it again. To keep attempt IDs unique, `row.gone` remembers each removed task's
+    highest attempt number.
 
     `since_round` is the current round. A returning task ignores its stored items from before that round.
     """
@@ -73,7 +74,7 @@ def _row_of_returning_task(state: PersistentState, workflow: int, attempts: int,
     row = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
     was_restored_from_backup = workflow < state.restored_below
     if was_restored_from_backup:
-        # The record of which attempt numbers the restore skipped was removed with the task.
-        # Treat all of the numbers from 1 to `attempts` as skipped.
+        # A restore leaves a gap in attempt numbers, as in 1, 2, 1001, and the record of it was removed with the task.
+        # To avoid listing attempts that never ran, treat all numbers from 1 to `attempts` as the gap.
         row.skips = (_Skip(floor=attempts, last=0, exceptions={}, survivors=()),)
     return row

@@ -35,6 +35,8 @@ def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) ->
 def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[_Skip, ...]:
     """Return the gaps that restores from backups have left in the task's attempt numbers.
 
+    For example, if attempt 1001 follows attempt 2, the gap has `last=2` and `floor=1000`.
+
     A restore does not update each task's row, so the result adds the latest restore's gap if the row still lacks it.
     """
     if workflow >= state.restored_below:  # There has been no restore since the workflow was submitted.
@@ -59,6 +61,8 @@ def leave_lost_checkpoints(state: PersistentState, workflow: int, task: LiveTask
     if not state.restore_keeps_checkpoints:  # A restore up to storage format 7 has already changed the directory.
         return
 
+    # `attempts_before` is the task's last attempt number before it started over. If the task is meant to resume from
+    # the checkpoints of those attempts, it must keep their directory.
     row = task.row
     all_checkpoints_are_obsolete = row.forgotten_count >= row.attempts_before
     if all_checkpoints_are_obsolete:

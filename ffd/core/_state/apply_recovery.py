@@ -74,7 +74,8 @@ def progress_seen(state: PersistentState, e: ev.ProgressSeen, at_ms: int) -> Non
 def _record_whether_first_step_is_saved(item: Item, running: Attempt, saved_at_ms: int) -> None:
     """Record whether the checkpoint from `saved_at_ms` is newer than the running attempt's first training step.
 
-    If it is, the next attempt should resume at a later step, and the user is warned if it starts at the same one.
+    This detects programs that fail to resume. Suppose that attempt 1 starts at step 0 and later saves a checkpoint. If
+    attempt 2 starts at step 0 too, the user gets a warning.
     """
     first_step = item.first_step
     if first_step is None or first_step.attempt != item.number:  # This attempt has not reported a step.

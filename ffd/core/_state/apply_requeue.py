@@ -112,7 +112,10 @@ def _drop_stale_entries(state: PersistentState, live: LiveWorkflow, items: dict[
 
 
 def _without(live: LiveWorkflow, batches: Batches, keys: ItemKeys) -> Batches:
-    """Return `batches` without the items in `keys`, leaving out any batch that becomes empty."""
+    """Return `batches` without the items in `keys`, leaving out any batch that becomes empty.
+
+    A batch is (task name, item indices), and a key is (task index, item index).
+    """
     remaining: Batches = deque()
     for name, numbers in batches:
         order = live.dag.vertices[name].order

@@ -18,10 +18,10 @@ EARLIER_SNAPSHOTS_COUNT: Final = 100  # the most that a workflow keeps from bein
 
 
 def task_restarted(state: PersistentState, e: ev.TaskRestarted, at_ms: int) -> None:
-    """Prepare a task for a paused restart, during which its owner may replace the checkpoints.
+    """Prepare a task for `ffd restart --pause`, which lets the user replace its checkpoints before it runs again.
 
-    The task's cache key then no longer describes its result. The owner may also go back to an older checkpoint, so
-    clear `first_step.is_saved`, which would cause a warning if the next attempt repeats training steps.
+    The cache key does not cover such a change, so mark the checkpoints as outdated. The user may also go back to an
+    older checkpoint on purpose, so turn off the warning about repeated training steps (`first_step.is_saved`).
 
     A restart without a pause changes nothing here. In both cases, other events stop the attempts.
     """
@@ -113,7 +113,7 @@ def _set_code(row: Workflow, code: str, commit: str) -> None:
 
 
 def set_flag(state: PersistentState, live: LiveWorkflow, flag: str, names: tuple[str, ...]) -> None:
-    """Set a Boolean field in the rows of the named tasks."""
+    """Set the field named `flag`, such as "has_older_code", to True in the row of each task in `names`."""
     for name in names:
         task = live.tasks[name]
         if task.row is WAITING:  # Unchanged tasks share this row, so it must not be modified.

@@ -86,7 +86,8 @@ def _update_graph(state: PersistentState, live: LiveWorkflow, e: ev.WorkflowReop
 def _remember_removed_copies(live: LiveWorkflow, new_dag: Dag) -> None:
     """Record the directories of the sub-workflow copies that `new_dag` lacks.
 
-    A later copy can have the same task name prefix but another list value. It must not get the removed copy's files.
+    For example, the copy whose task names start with `trial_0__` ran for the list value 0.1. If a later round creates
+    `trial_0__` for the value 0.2, this record makes it use new directories instead of the old files.
     """
     has_computed_lists = bool(new_dag.computed.templates or live.dag.computed.templates)
     if not has_computed_lists:
@@ -103,10 +104,11 @@ def _prepare_tasks(
     """Reset or reopen the tasks that run again. Tasks that the event does not list keep their results."""
     for name in e.waiting:  # tasks that start over
         _reset_task(state, live, name, since_round, discards_checkpoints=e.forgets)
-    for name in e.continued:  # tasks whose successful items run again too
+    for name in e.continued:  # tasks whose successful items run again too, from their checkpoints
         _discard_results(state, live, name)
 
-    # Mark what tasks carry into the new round: work from other inputs or code, or the rejection of an approval.
+    # Mark the tasks that keep results or checkpoints made with earlier inputs or code, and those that were denied
+    # approval. Each of these event fields lists task names.
     set_flag(state, live, "has_outdated_items", e.outdated_items)
     set_flag(state, live, "has_outdated_checkpoints", e.outdated_checkpoints)
     set_flag(state, live, "was_rejected", e.rejected)
@@ -201,7 +203,9 @@ def defer_item_retries(state: PersistentState, live: LiveWorkflow, name: str) ->
     """Arrange for a task's failed and cancelled items to be queued again later, in batches.
 
     The items keep their old state until their batch is reached, but they count as unfinished (`left`) at once.
-    `again_round` marks them: an unsuccessful item from before that round still awaits its retry.
+
+    The task's `again_round` tells old failures from new ones. If it is 2, an item that failed in round 1 still awaits
+    its retry, whereas one that failed in round 2 has had it.
     """
     task = live.tasks[name]
     task.row.again_round = live.row.round

@@ -41,8 +41,8 @@ class DryRun:
         """Make each index record its changes for rollback (`trial`), and save the rest of the state for `__exit__`."""
         state = self.state
         queue = state.ready_queue
-        # The scheduler skips its periodic review of pending gangs while the change counters stay the same. A dry run
-        # advances them without a real change, so if no review is needed now, none must be needed afterwards.
+        # The scheduler reviews its pending gangs after the queue or the allocations change. A dry run looks like such
+        # a change, but must not cause a review. If the review is up to date now, mark it as up to date again on exit.
         if queue.is_reviewed(state.allocations.version):
             self._stack.callback(self._mark_reviewed)
         for trial in (
@@ -63,7 +63,10 @@ class DryRun:
         self._stack.close()
 
     def _save_attributes(self) -> None:
-        """Freeze the request statistics, and make `__exit__` restore the attributes that no index rolls back."""
+        """Make `__exit__` restore the attributes that no index rolls back.
+
+        Also freeze `capacity.mix`, the statistics of recent GPU requests that help the scheduler choose nodes.
+        """
         state = self.state
         saved_capacity = state.capacity
         saved_mix = state.capacity.mix
@@ -114,11 +117,12 @@ class DryRun:
         state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)
 
     def move(self, live: LiveWorkflow, task: Task, numbers: Sequence[int], is_small: bool) -> Lane:
-        """Requeue pending task instances (items) with the hypothetical definition `task`, e.g. one with fewer GPUs.
+        """Queue pending items as if their task had the definition `task`, such as one with fewer GPUs.
 
         `numbers` holds the item indices in ascending order. `is_small` lets an elastic gang start with fewer replicas.
-        Return the sub-queue (lane) that now holds the items. Their reservations were made for the real
-        request, so they are dropped.
+        The items lose any reservations, because those were made for the real definition.
+
+        Return the sub-queue (lane) that now holds the items.
         """
         state = self.state
         order = live.dag.vertices[task.name].order

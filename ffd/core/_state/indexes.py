@@ -243,8 +243,10 @@ class IndexedState(EligibilitySource):
         """Return the index of the workflow's first task that may be scheduled, or `NOWHERE` if none may.
 
         The queue uses this to drop the entries of all earlier tasks without checking each entry. Normally the result is
-        0. No task may start if the workflow is not running or its tenant is disabled. Once the workflow is bound to
-        fail or be cancelled (it has a `verdict`), at most its `finally` tasks and failure handlers may.
+        0. It is `NOWHERE` if the workflow is not running or its tenant is disabled.
+
+        A workflow that is failing or being cancelled has a `verdict`. It can start only the tasks meant for that case.
+        For example, if its first `finally` task has index 5, the result is usually 5.
         """
         live = self.workflows.get(workflow)
         if live is None or live.row.state != "running" or not live.tenant.is_open:
@@ -255,8 +257,10 @@ class IndexedState(EligibilitySource):
     def max_reservations(self) -> int:
         """How many waiting gangs may have a reservation at once, or 0 if reservations are turned off.
 
-        While only one project has pending work, more are allowed, because they cannot override fair share. With several
-        projects, multi-node gangs and other gangs each get this number (see `_scheduler.reservation_slots`).
+        A reservation can delay other projects, so a higher limit applies while only one project has pending work.
+
+        With several projects, a result of 1 allows one reservation for a multi-node gang and one for another gang (see
+        `_scheduler.reservation_slots`).
         """
         if self.policy.reservations_count and len(self.ready_queue.projects) <= 1:
             return max(self.policy.reservations_count, self.policy.project_reservations_count)
@@ -355,6 +359,8 @@ class IndexedState(EligibilitySource):
     def key_slot_for(self, scope: str) -> int:
         """Return the number of the row in which to store the new idempotency key `scope`.
 
+        `scope` is the key's full name, "project/CommandName/key".
+
         Choose a free row. If the limit on keys is reached, choose the row of the key to evict.
         """
         if len(self.keys) >= self.limits.idempotency_keys_count:
@@ -371,6 +377,7 @@ class IndexedState(EligibilitySource):
 
         Args:
             sequence: The key's position among all keys, oldest first.
+            scope: The key's full name, "project/CommandName/key".
             payload_digest: A hash of the request, which reveals if another request reuses the key.
             slot: The row that `key_slot_for` chose. Events that name no row have -1, and use the rows in rotation.
         """
@@ -393,7 +400,10 @@ class IndexedState(EligibilitySource):
         return slot
 
     def _drop_idempotency_key(self, slot: int) -> None:
-        """Forget the idempotency key that is stored in row number `slot`."""
+        """Forget the idempotency key that is stored in the row `key/<slot>`.
+
+        `key_ring` maps each row number to the full name (`scope`) of the key in that row.
+        """
         scope = self.key_ring.pop(slot)
         team = team_of(scope)
         del self.keys[scope], self.team_keys[team][scope]
@@ -508,7 +518,8 @@ class IndexedState(EligibilitySource):
         Args:
             is_small: Whether the item is an elastic gang that already accepts fewer replicas.
             owner: The item's key if it has a recovery hold, which gives it a lane of its own.
-            joins: Whether the item is about to enter the lane. A lane's expected duration must cover its longest item.
+            joins: Whether the caller will add an item to the lane. If so, raise the lane's expected duration to at
+                least that of the task.
         """
         duration_ms = self._backfill_duration_ms(live, task)
         only_workflow = live.row.id if task.gang.topology_with else ANY_WORKFLOW
@@ -675,8 +686,8 @@ class IndexedState(EligibilitySource):
     def set_infeasible_requests(self, live: LiveWorkflow, name: str, numbers: frozenset[int]) -> None:
         """Record which of a fan-out's resource requests can never be met, so that their items take up no slots.
 
-        Here, `numbers` holds positions in the task's `row.requests`, counted from 1. If the items ask for 8 or 16
-        GPUs and no node has 16, it is {2}.
+        Here, `numbers` identifies requests, not items. Suppose that the task's `row.requests` lists 8 GPUs as request 1
+        and 16 GPUs as request 2. If no node has 16 GPUs, `numbers` is {2}.
 
         To reassign the slots, mark the whole task as infeasible, which releases them, and then as feasible again.
         """
@@ -687,7 +698,7 @@ class IndexedState(EligibilitySource):
 
     def _push(self, live: LiveWorkflow, items_by_task: SchedulableItems) -> None:
         """Put ready items into their lanes, where the scheduler sees them."""
-        if live.dag.has_item_requests:
+        if live.dag.has_item_requests:  # items of one task can ask for different resources, and so need different lanes
             items_by_task = live.split_by_request(items_by_task)
         for name, numbers in items_by_task:
             self._push_same_request(live, name, numbers)
@@ -718,7 +729,10 @@ class IndexedState(EligibilitySource):
         self._push_to(live, name, remaining, self.lane_for(live, vertex.spec, is_small=False, joins=bool(remaining)))
 
     def _push_recovering(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
-        """Put each item in `numbers` that has a recovery hold into a lane of its own. Ignore the other items."""
+        """Put each item in `numbers` that has a recovery hold into a lane of its own. Ignore the other items.
+
+        As with shared lanes, an elastic gang's lane depends on whether it already accepts fewer replicas (`is_small`).
+        """
         task = live.tasks[name]
         for number in numbers:
             if task.items[number].recovery is not None:
@@ -728,8 +742,10 @@ class IndexedState(EligibilitySource):
     def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
         """Create queue entries for a task's items and add them to `lane`.
 
-        Entries sort by rank, then oldest workflow, longest critical path, task and item. Their last field is the item's
-        attempt count, which reveals later whether the entry is stale.
+        An entry is a tuple that sorts in scheduling order. The queue policy decides first (`rank`, such as the negated
+        priority). Ties go to the oldest workflow, and then to the task that starts the longest chain of work.
+
+        The last field is the item's latest attempt number, so the entry becomes stale when the next attempt starts.
         """
         if not numbers:
             return

@@ -146,7 +146,11 @@ class PersistentState(IndexedState):
             self._add_idempotency_key(sequence, scope, payload_digest, workflow, row_number)
 
     def _load_duration_estimates(self, meta: dict[str, bytes]) -> None:
-        """Load the task durations that were learned from earlier runs."""
+        """Load the task durations that were learned from earlier runs.
+
+        Each `learnt/` row holds one estimate. For a task with a timeout, the estimate is a fraction of that timeout,
+        and a `run-time/` row adds the average run time itself.
+        """
         estimates = [_decode_estimate(blob) for name, blob in meta.items() if name.startswith("learnt/")]
         for estimate in sorted(estimates):
             self.duration_estimates.load(estimate)
@@ -256,7 +260,7 @@ class PersistentState(IndexedState):
             task = self.workflows[workflow].tasks[name]
             item = _decode_item(blob)
 
-            # A reset records the task's highest attempt number and the new round. Later rows have at least these.
+            # If round 2 reset the task after attempt 3, rows from round 1 or with an attempt below 3 are left over.
             predates_reset = item.number < task.row.attempts_before or item.round < task.row.since_round
             still_exists = index < len(task.items)  # A fan-out can have fewer items after a reset.
             if still_exists and not predates_reset:
