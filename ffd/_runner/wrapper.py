@@ -130,7 +130,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     """Run the setup steps and the program, then pass on its outputs and store its artifacts.
 
     Return the code with which the wrapper must exit. `cleanup` closes the helpers that run beside the program.
-    `failure_store` learns which artifacts to store if the attempt fails.
+    `failure_store` is given the artifacts, so that the caller can store those with `store_on_failure`.
     """
     output = setup.env["FFD_OUTPUT"]
     for step in STEPS:
@@ -140,7 +140,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     program = _find_program(command[0], setup.env)
 
     metrics_reader = _start_metrics_reader(setup, cleanup)  # It forks, so it must precede all lasting threads.
-    leftovers = _find_leftovers(setup, artifacts)
+    leftovers = _find_leftovers(setup, artifacts)  # other attempts' files at the artifacts' paths
     progress = ProgressWatch(setup)  # warns of saved work that the next attempt would not get
     _verify_checkpoint(setup, when="after it was saved")
     checkpoint_reporter = _checkpoint_reporter(setup)
@@ -233,10 +233,12 @@ def _collect_results(
 
 
 def _handle_changed_checkpoint_link(setup: Setup, progress: ProgressWatch, is_task_done: bool) -> None:
-    """Keep the checkpoint even if the program has moved or replaced `out`, the link to its checkpoint directory.
+    """Keep the checkpoint even if the program has moved or replaced the symbolic link to its checkpoint directory.
 
-    If the task is done, follow a move (`mv out results/model`), so that the artifact `results` is stored whole.
-    Otherwise, save a replacement (`rm out; mv out.new out`) for the next attempt.
+    Suppose that the link is `out`. If the task is done and ran `mv out results/model`, record the link's new path, so
+    that the artifact `results` includes the checkpoint.
+
+    If the task is not done and ran `rm out; mv out.new out`, save the new directory for the next attempt.
     """
     if is_task_done:
         follow_moved_link(setup)
@@ -342,8 +344,10 @@ def _run(
 ) -> tuple[int, bool]:
     """Run the program once. Return its exit code, and whether it was asked to stop.
 
-    `program` is the path of `command[0]`, and `redirections` are file actions for `os.posix_spawn`. If some `artifacts`
-    have `store_on_failure`, `failure_store` kills a program that outlasts its grace period, to leave time for them.
+    `program` is the path of `command[0]`, and `redirections` are file actions for `os.posix_spawn`.
+
+    Uploading the `artifacts` with `store_on_failure` takes time. If there are any, `failure_store` therefore kills a
+    stopped program that outlasts its grace period.
     """
     signals = _SignalHandler(failure_store, forwards_signals=setup.plan.get("forwards_stop", False))
     for number in GROUP_SIGNALS:
@@ -376,7 +380,7 @@ def _wait_for_program(pid: int, processes: ProgramProcesses, signals: _SignalHan
     signals.pid = None  # The PID can now be reused, so it must get no more signals.
     code = os.waitstatus_to_exitcode(status)
 
-    if signals.forwards_signals:  # A stop has then reached only the main process.
+    if signals.forwards_signals:  # The wrapper forwards SIGTERM only to `pid`, so the others still need it.
         processes.terminate_rest()
     processes.note_exit(code)
     processes.wait()
@@ -398,7 +402,7 @@ def _spawn(
 def _wait_for_child(pid: int) -> int:
     """Wait for the child process `pid` to exit, and return its wait status.
 
-    Other children are reaped meanwhile, because the main process of a GPU task adopts the program's orphans.
+    Reap other children too: in a GPU task, the program's orphaned processes can become children of the wrapper.
     """
     while True:
         child, status = os.wait()
@@ -436,11 +440,11 @@ def _pass_on_outputs(setup: Setup, output: str, metric_lines: list[str], has_suc
 def _leftover_warnings(artifacts: list[Artifact], leftovers: dict[str, Leftovers]) -> list[str]:
     """Return a warning line for each artifact that contains files from another attempt.
 
-    The lines are for $FFD_OUTPUT. `+left` is the kind of warning, and `owner` identifies who left the files.
+    The lines are for $FFD_OUTPUT. `+left` is the kind of warning.
     """
     lines = []
     for artifact in artifacts:
-        owner = leftovers[artifact.name].finish()
+        owner = leftovers[artifact.name].finish()  # the attempt whose files are still there, or ""
         if owner:
             lines.append(f"{ARTIFACT}{artifact.name}=+left {owner} {artifact.path}")
     return lines
@@ -464,9 +468,9 @@ def _write_setup_warnings(setup: Setup, output: str) -> None:
     Only the first edited input is named, and long values are cut, because a pod's outputs must fit in 4 KiB.
     """
     if setup.edited_inputs:
-        uri, editor = next(iter(setup.edited_inputs.items()))
+        uri, editing_task = next(iter(setup.edited_inputs.items()))
         with failing_as("cannot write $FFD_OUTPUT"):
-            append_lines(output, [f"{ARTIFACT}input=+edited {editor} {uri[:100]}"])
+            append_lines(output, [f"{ARTIFACT}input=+edited {editing_task} {uri[:100]}"])
     if setup.unmet_uv_version:
         required, actual = setup.unmet_uv_version
         with failing_as("cannot write $FFD_OUTPUT"):
@@ -490,10 +494,10 @@ def append_lines(path: str, lines: list[str]) -> None:
 
 
 def fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
-    """Select the lines of the program's output file to pass to the runtime. Send large outputs to the daemon instead.
+    """Return the lines to pass to a runtime that limits their size. `content` is the program's $FFD_OUTPUT.
 
-    If the program failed, keep only the artifact lines and the last FFD_FAILURE line. If there are no such lines,
-    Kubernetes reports the end of the log.
+    Outputs that are too large go straight to the daemon instead. If the program failed, return only the artifact lines
+    and the last FFD_FAILURE line. Without any lines, Kubernetes reports the end of the log.
     """
     lines = content.split("\n")
     artifact_lines = [line for line in lines if line.startswith(ARTIFACT)]

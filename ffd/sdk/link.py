@@ -172,7 +172,7 @@ def kind_of_wire(address: str = "") -> type[Wire]:
     """Return the transport class for an address.
 
     A Unix socket gets HTTP, which loads in half the time. TCP gets gRPC if grpclib and a compatible protobuf are
-    installed, because it needs one connection less, and a proxy may forward nothing else.
+    installed, and HTTP otherwise. gRPC needs one connection less, and some proxies forward only gRPC.
 
     The transports are imported here because both are slow to load.
     """

@@ -174,9 +174,10 @@ class Submitter:
     async def _examine_files(
         self, access: Access, compiled: CompiledFile, project: str, code: str, base_dir: str
     ) -> _FileFindings:
-        """Hash the tasks' `cache.files`, and collect warnings about the files that the tasks use.
+        """Return the hashes of the tasks' `cache.files`, and warnings about the files that the tasks use.
 
-        The files are in the snapshot `code`, or else in `base_dir`, which is "" unless the tasks run there.
+        The files are in the snapshot `code`, or else in `base_dir`. If there is neither, also return the Python modules
+        that the tasks run, so that the client can warn about local ones that it has not sent.
         """
         engine = access.engine
         if _is_uploaded(code):
@@ -243,7 +244,7 @@ class Submitter:
     async def code_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Build the update for a retry of the workflow `ref` that sends new code, but no workflow file.
 
-        The stored definition is kept. Its Python requirements files and the digests of its `cache.files` are read again
+        The stored definition is kept, but files such as requirements.txt and the tasks' `cache.files` are read again
         from the new snapshot. `project` serves only to look up `ref`.
         """
         from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
@@ -270,7 +271,10 @@ class Submitter:
         return Change(spec, code=submission.code, code_commit=submission.code_commit, file_digests=digests)
 
     async def _with_image_ids(self, compiled: CompiledFile) -> CompiledFile:
-        """Add the IDs of container images to the spec, if the runtime can identify images."""
+        """Add an ID of each task's container image to the spec, so that a changed image changes the cache key.
+
+        Return `compiled` itself if the runtime cannot identify images.
+        """
         identify = self._capabilities.identify_image
         if identify is None:
             return compiled
@@ -304,9 +308,9 @@ class Submitter:
         return warnings
 
     async def _with_python_files(self, access: Access, compiled: CompiledFile, project: str, code: str) -> CompiledFile:
-        """Add to the spec the files that its Python requirements refer to, reading them from the snapshot `code`.
+        """Add to the spec the files that the tasks' `python` fields need, such as requirements.txt.
 
-        `code` is "" if the workflow has no snapshot. If nothing needs adding, return `compiled` itself.
+        They come from the snapshot `code`, which is "" if there is none. If no task needs any, return `compiled`.
         """
         from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
 

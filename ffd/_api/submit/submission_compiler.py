@@ -257,7 +257,8 @@ def _compile(
     if written_spec is None:
         raise DocumentRefusal(compiled.faults, submission.filename)
 
-    # Look for needed files in the written spec, because a default pod template would seem to supply them.
+    # Find the user's files that the tasks seem to need. Do so before the runtime adds its default pod template,
+    # because a task with a template is assumed to get its files from there.
     needed_files = local_files(written_spec, capabilities.runs_images)
     spec = _adjusted_to_runtime(written_spec, submitted_project(submission, written_spec), capabilities)
     runtime_warnings = capability_warnings(spec, capabilities) + recovery_hints(spec)
@@ -280,7 +281,7 @@ def _compile(
         warnings=compiled.warnings,
         lacking=runtime_warnings,
         by_params=compiled.by_params,
-        asked=tenant_policy.requested_resources(spec),
+        asked=tenant_policy.requested_resources(spec),  # what needs permission, such as secrets
         cache_files=cache_file_paths(spec),
         shared_dir_warnings=shared_files_warnings(spec),
         local_files=needed_files,

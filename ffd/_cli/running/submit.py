@@ -85,9 +85,10 @@ class WorkflowSubmission(NamedTuple):
         return replace(result, warnings=await self._all_warnings(client, result, is_local))
 
     async def _all_warnings(self, client: Client, result: SubmitResult, is_local: bool) -> tuple[str, ...]:
-        """Return the daemon's warnings in `result`, followed by warnings about the user's files and Python environment.
+        """Return the daemon's warnings in `result`, followed by those that only the client can give.
 
-        The Python environment is checked only if the daemon is on this machine (`is_local`) and created a workflow.
+        The client warns about local modules that were not sent. If the daemon is on this machine (`is_local`), it also
+        warns if a task gets the daemon's Python instead of the user's activated environment.
         """
         warnings = result.warnings
         if result.python_modules:  # The tasks run these modules, which may be local files that were not sent.

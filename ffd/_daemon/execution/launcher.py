@@ -191,7 +191,11 @@ class Launcher:
         del self._queues[attempt]
 
     def _handle_failure(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
-        """Drop, replace or schedule a retry of the first request in `queue`, which has failed with `error`."""
+        """Handle the `error` of the first request in `queue`, normally by scheduling a retry.
+
+        If the runtime is unavailable and a newer request waits, drop the failed one instead. If a launch raised an
+        unexpected error, replace it with a stop.
+        """
         request = queue.orders[0]
         if isinstance(error, Unavailable):
             if len(queue.orders) > 1:

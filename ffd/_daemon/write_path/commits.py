@@ -30,8 +30,8 @@ class Commits:
 
     def __init__(self, number: int) -> None:
         """Start at commit `number`, the latest one in the store."""
-        self.stepped = number
-        self.durable = number
+        self.stepped = number  # the latest commit that is applied to the in-memory state
+        self.durable = number  # the latest commit that the store has saved
         self._is_storage_full = False
         self._close_error: FfdError | None = None  # the error for waiters once the leader term has ended
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()  # sorted by commit number

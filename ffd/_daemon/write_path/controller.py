@@ -108,7 +108,7 @@ class _StepTimer:
 
     def on_scheduling(self) -> None:
         """Measure `scheduler_ms`. The core calls this twice: before and after it runs the scheduler."""
-        if self._scheduler_started_ms is None:
+        if self._scheduler_started_ms is None:  # This is the first call.
             self._scheduler_started_ms = self._cpu_ms()
         else:
             self.scheduler_ms = self._cpu_ms() - self._scheduler_started_ms
@@ -253,6 +253,7 @@ class Controller:
         Runs until cancelled or until the core raises an exception.
         """
         while True:
+            # Wait for one input if the store is idle, or for `gather` inputs while it is busy.
             entries = await self._inbox.take(
                 most=self._batch_sizer._size_for(len(self._inbox)),
                 gather=self._batch_sizer.min_inputs_while_busy,
@@ -260,7 +261,7 @@ class Controller:
             )
 
             await self._deps.failpoints.reach("step.before")
-            if any(map(_is_large_retry, entries)):
+            if any(map(_is_large_retry, entries)):  # Retrying a huge workflow would block the event loop.
                 prepared = await self._commits.step_in_thread(partial(self.prepare, entries))
             else:
                 prepared = self.prepare(entries)
@@ -350,7 +351,8 @@ class Controller:
     def _next_commit(self, decision: Decision, now_ms: int, min_number: int) -> Batch:
         """Assign the next commit number, at least `min_number`, to `decision` and return the data to store.
 
-        The store expects consecutive numbers. A commit that jumps from 7 to 1,000 therefore declares `follows=7`.
+        After a restore from a backup, `min_number` skips the numbers of lost commits. The store expects consecutive
+        numbers, so a commit that jumps from 7 to 1,000 declares `follows=7`.
         """
         previous_number = self._commits.stepped
         number = max(previous_number + 1, min_number)
@@ -508,7 +510,8 @@ class Controller:
         """
         self._unfinished.remove(prepared)
         self._execute_decision(prepared.decision, prepared.batch)
-        self._inbox.wake()  # The store may now be idle. Waking `step_all` only now lets the launches run first.
+        # Tell `step_all` that the store may be idle. This comes second, so that launches run before the next step.
+        self._inbox.wake()
 
         for index, answer in prepared.decision.answers:
             resolve_waiter(prepared.entries[index].waiter, answer)

@@ -85,7 +85,10 @@ class Inbox:
         await self._queue_command(RecordsQueued(), lambda answer: changes)
 
     async def _queue_command(self, given: AnyCommand | RecordsQueued, attachment: Attachment | None) -> Answer | None:
-        """Queue `given` and return the response, which is None for a change to records. See `ask` for the errors."""
+        """Queue a command, and return its response once it is stored. See `ask` for `attachment` and the errors.
+
+        `RecordsQueued` only stores the attachment's records, such as a role grant, and its response is None.
+        """
         reason = self._close_error or self._command_error
         if reason is not None:
             raise copy_of(reason)

@@ -92,9 +92,8 @@ def _remove_if_unused(directory: Path) -> bool:
 def _remove_kept_elsewhere(directory: Path, name: str) -> None:
     """Delete the checkpoints that `checkpoint.each` has kept outside the workflow's `directory`.
 
-    `name` is an entry of `directory`. It holds kept checkpoints only if it ends in `KEPT_SUFFIX`. They are hard links,
-    which cannot cross file systems, so the entry may instead contain a symbolic link to a directory on another one.
-    This function deletes that other directory.
+    Checkpoints are normally kept in `directory/name`. If they are on another file system, it has only a symbolic link
+    to them, and this deletes the link's target. Do nothing unless `name` ends in `KEPT_SUFFIX`.
     """
     if name.endswith(KEPT_SUFFIX):
         with contextlib.suppress(OSError):

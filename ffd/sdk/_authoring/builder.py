@@ -339,8 +339,10 @@ class TaskFunction:
         """Call the function inside a running task, and return the task's outputs by name.
 
         `File` and `Pickled` arguments arrive as paths, and are converted first. Results of these types become
-        artifacts. A returned dict normally gives one output per key, and None gives no output. If the return annotation
-        is `Any` or a union and the task declares only the output `result`, that output gets the whole value.
+        artifacts.
+
+        Returning `{"loss": 1}` gives the output `loss`, 1 gives the output `result`, and None gives no output. With an
+        annotation such as `-> Any` and no other declared outputs, even a dict or None becomes `result`.
         """
         hints = hints_of(self._function)
         own_name = getattr(self._function, "__name__", "a task")
@@ -466,9 +468,9 @@ def map_fields(
 def _indexed_files(files: Any, is_workflow: bool) -> tuple[Value, Value]:
     """Return two expressions for mapping over `files`: the `foreach` list, and the file of the current item.
 
-    The items are indexes into `files`, so that an item can look up both its file and the file's name. For a
-    sub-workflow, each item is `[index, URI]`. A sub-workflow gets a fresh run directory only if its item changes, so
-    the item must change when the file does.
+    For three files, they are `range(3)` and `files[item]`. The index lets an item look up the file's name too.
+
+    For a sub-workflow (`is_workflow`), each item is `[index, URI]`, so that a changed file gets a fresh run directory.
     """
     uris = cel(files)
     indexes = f"range(size({uris}))"
@@ -551,10 +553,10 @@ def load_pickles(hint: Any, path: str | None, where: str) -> Any:
 
 
 def store_pickles(result: Any, hints: Mapping[str, Any], places: Mapping[str, str], function: str) -> dict[str, Any]:
-    """Write the parts of `result` that are annotated as `Pickled` to files, and return the other parts by name.
+    """Write a task function's `Pickled` results to files, and return its other results by name.
 
-    `hints` has the annotations of the task's function. `function` is its name, for error messages. `places` has the
-    path of each artifact, under the key `FFD_ARTIFACT_<name>`.
+    `result` is the return value: one `Pickled` object, or a dict of results. `hints` has the function's annotations,
+    and `function` is its name, for errors. `places` maps `FFD_ARTIFACT_<name>` to each file's path.
     """
     from ffd.sdk._authoring import pickle_files
 

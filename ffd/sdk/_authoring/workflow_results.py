@@ -31,12 +31,12 @@ _VARIABLES_COUNT = 64
 
 
 class Results:
-    """What a parent can read from a workflow. The values are placeholders inside that workflow.
+    """The results that a parent can read from a sub-workflow. Each dict is keyed by the result's name.
 
     Attributes:
-        declared: The results that the function returned.
-        ignored: The reason for each returned value that a document cannot express.
-        searched: The outputs of its tasks, which the daemon finds by name.
+        declared: Placeholders for the results that the workflow function returned.
+        ignored: For each returned value that cannot become an output, the reason why not.
+        searched: Placeholders for its tasks' outputs. The daemon searches these for a name that is not declared.
         is_opaque: Whether a document cannot express the return value at all, as with an instance of a custom class.
     """
 
@@ -170,8 +170,8 @@ class WorkflowStep(Step):
     def _argument_or_output(self, name: str) -> Value:
         """Return the placeholder for `step[name]` if `name` is not a known result of the sub-workflow.
 
-        In `trial.map(k=ks).succeeded["k"]`, the name is an argument of `map`, and gives the values of `k` whose
-        sub-workflows succeeded. Any other name is treated as an output, which the daemon looks up.
+        `name` may be an argument of `map`: `trial.map(k=[5, 10]).succeeded["k"]` is `[5]` if only the first copy
+        succeeds. Otherwise, assume that it is an output, and leave the check to the daemon.
         """
         document = self._fields["use"]
         is_output = name in document.get("outputs", ()) or name in searched_names(document["tasks"].values())

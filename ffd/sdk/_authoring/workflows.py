@@ -134,7 +134,9 @@ class Workflow:
         return Draft(function, root, {}, set(), [], _callers_of(function.__name__), code, [])
 
     def _run(self, draft: Draft, *, is_read: bool, named_files: Sequence[str] = ()) -> tuple[dict[str, Any], Results]:
-        """Call the function, which adds its tasks to `draft`. Return the document's other fields, and its results.
+        """Call the workflow function, which adds its tasks to `draft`.
+
+        Return the document's top-level fields except the tasks, such as `params` and `code`, and the results.
 
         Args:
             is_read: Whether a parent may read the results. Otherwise, the returned value is dropped.

@@ -19,6 +19,7 @@ def find_stale(runs_dir: str, workflow: int, artifacts: Sequence[Artifact]) -> t
     checksums_dir = f"{runs_dir}/{CHECKSUMS_DIR}"
 
     def is_stale(artifact: Artifact) -> bool:
+        """Record a reference from `workflow` to the artifact, and return whether the artifact is unfit for reuse."""
         try:  # Add the reference first, so that retention cannot delete an artifact that was found intact.
             workflow_directories.add_reference(runs_dir, workflow, artifact.path)
         except (OSError, ValueError):

@@ -29,7 +29,10 @@ class _Attempt:
 
 
 class TemporaryDirs:
-    """The attempts' temporary directories on this node. `job_env` has the worker's variables."""
+    """The attempts' temporary directories on this node.
+
+    `job_env` is the Slurm job's environment, which shows whether the site has given the job its own $TMPDIR.
+    """
 
     def __init__(self, job_env: Mapping[str, str]) -> None:
         self._variables = ["SLURM_TMPDIR"]

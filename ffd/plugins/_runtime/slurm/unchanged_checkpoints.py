@@ -13,7 +13,10 @@ MAX_ENTRIES_COUNT = 10_000
 
 
 def has_saved_nothing(runs_dir: str, launch: Launch, rank: int, since_s: float) -> bool:
-    """Return whether no file in `checkpoint.path` has changed since the Unix time `since_s`. In doubt, return False."""
+    """Return whether no file in the checkpoint directory of replica `rank` has changed since the Unix time `since_s`.
+
+    `runs_dir` holds the workflows' directories. Return False if the task has no `checkpoint.path`, or in case of doubt.
+    """
     if not launch.checkpoint_path:  # The program may save anywhere.
         return False
     try:

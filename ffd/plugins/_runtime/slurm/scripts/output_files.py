@@ -67,8 +67,8 @@ def paths_of(row: Row) -> list[str]:
 def read_lines(path: str, position: Position, since_s: int, is_final: bool) -> tuple[bytes, Position]:
     """Return a file's next lines and the position after them. Raise OSError if it cannot be read.
 
-    Unless `is_final` is set, leave an unfinished last line for a later call. Also skip a file that was last changed
-    before the Unix time `since_s`, because it still has an earlier job's output.
+    Two things are read only if `is_final` is set: an unfinished last line, and a file that has not changed since the
+    Unix time `since_s`, which may still have an earlier job's output.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)  # Opening refreshes the size on NFS.
     try:

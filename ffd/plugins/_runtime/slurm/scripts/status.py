@@ -70,7 +70,10 @@ def cluster_option(cluster: str) -> list[str]:
 
 
 async def queued_rows(cluster: str) -> dict[str, list[Row]]:
-    """Return the rows of all of the user's jobs that the controller remembers, by the ID that sbatch printed."""
+    """Return squeue's rows for all of the user's jobs, including recently finished ones.
+
+    The key is the ID that sbatch printed, so the elements of an array share one list.
+    """
     fields = ",".join(f"{field}:{SEPARATOR}" for field in _SQUEUE_FIELDS)
     options = ("--noheader", "--all", "--array", "--states=all", f"--user={os.getuid()}", f"--Format={fields}")
     listing = await commands.run("squeue", *options, *cluster_option(cluster), variables=_UNIX_TIMES)

@@ -51,7 +51,10 @@ class Failure(NamedTuple):
 
 
 def read_job(path: str) -> History | None:
-    """Read the submitted job from a file with sbatch's output. Return None if the file is missing or names no job."""
+    """Read the job's ID from a file with sbatch's output, and return a new record (`History`) for that job.
+
+    Return None if the file is missing or has no ID.
+    """
     try:
         found = _JOB_ID.findall(Path(path).read_text(errors="replace"))
     except FileNotFoundError:

@@ -42,7 +42,7 @@ class Turns:
     def may_get_room(self) -> bool:
         """Return whether waiting could help after the site's job limit refused a submission.
 
-        It could if ffd has jobs of its own, or just had some, because each frees a place when it ends.
+        Each of ffd's jobs frees a place when it ends, so return True if it has any, or had any when this turn began.
         """
         return self._had_jobs or self._jobs_count() > 0
 

@@ -32,8 +32,8 @@ class ReadMetrics(msgspec.Struct, tag=True):
         paths: The job's output files.
         since_s: Files from before this Unix time belong to another job.
         doubt: Why the files may contain another job's lines, or "". If set, their metrics must not become outputs.
-        earlier_readers_count: How many wrapper processes have read these files before. The new reader's points
-            must replace theirs.
+        earlier_readers_count: How many wrapper processes have read these files before. It marks the new process's
+            metric values as newer, so that they replace the ones already sent.
     """
 
     variables: dict[str, str]
