@@ -53,9 +53,11 @@ def program_failed(work: StepContext, report: reports._ProgramFailed) -> None:
 
 
 def would_retry(state: State, attempt: AttemptId) -> bool:
-    """Predict, for the task wrapper, whether a stopping attempt would be retried if it ended now.
+    """Predict whether a stopping attempt would be retried if it ended now.
 
-    The prediction errs toward False: it ignores that progress can earn an extra retry after an infrastructure failure.
+    If so, the task wrapper does not delay the retry by waiting for space in a full blob store.
+
+    False can be wrong: an attempt that made progress may earn an extra retry, which this ignores.
     """
     current = state.current(attempt)
     if current is None:
@@ -72,10 +74,12 @@ def would_retry(state: State, attempt: AttemptId) -> bool:
 
 
 def completed_cause(attempt: Attempt, cause: Cause | None) -> Cause | None:
-    """Return the attempt's final failure cause when the replica that `program_failed` blamed exits after its upload.
+    """Combine a program's failure with `cause`, which describes the exit of its replica after the upload.
 
-    `cause` describes a replica's exit, and is None for a success. Return None if this exit has nothing to add, because
-    it is not a failure of the blamed replica.
+    For example, the program exits with 3, and the replica is killed while it uploads. The result still says "exit code
+    3", but gains the end of the log.
+
+    Return None if the replica succeeded (`cause` is None), or if it was not its program that stopped the attempt.
     """
     program_failure = attempt.stop_cause
     if program_failure is None or program_failure.kind != "error":  # No failed program stopped the attempt.
@@ -103,7 +107,8 @@ def artifacts_stored(work: StepContext, report: reports._FailureArtifactsStored)
 def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
     """Record the `store_on_failure` artifacts that the replica `rank` uploaded. Skip duplicates and invalid entries.
 
-    `values` maps artifact names to their URI, size and hash. In a large gang, only the first ranks are recorded.
+    `values` maps artifact names to their URI, size and hash. Each replica has its own copy, so to keep the list short,
+    only `MAX_RANKS_COUNT` ranks are recorded, plus any services that precede them.
     """
     current = work.state.current(attempt)
     if current is None:

@@ -54,9 +54,10 @@ def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> 
 
 
 def _compute_next_batch(work: StepContext, live: LiveWorkflow, deferred: DeferredWork, uses_cache: bool) -> None:
-    """Compute the requests of the items in the first entry of `deferred.cache_lookups`, as far as the budget allows.
+    """Compute requests for the next group of ready items, until the step's work budget is used up.
 
-    Afterwards, that entry holds only the items that were handled. The others follow in an entry of their own.
+    If only 300 of 1,000 items fit, split their entry in `deferred.cache_lookups` in two. The caller continues with the
+    300, and the other 700 wait. `uses_cache` means that the caller will look up cached results next.
     """
     name, indexes = deferred.cache_lookups[0]
     if uses_cache:
@@ -130,7 +131,8 @@ class _RequestEvaluator:
     def request_number(self, work: StepContext, index: int, oom_count: int) -> int | Cause:
         """Return the request number of the item `index`, or the cause with which the item must fail.
 
-        `oom_count` is how often the item has run out of memory. Only a new evaluation is charged to the work budget.
+        `oom_count` is how often the item has run out of memory. An evaluation costs one unit of `work.budget`, which
+        limits the work of one step. Reusing an earlier result is free.
         """
         variable_values = (oom_count, self._matrix_key(index), self._foreach_key(index))
         result = self._results.get(variable_values)
@@ -213,9 +215,12 @@ def _record_requests(
     work.emit(ev.RequestsComputed(live.row.id, name, added, first_index, request_numbers))
 
 
-def item_request(live: LiveWorkflow, name: str, number: int) -> Request:
-    """Evaluate an item's own request. Raise `ExprError` or `InvalidScalar` if a value is invalid."""
+def item_request(live: LiveWorkflow, name: str, index: int) -> Request:
+    """Evaluate the resources and gang size of the item `index` of the task `name`.
+
+    Raise `ExprError` or `InvalidScalar` if a value is invalid.
+    """
     spec = live.dag.tasks[name]
-    context = ExprContext(live, spec, number)
+    context = ExprContext(live, spec, index)
     values = {field: render_text(text, context.evaluate_source) for field, text in spec.request_fields.items()}
     return request_of(spec, values)

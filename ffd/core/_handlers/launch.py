@@ -117,8 +117,8 @@ def _task_if_timed(work: StepContext, attempt: AttemptId) -> Task | None:
 def stop(work: StepContext, event: ev.AttemptStopping) -> None:
     """Ask the runtime to stop the attempt's replicas, unless the attempt has already ended.
 
-    If the program hangs (`is_idle`), the daemon records its stacks first. Services that other replicas need to save a
-    checkpoint are spared for now (see `role_stop`).
+    For a hung program, the request tells the daemon to log its stack traces first. A gang's services may be left
+    running for now, so that the other replicas can use them while saving a checkpoint (see `role_stop`).
     """
     current = work.state.current(event.attempt)
     if current is not None:
@@ -230,7 +230,8 @@ def _basic_request(
 ) -> effects.Launch:
     """Evaluate the expressions in the definition `task`, and copy its settings into a new launch request.
 
-    `effects.Launch` describes each field. A field stays empty if the task does not use the feature.
+    `live_task` is the task's current state. With gang roles, `task` defines just one role. `effects.Launch` describes
+    the request's fields, which stay empty for unused features.
     """
     has_expressions = live_task.vertex.has_expressions
     # To save memory, the items of a fan-out share identical inline files.
@@ -289,7 +290,8 @@ def _basic_request(
 def _with_file_pieces(task: Task, request: effects.Launch) -> effects.Launch:
     """Add the literal text around each inline file's expressions: `lr=${{ item }};` gives `("lr=", ";")`.
 
-    A runtime uses these pieces to recognize a file on a shared volume that was written from the same template.
+    A runtime must not overwrite a user's file on a shared volume. With these pieces, it can tell that an existing
+    `lr=0.1;` probably comes from an earlier run and may be replaced.
     """
     templates = zip(request.files, task.files.values(), strict=True)
     # A template's parts alternate between literal text and expressions.
@@ -300,7 +302,11 @@ def _with_file_pieces(task: Task, request: effects.Launch) -> effects.Launch:
 def _with_kept_checkpoints(
     work: StepContext, live: LiveWorkflow, task: LiveTask, request: effects.Launch
 ) -> effects.Launch:
-    """Add what a task needs to keep the checkpoints of `checkpoint.each`, or to read them."""
+    """Extend a launch request for a workflow that keeps checkpoints for other tasks to read (`checkpoint.each`).
+
+    A producer is told which checkpoints to keep, and a reader which one to read. Every task gets the directories of
+    upstream checkpoints, because it may be passed a path in them.
+    """
     staging = request.staging
     settings = task.vertex.spec.checkpoint
     if staging is not None and settings is not None and settings.each:  # The task produces checkpoints.
@@ -314,7 +320,7 @@ def _with_kept_checkpoints(
 def _with_staging(
     work: StepContext, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt, request: effects.Launch
 ) -> effects.Launch:
-    """Add the task wrapper's work to a launch request, with the time limits for checkpoints and uploads."""
+    """Fill in `request.staging`, which tells the task wrapper what to fetch and store, and how long it has."""
     request = stage(live, live_task, request)
     if request.staging is not None and task.checkpoint is not None:
         # A new checkpoint counts as progress only if the attempt outlives it by `progress_ms`.
@@ -328,9 +334,10 @@ def _with_staging(
 
 
 def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.Launch) -> effects.Launch:
-    """Tell the attempt which artifacts its upstream tasks edited in place, so that it expects their new content.
+    """Update the request's input artifacts with the edits that upstream tasks made to them.
 
-    If later tasks may read these inputs, also ask the attempt to report the changes that it makes.
+    For example, `fetch` writes a file, `clean` edits it in place, and `train` must expect the edited content. If more
+    tasks follow, the request also asks this attempt to report its own edits.
     """
     changes = upstream_changes(live, task)
     inputs = [with_changes(live, artifact, changes) for artifact in with_claimed_paths(live, request)]
@@ -527,10 +534,10 @@ def _set_workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
 def _set_run_timers(
     work: StepContext, attempt: AttemptId, task: Task, running: Attempt, *, is_recovered: bool = False
 ) -> None:
-    """Set an attempt's run, idle and step timers.
+    """Set the timers for `timeout.run` (total time), `timeout.idle` (no activity) and `timeout.step` (no new step).
 
-    `is_recovered` means that the daemon has restarted. It then knows nothing of earlier heartbeats and progress
-    reports, so the idle and step periods start again.
+    `is_recovered` means that the daemon has restarted. It then knows nothing of earlier heartbeats and training steps,
+    so the last two timeouts count from now.
     """
     since_at_ms = running.running_at_ms
     run_ms = run_timeout_ms(task, running)

@@ -15,7 +15,10 @@ from ffd.core.model import CANCELLATION_CAUSES, Attempt, Item
 
 
 def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> None:
-    """Add the warning to the attempt, unless it is being cancelled or its item has a checkpoint from the SDK."""
+    """Warn, once per attempt, that restarting the program would lose its progress.
+
+    No warning is needed if the attempt is being cancelled, or if the program has saved a checkpoint through the SDK.
+    """
     work.answer(None)  # The wrapper waits for this before it exits.
     current = work.state.current(report.attempt)
     if current is None:
@@ -53,7 +56,11 @@ def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, o
 
 
 def _lost_progress_warning(item: Item, attempt: Attempt, outcome: str) -> str | None:
-    """Return the ended attempt's lost-progress warning if it applies, or else that of an earlier attempt, or None."""
+    """Return the lost-progress warning that the item keeps after `attempt` has ended with `outcome`, or None.
+
+    Use the attempt's own warning if it failed or was preempted, and no checkpoint was saved through the SDK. Otherwise,
+    keep the warning of an earlier attempt.
+    """
     was_interrupted = outcome not in ("succeeded", "cancelled")
     has_sdk_checkpoint = item.checkpoint is not None
     if was_interrupted and not has_sdk_checkpoint and attempt.warnings:

@@ -23,9 +23,9 @@ def key_scope(command: Command) -> str:
 
 
 def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
-    """Return a conflict error if the idempotency key was first used with a different payload.
+    """Return a conflict error if the command's idempotency key was first used for a different request.
 
-    `scope` is the result of `key_scope`, and it must already be recorded in `state`.
+    `scope` is the key in its stored form, "project/CommandName/key". It must already be in `state.keys`.
     """
     first_digest, _ = state.keys[scope]
     if first_digest == command.payload_digest:
@@ -89,10 +89,12 @@ def refuse_if_full(state: State, task_count: int, project: str = "default") -> R
 
 
 def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
-    """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`.
+    """Return an error if creating the projects in `paths` would exceed `limits.tenants_count`.
 
-    At the limit, idle tenants do not count, because they can be dropped. A team that has less than an equal share of
-    the limit may also exceed it (see `_quota.teams`). All new tenants are charged to the team of the first path.
+    For example, `research/llm` adds up to two tenants. Idle tenants do not count, because they can be dropped.
+
+    So that one team cannot lock out the others, a team with few tenants may go over the limit (see `_quota.teams`). The
+    first path determines the team.
     """
     tenancy = state.tenancy
     bound = state.limits.tenants_count

@@ -19,7 +19,7 @@ from ffd.core.spec import Task
 
 
 def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> None:
-    """Count a checkpoint file that the task wrapper has found as progress.
+    """Record progress when the task wrapper finds a new checkpoint file.
 
     Ignore the file if the program reports its checkpoints through the SDK, or if the attempt is not running.
     """
@@ -96,10 +96,10 @@ def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
 
 
 def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: Item, cause: Cause) -> None:
-    """Update an item's progress and avoided nodes after its attempt has failed or was stopped.
+    """Record what an automatic retry needs to know about an attempt that has failed or was stopped.
 
-    This runs before an automatic retry. The avoided nodes are those that a multi-node gang stays away from because it
-    has failed on them.
+    `item.last_progress` says how much training the item has saved, and since when it has been failing. `item.avoided`
+    lists the nodes on which a multi-node gang has failed, so that its retry can use others.
     """
     state = work.state
     attempt = state.failed_attempts[attempt_id]

@@ -119,10 +119,11 @@ def _find_culprit(state: State, node: str, now_ms: int) -> Culprit | None:
 
 
 def _is_working_again(state: State, node: str, blamed: Culprit) -> bool:
-    """Return whether an attempt has started on the blamed hardware since its last failure, and is still running.
+    """Return whether an attempt has started on the suspected hardware since its last failure, and is still running.
 
-    This prevents a quarantine after a brief outage of a shared service, when retries succeed on other nodes although no
-    node was at fault. Always return False if the last failure was a lost node or a GPU error.
+    `blamed` holds the suspected GPUs of `node` and their failures. A running attempt suggests that something else, such
+    as a brief storage outage, caused the failures. It does not excuse a last failure that was a lost node or a GPU
+    error, so return False for those.
     """
     last_failure = blamed.failures[-1]
     if last_failure.kind in HARDWARE_CAUSES:
@@ -166,10 +167,10 @@ def _evidence_text(blamed: Culprit) -> str:
 
 
 def set_node_timer(work: StepContext, node: str) -> None:
-    """Set a node's drain timer, if a drain is scheduled, and its general timer.
+    """Set a node's two timers as needed: one for its scheduled drain, and one for the next restriction to end.
 
-    The general timer fires when the next restriction ends: a GPU's quarantine, or the period in which retries avoid
-    the node as a suspect. `node_timer_fired` then sets it for the following deadline.
+    A restriction is a GPU's quarantine, or the period in which retries avoid the node as a suspect. When one ends,
+    `node_timer_fired` sets the timer for the next.
     """
     state = work.state
     mark = state.health.mark(node)

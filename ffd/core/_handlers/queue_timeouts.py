@@ -140,9 +140,10 @@ def queue_until_ms(task: Task, attempt: Attempt) -> int:
 
 
 def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
-    """Stop an attempt that waits for a quota of the runtime, if its `timeout.queue` has expired.
+    """Stop an attempt whose `timeout.queue` expired while a quota outside ffd kept it from starting.
 
-    Time during which the workflow is suspended does not count. The runtime repeats the report while the attempt waits.
+    An example is a Kubernetes ResourceQuota. Time during which the workflow is suspended does not count, so a report
+    can be early. The runtime repeats it while the attempt waits.
     """
     current = work.state.current(report.attempt)
     if current is None:

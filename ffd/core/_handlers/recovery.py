@@ -51,8 +51,10 @@ OUTAGE_MS: Final = 3_600_000  # Failures that go on for longer are not put down 
 def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:
     """Reserve the nodes of an interrupted gang for its retry in `delay_ms`, if it qualifies for a recovery hold.
 
-    A gang qualifies if a user restarted it, or if it spans several nodes and may keep them after this `cause`. Its
-    backoff must be short, and it must not have used up its holds. `item` must already include the attempt's progress.
+    A gang qualifies if a user restarted it. A multi-node gang also qualifies after a crash, a hang or a drain. Held
+    nodes sit idle, so there is no hold for a long delay, or after too many holds without progress.
+
+    `item` must already include the attempt's progress.
     """
     state = work.state
     attempt = state.failed_attempts[attempt_id]
@@ -75,9 +77,10 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
 
 
 def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause: Cause) -> bool:
-    """Return whether a failure is exempt from the retry limit, because the gang had to reuse its suspect node.
+    """Return whether a failure is exempt from the retry limit, because ffd put the gang back on its suspect node.
 
-    The attempt must have made no progress, and the cluster must be able to run the gang without that node.
+    Such a failure is probably the node's fault. It still counts if the attempt made progress, or if the cluster cannot
+    run the gang without that node.
     """
     if item.avoided is None or not has_failed_on_suspect(task, item, attempt, cause, state.now_ms):
         return False
@@ -221,9 +224,10 @@ def _end_unusable_holds(work: StepContext) -> None:
 
 
 def update_after(work: StepContext, proposal: Proposal) -> None:
-    """End the holds that a scheduler decision (`proposal`) has overridden, and plan the remaining holds again.
+    """Update the recovery holds after a scheduler decision (`proposal`) that may give held nodes to another gang.
 
-    Call this right after applying the proposal, so that the rest of the scheduling cycle sees the current holds.
+    End the holds that had to give way, and choose nodes for the others again. Call this right after applying the
+    proposal, so that the scheduler's next decision sees the current holds.
     """
     for attempt in proposal.ended_holds:
         work.emit(ev.RecoveryEnded(attempt, "a gang that could have preempted it needs them"))
@@ -231,7 +235,7 @@ def update_after(work: StepContext, proposal: Proposal) -> None:
 
 
 def _expiry_reason(state: State, attempt: AttemptId) -> str:
-    """Return why a hold has expired, or ""."""
+    """Return why the recovery hold that followed `attempt` has expired, or "" if it still has time left."""
     live = state.workflows[attempt.workflow]
     item = live.tasks[attempt.task].items[attempt.item]
     assert item.recovery is not None

@@ -208,10 +208,10 @@ def _may_contain_secrets(report: reports.ReplicaExited, spec: Task) -> bool:
 def _role_failure(
     report: reports.ReplicaExited, spec: Task, attempt: Attempt, cause: Cause | None, tail_bytes: int
 ) -> Cause | None:
-    """Return the failure that a replica's exit means for a gang with roles, or None.
+    """Return why a replica's exit fails its gang, or None if it does not. The gang must have roles.
 
     `cause` is the replica's own failure, if any. Even without one, the gang fails if the replica missed the start
-    timeout, or if it is a service that is still needed. Keep at most `tail_bytes` of its log.
+    timeout, or if it is a service that is still needed. The result includes at most `tail_bytes` of the log.
     """
     tail = _truncate_tail(report.tail, tail_bytes)
     failure: Cause | None = None
@@ -332,10 +332,10 @@ def _new_root_cause(spec: Task, attempt: Attempt, cause: Cause | None, exited_at
 def _failure_time_ms(
     spec: Task, attempt: Attempt, cause: Cause | None, root_cause: Cause | None, exited_at_ms: int
 ) -> int:
-    """Return when a replica failed, if its failure `cause` now explains the attempt's end. Otherwise return 0.
+    """Return `exited_at_ms` if this replica's exit marks the time at which the gang failed, or else 0.
 
-    That is so for the gang's first failure, and for a new `root_cause`. Failures that are reported later are compared
-    with this time, to find out which came first.
+    `cause` is the replica's failure, if any. It counts if it is the first to be reported, or if it replaces the earlier
+    explanation (`root_cause` is set). Later reports are compared with this time to see which replica failed first.
     """
     if spec.stored_on_failure and completed_cause(attempt, cause) is not None:
         return 0  # The replica uploaded artifacts between its failure and its exit, so the exit time would be too late.
@@ -446,10 +446,10 @@ def _update_node_health(
 def _stop_gang_if_decided(
     work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
 ) -> None:
-    """Stop a gang's remaining replicas if the exit of one replica decides the attempt's outcome.
+    """Stop a gang's remaining replicas if the exit of the replica `rank` decides the attempt's outcome.
 
-    `rank` has exited, and `cause` is its failure, if any. A failure always decides the outcome. So does the success of
-    rank 0 with `gang.success: leader`, or of all gang roles other than services. `leader-done` marks both successes.
+    The gang fails if that replica failed (`cause` is set). It succeeds once only services remain, or, with
+    `gang.success: leader`, once rank 0 succeeds. A stop after a success has the cause `leader-done`.
     """
     if attempt.stop_cause is not None:  # The outcome was decided earlier.
         if spec.gang.roles:  # Services may have been left running so that this replica could save a checkpoint.
@@ -589,7 +589,7 @@ def poked(work: StepContext, report: reports.Poke) -> None:
 
 
 def records_queued(work: StepContext, report: reports.RecordsQueued) -> None:
-    """Respond without changing the state. The daemon sends this empty input to get its records committed."""
+    """Only respond. The daemon sends this input to get a commit, to which it adds its own data, such as secrets."""
     work.answer(None)
 
 
