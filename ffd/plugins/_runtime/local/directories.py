@@ -87,7 +87,10 @@ def saves_checkpoints_in_scratch(launch: Launch, prefix: str, cwd: str) -> bool:
 
 
 def link_checkpoint(launch: Launch, path: str, directory: str) -> None:
-    """Replace `path` by a link to the checkpoint directory. Any `files` under `path` become the first checkpoint."""
+    """Make `path`, where the program saves its checkpoints, a link to `directory`, which outlives the attempt.
+
+    If `directory` is still empty, the task's `files` under `path` become its initial content.
+    """
     link = CheckpointLink.at(path, directory)
     try:
         # `recover` cleans up after a killed attempt, and returns whether the checkpoint directory is empty.
@@ -114,7 +117,10 @@ def provide_files(shared_files: SharedFiles, launch: Launch, prefix: str, cwd: s
 
 
 def files_of_all_roles(launch: Launch) -> dict[str, str]:
-    """Merge the `files` of all gang roles. A gang reserves them together, so that two gangs cannot deadlock."""
+    """Return the `files` of all gang roles as {path: content}. Raise Unstartable if two roles disagree on a file.
+
+    A gang reserves all of these paths at once. Otherwise, two gangs could each hold a path that the other waits for.
+    """
     files: dict[str, tuple[str, str]] = {}  # path -> the first role that has the file, and its content
     for role in launch.roles:
         for name, content in role.files.items():

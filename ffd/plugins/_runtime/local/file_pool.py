@@ -18,8 +18,8 @@ IDLE_MS = 50  # The pool is not refilled for this long after a start or exit, to
 class Demand:
     """An estimate of how many spare files or directories a pool should keep ready.
 
-    The estimate is the size of the largest burst of requests so far, clamped between `least_count` and `most_count`. A
-    burst ends when there is no request for `IDLE_MS`.
+    The estimate starts at `least_count` and grows to the largest burst of requests so far, up to `most_count`. For
+    example, 50 requests without a pause of `IDLE_MS` are a burst of 50.
     """
 
     def __init__(self, least_count: int, most_count: int) -> None:

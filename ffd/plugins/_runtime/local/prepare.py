@@ -180,7 +180,7 @@ def inherited() -> dict[str, str]:
     """Return the base environment for tasks, including the variables that they inherit from the daemon.
 
     PYTHONUNBUFFERED prevents the loss of buffered output when a program is killed. SPT_NOENV stops setproctitle, which
-    Ray and vLLM use, from overwriting the replica's marker in the process environment.
+    Ray and vLLM use, from overwriting /proc/PID/environ. ffd reads that file to find a replica's processes.
     """
     return {
         "PYTHONUNBUFFERED": "1",
@@ -239,8 +239,11 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
 def _fill_working_directory(host: HostContext, launch: Launch, prefix: str, cwd: str, env: dict[str, str]) -> str:
     """Write the task's `files` to `cwd`, and make the checkpoints that it saves there outlive the attempt.
 
-    Each attempt has a new scratch directory. So with `checkpoint: {path: out}`, `out` in such a directory becomes a
-    link to a lasting directory, which FFD_CHECKPOINT_DIR in `env` also names. Return "out", or "" if there is no link.
+    For example, a task with `checkpoint: {path: out}` saves to `<cwd>/out`. If `cwd` is a scratch directory, the next
+    attempt would not see those files. So `out` becomes a link to a directory that all attempts share, and
+    `env["FFD_CHECKPOINT_DIR"]` is set to that directory.
+
+    Return the relative path of the link, here "out", or "" if the task gets no link.
     """
     checkpoint_link = ""
     if directories.saves_checkpoints_in_scratch(launch, prefix, cwd):
@@ -517,10 +520,10 @@ def _write_script(launch: Launch, prefix: str) -> str:
 
 
 def link_sdk(root: str) -> None:
-    """Create or repair the SDK symlink that Python function (`call`) tasks need if ffd 0.1 started them.
+    """Create or repair a symlink to the `ffd` package under `root`, for tasks that ffd 0.1 started.
 
-    New tasks use `SdkCopy` instead. A working link is left unchanged, because it may point to the Python environment
-    that those older tasks started with.
+    That version's `call` tasks import ffd through the link, and may still be running after an upgrade. A working link
+    is left unchanged, so that they keep the same installation. New tasks use `SdkCopy` instead.
     """
     # ffd 0.1 kept no record of the `files` that it wrote, so they are recognized by their age. The link's timestamp
     # shows when that version was in use, so save it before the link changes.
@@ -553,7 +556,10 @@ def _has_inherit_env(launch: Launch) -> bool:
 
 
 def _task_variables(launch: Launch, inherited: dict[str, str], image: Container | None) -> dict[str, str]:
-    """Combine a task's inherited variables, its `env` and its IDs. A container inherits from its image instead."""
+    """Merge the `inherited` variables, the task's `env` field and IDs such as FFD_TASK. Later ones take precedence.
+
+    In a container, `inherited` is ignored, because the image provides the base environment.
+    """
     variables: dict[str, str] = {}
     if image:
         # In `PATH=/opt/bin:$PATH`, `$PATH` becomes a placeholder that the container replaces with the image's value.
@@ -570,7 +576,7 @@ def _task_variables(launch: Launch, inherited: dict[str, str], image: Container 
 def _add_runtime_variables(
     env: dict[str, str], host: HostContext, launch: Launch, rank: int, prefix: str, image: Container | None
 ) -> None:
-    """Add what the runtime provides to `env`: ffd's `srun`, the secrets, the replica's own variables, and the SDK."""
+    """Add the variables to `env` that give a replica its rank, paths, GPUs and secrets, the SDK and ffd's `srun`."""
     root = host.folders.root
     if _has_inherit_env(launch) or host.is_in_slurm:  # The task may be a script that was written for Slurm.
         _add_srun_to_path(env, root, image)

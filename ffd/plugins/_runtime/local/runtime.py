@@ -94,7 +94,7 @@ SPACE_BYTES = 1 << 16  # Slightly more than the disk space needed to start a rep
 
 
 class _WaitingStart(NamedTuple):
-    """A replica's postponed start. It waits for `file_in_use`, or for its image if that is None."""
+    """A replica that cannot start until its image is pulled or, if `file_in_use` is set, until that file is free."""
 
     launch: Launch
     credentials: Credentials
@@ -264,7 +264,7 @@ class LocalRuntime:
         """Prepare a replica and ask the supervisor to start it.
 
         If its `files` are in use or its image must be pulled, the replica waits until `_start_waiting` calls this
-        method again. `_fail_start` handles the other problems, and raises OSError if the disk is full.
+        method again. A full disk raises OSError. Any other problem is reported as a failed launch.
         """
         replica = self._new_replica((launch.attempt, rank))
         try:
@@ -615,19 +615,26 @@ class LocalRuntime:
         return running
 
     def _restore_file_reservations(self, key: Key) -> None:
-        """Reserve the `files` of an earlier daemon's replica, unless it is tracked or its exit has been reported."""
+        """After a daemon restart, reserve a replica's `files` again, so that other tasks do not overwrite them.
+
+        Do nothing if this daemon already tracks the replica or has reported its exit.
+        """
         if name_of(key) in self._replicas or self._exits.is_reported(key):
             return
         self._host.shared_files.restore(replica_path(self._root, *key))
 
     def _free_unused_ports(self, spent_keys: Iterable[Key]) -> None:
-        """Free all reserved ports, except for attempts with a replica that is in `spent_keys`, waiting or tracked."""
+        """Free the network ports that are still reserved for attempts that are gone.
+
+        An attempt keeps its ports if one of its replicas is tracked, is waiting to start, or is in `spent_keys`. Those
+        are the started or stopped replicas whose records are not archived yet.
+        """
         tracked = [replica.key for replica in self._replicas.values()]
         existing_keys = (*spent_keys, *self._waiting, *tracked)
         self._host.ports.keep_only({attempt for attempt, _ in existing_keys})
 
     async def _prune_path_records(self) -> None:
-        """Periodically delete the records of artifacts and `files` that no longer exist."""
+        """Periodically delete the metadata, such as checksums, of artifacts and `files` that no longer exist."""
         while True:
             await asyncio.sleep(PRUNE_INTERVAL_S)
             for name in (CHECKSUMS_DIR, WRITTEN_DIR):
@@ -710,7 +717,7 @@ def _unavailable(error: OSError) -> Unavailable:
 
 
 def _exit_time_ms(report: AnyReport) -> int:
-    """Return a sort key that orders exits by time, after all other reports."""
+    """Return the time of an exit report, for sorting. Any other report gets 0, so that it comes first."""
     if isinstance(report, ReplicaExited):
         return report.at_ms
     return 0

@@ -38,8 +38,8 @@ class Stop:
     """The processes of one replica that have got SIGTERM.
 
     Attributes:
-        until_s: The monotonic time at which to stop waiting for the processes. It does not apply to a replica with a
-            stop file, because the daemon ends that wait with SIGKILL.
+        until_s: The monotonic time until which the supervisor waits for these processes to exit. It is ignored once the
+            daemon has asked the replica to stop, because the daemon then sends SIGKILL after the grace period.
     """
 
     def __init__(self, pids: list[int], until_s: float) -> None:
@@ -84,8 +84,8 @@ class Stops:
     def _terminate(self, main_pid: int, pids: list[int]) -> None:
         """Send SIGTERM to a replica's program, and remember its processes so that `is_stopping` can wait for them.
 
-        `pids` are all of the replica's processes. The program is what remains without Apptainer's own processes and
-        those marked with FFD_SPARED=1, such as Ray's servers, which it needs while it shuts down.
+        `pids` are all of the replica's processes. Two kinds do not count as the program: Apptainer's own processes, and
+        helpers with FFD_SPARED=1, such as Ray's servers. The program needs both while it shuts down.
         """
         apptainer_parents, mount_helpers = _apptainer_processes(pids)
         apptainer_pids = (*apptainer_parents, *mount_helpers)
@@ -112,7 +112,11 @@ class Stops:
         _signal_each(parents, signal.SIGSTOP)
 
     def expect_sigterm(self) -> None:
-        """Treat all replicas as stopping for `SIGTERM_WAIT_S`, because Slurm's SIGCONT is followed by SIGTERM."""
+        """Delay the replicas' exit reports for up to `SIGTERM_WAIT_S`, because Slurm may be about to end the job.
+
+        Slurm sends SIGCONT and then SIGTERM to all processes. A replica can die of that SIGTERM before the supervisor
+        gets its own. Without the delay, the replica's other processes would be killed with no time to save.
+        """
         self._expects_sigterm_until_s = time.monotonic() + SIGTERM_WAIT_S
 
     def note_sigterm(self, until_s: float) -> None:

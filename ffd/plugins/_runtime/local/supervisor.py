@@ -103,7 +103,7 @@ class Connection:
         self.queue_json(json.dumps(message), within_ms)
 
     def queue_json(self, message: str, within_ms: int = 0) -> None:
-        """Queue a message that is already JSON. The frequent `started` and `ended` messages use this for speed."""
+        """Queue a JSON string to be sent within `within_ms`. Frequent messages use this to skip `json.dumps`."""
         due_s = time.monotonic() + within_ms / 1000
         if not self.send_buffer or due_s < self.due_s:
             self.due_s = due_s
@@ -151,7 +151,7 @@ class Supervisor:
 
         self.pids: dict[str, int] = {}  # PIDs of running replicas, by record name.
         self.names: dict[int, str] = {}  # The inverse of `pids`.
-        self.marks: dict[str, bytes] = {}  # Markers of the replicas that are not subreapers, by record name.
+        self.marks: dict[str, bytes] = {}  # b"FFD_STOP_FILE=<path>" by record name, for all but subreapers.
         self.ending: dict[str, Ending] = {}  # Exited replicas that may still have leftover processes.
 
         self.file_pool = file_pool.FilePool()

@@ -115,9 +115,9 @@ class SupervisorClient(asyncio.Protocol):
     def encode_start(self, name: str, prepared: Prepared, boot_id: str, running_count: int) -> bytes:
         """Encode a request to start a replica. `name` is the file name of the replica's record.
 
-        The replica prints to a pipe, so that it cannot truncate its own log. The supervisor can read only a limited
-        number of pipes. If the `running_count` existing replicas have reached that limit, the new replica runs under
-        the script `mask_secrets`, which reads the pipe instead but costs an extra process.
+        The replica prints to a pipe, so that it cannot truncate its own log. The supervisor copies a limited number of
+        such pipes. Once `running_count`, the number of existing replicas, reaches that limit, the new replica gets its
+        own copying process. The script `mask_secrets` does that job, even if there are no secrets to hide.
         """
         if running_count < self._max_pipes_count:
             return start_request(name, prepared, boot_id, is_piped=True)
