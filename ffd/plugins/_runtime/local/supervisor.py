@@ -397,8 +397,14 @@ class Supervisor:
         `record` is the descriptor of the replica's locked record file, and `request` is the daemon's start request.
         With `adopts`, the replica becomes a subreaper: its orphaned descendants become its own children.
         """
-        error_reader, error_writer = _open_error_pipe()
-        pid = os.fork()
+        error_reader, error_writer = log_pipes.open_error_pipe(above_fd=RECORD_FD)
+        try:
+            pid = os.fork()
+        except OSError:
+            os.close(error_reader)
+            os.close(error_writer)
+            raise
+
         if pid == 0:  # This is the child, which never leaves this block.
             try:
                 self._exec_replica(record, request, adopts)
@@ -623,15 +629,6 @@ class Ending:
         self.is_free = is_free
         self.is_interrupted = is_interrupted
         self.rest: set[int] = set()
-
-
-def _open_error_pipe() -> tuple[int, int]:
-    """Return the read and write ends of a pipe through which a forked child can report that its exec failed."""
-    reader, writer = os.pipe()
-    # The child overwrites descriptor number RECORD_FD, so the write end needs a higher number.
-    renumbered_writer = fcntl.fcntl(writer, fcntl.F_DUPFD_CLOEXEC, RECORD_FD + 1)
-    os.close(writer)
-    return reader, renumbered_writer
 
 
 def _record_pid(record_fd: int, pid: int) -> None:
