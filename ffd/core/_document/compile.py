@@ -117,7 +117,7 @@ def compile_raw(
 def check_task_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -> tuple[Fault, ...]:
     """Return an error if the workflow has too many tasks, and an empty tuple otherwise.
 
-    Call this first to avoid computing source positions for an oversized file.
+    Call this before `compile_document`, so that an oversized file is rejected without a full compilation.
     """
     faults = Diagnostics(locate, limit_count=1)
     compiler = _Compiler(None, faults, limits, locate)
@@ -215,7 +215,7 @@ class _Compiler:
 
         # Check the tasks as a whole.
         reader.texts._check_expression_count()
-        reader.check_failures(raw.tasks, ("tasks",))
+        reader.check_failures(raw.tasks, ("tasks",))  # warns where `allow_failure` seems to be missing
         reader.check_failures(raw_finals, final_path)
         if reader.edges_count > self.limits.edges_count:
             message = f"the workflow has more than {self.limits.edges_count} dependencies (limit edges_count)"
@@ -254,7 +254,7 @@ class _Compiler:
         if subworkflow_reader is not None:
             errors_before = len(self.faults)
             tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, expressions)
-            self.by_params |= subworkflow_reader.by_params
+            self.by_params |= subworkflow_reader.by_params  # They may depend on the submitted parameters too.
             if len(self.faults) > errors_before:
                 return None
 
@@ -267,7 +267,7 @@ class _Compiler:
         return self._with_generated_tasks(spec, subworkflows)
 
     def _with_workflow_outputs(self, spec: Spec, outputs: ResultReader) -> Spec:
-        """Type-check the file's top-level `outputs`, and add them to `spec` if it has a parent that can read them."""
+        """Type-check the file's top-level `outputs`. Add them to `spec` only in a sub-workflow, for its parent."""
         spec_with_outputs = outputs.add_to(spec)  # also reports their errors, so the main file needs this call too
         if self.is_main_file:
             return spec
@@ -303,7 +303,10 @@ class _Compiler:
         check_staging(tasks, final_tasks, final_path, self.faults)
 
     def _read_code(self, raw: RawDocument) -> None:
-        """Save the main file's `code` field in `main_code`, or check a sub-workflow file's `code` against it."""
+        """Compile `code`, the directory to send with the workflow, and save the main file's value in `main_code`.
+
+        All tasks get the main file's code, so report a sub-workflow whose `code` asks for different files.
+        """
         if raw.code is UNSET:
             return
         code = read_code(raw.code, self.faults)
@@ -438,7 +441,7 @@ class _Compiler:
 
     @staticmethod
     def _final_path(raw: RawDocument, *names: str) -> Path:
-        """Return the path of `names` in the `finally` section, which the file may call `on_exit`."""
+        """Return the path `("finally", *names)`, or `("on_exit", *names)` if the file uses that alias."""
         return ("finally" if raw.finally_ is not UNSET else "on_exit", *names)
 
     def _section_names(self, group: str, tasks: dict[str, RawTask]) -> list[str]:
@@ -519,7 +522,7 @@ class _Compiler:
         return project
 
     def _check_description_and_labels(self, raw: RawDocument, texts: TextReader) -> None:
-        """Validate the text of the workflow's description and label values."""
+        """Report text in the description or a label value that is, for example, too long or not valid Unicode."""
         if raw.description is not UNSET:
             texts.check(raw.description, ("description",))
         if raw.labels is not UNSET:
@@ -544,7 +547,10 @@ class _Compiler:
         )
 
     def _parse_ttl(self, value: str, path: Path) -> int:
-        """Parse a `ttl` into milliseconds. Report an invalid value, and return 0 for it."""
+        """Parse a `ttl`, the time to keep a finished workflow, into milliseconds.
+
+        Report an invalid value, and return 0 for it. Warn about zero, which means neither "delete now" nor "forever".
+        """
         try:
             period_ms = ttl_ms(value)
         except InvalidScalar as error:

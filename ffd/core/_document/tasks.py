@@ -78,7 +78,7 @@ def is_secret_reference(text: str) -> bool:
 
 
 def _with_not_confidential(env: dict[str, Text], secrets: dict[str, str | RawSecret]) -> dict[str, Text]:
-    """Return `env` with a reserved entry that names the secrets with `confidential: false`, if there are any."""
+    """Return `env` plus a variable that lists the secrets that may appear in logs (`confidential: false`), if any."""
     names = sorted(key for key, each in secrets.items() if not isinstance(each, str) and each.confidential is False)
     return {**env, NOT_CONFIDENTIAL: ",".join(names)} if names else env
 
@@ -98,7 +98,7 @@ class TaskReader:
         self.limits = limits
         self.known = known  # Maps each task name to whether the task is under `finally`.
         self.texts = TextReader(faults, limits)
-        self.edges_count = 0
+        self.edges_count = 0  # The number of dependencies of all tasks read so far.
         self.has_code = False  # Whether the workflow file has `code`.
         self.is_service = False  # Whether the task being read is a gang role with `service: true`.
         self._storage = storage
@@ -181,7 +181,7 @@ class TaskReader:
     def _env_and_outputs(
         self, name: str, raw: RawTask, path: Path
     ) -> tuple[dict[str, Text], dict[str, Any], dict[str, Text]]:
-        """Return the task's whole environment, its output types by name, and its artifacts' variables alone.
+        """Return (all environment variables, output types by name, only the variables that artifacts add).
 
         An artifact `model` adds the variable `FFD_ARTIFACT_model`, which holds its location, and the output `model`.
         """
@@ -195,7 +195,7 @@ class TaskReader:
         return self._with_reserved_entries(env, name, raw, path), outputs, artifact_env
 
     def _with_reserved_entries(self, env: dict[str, Text], name: str, raw: RawTask, path: Path) -> dict[str, Text]:
-        """Return `env` with the task fields, such as `inputs`, that are stored there under reserved names."""
+        """Return `env` plus the settings, such as `inputs`, that `Task` stores as reserved variables, not as fields."""
         if raw.inputs is not UNSET:
             env = {**env, **read_inputs(name, raw, path, self.texts)}
         if raw.python is not UNSET:
@@ -229,7 +229,7 @@ class TaskReader:
             are_independent = self.is_service and gang.launcher == "none"
             self._resources.warn_of_unusable_gpus(resources, _DEFAULT_GANG if are_independent else gang, path)
 
-        # Remove the GPU placeholders. `is_cpu_only` hides the node's GPUs from an item that requests `gpus: 0`.
+        # Remove the GPU placeholders. Each item starts from `gpus: 0`, until its expression is evaluated.
         if "gpus" in per_item_fields:
             resources = replace(resources, gpu_count=0, is_cpu_only=True)
         if "gpu_type" in per_item_fields:
@@ -241,8 +241,8 @@ class TaskReader:
     def _selects_own_gpus(self, raw: RawTask, path: Path) -> bool:
         """Return whether the task's CUDA_VISIBLE_DEVICES overrides `gpus: 0`, which would otherwise hide all GPUs.
 
-        The more specific setting wins, and the variable wins a tie. A gang role is more specific than its task.
-        A variable from `defaults` never wins. `faults.origin` gives the path at which a value was written.
+        The order of precedence is gang role, task, `defaults`. On the same level the variable wins, except in
+        `defaults`. For example, a task's variable overrides its own `gpus: 0`, but not that of one of its roles.
         """
         if raw.env is UNSET or "CUDA_VISIBLE_DEVICES" not in raw.env:
             return False
@@ -259,8 +259,8 @@ class TaskReader:
     ) -> tuple[TaskKind, str, dict[str, str], tuple[Text, ...], str, dict[str, Any]]:
         """Compile what the task runs, and return the `Task` fields (kind, script, bindings, argv, function, with_).
 
-        The fields that the kind does not use are empty. `bindings` maps generated shell variables to the expressions
-        that they replace in `script`.
+        Unused fields are empty. `with_` holds the arguments for `call` or `use`. In `script`, a shell variable replaces
+        each expression, such as `${{ params.lr }}`, and `bindings` maps that variable to the expression.
         """
         self._check_program_fields(raw, path)
 
@@ -345,7 +345,7 @@ class TaskReader:
 
     def _literal_list(self, values: list[Any], path: Path) -> tuple[Any, ...]:
         """Return the values of a `foreach` or `matrix` list, and report any that is an expression or invalid JSON."""
-        self.faults.warn_of_numbers(values, path)
+        self.faults.warn_of_numbers(values, path)  # such as `3.10`, which was probably meant as a string
         for index, value in enumerate(values):
             try:
                 check_json(value, self.limits.depth_count)
@@ -452,6 +452,7 @@ class TaskReader:
         return tuple(dict.fromkeys(value))
 
     def _check_variable(self, key: str, path: Path) -> None:
+        """Report an invalid or reserved variable name. Of the FFD_* variables, users may set only the SDK's timeout."""
         if not ENV_NAME.fullmatch(key):
             message = f"{quote(key)} is not a valid variable name: use letters, digits and `_`, with no leading digit"
             self.faults.add(path, message, key=True)
@@ -459,7 +460,7 @@ class TaskReader:
             self.faults.add(path, f"{quote(key)} is reserved: choose a name that does not start with FFD_", key=True)
 
     def _env(self, name: str, value: dict[str, Scalar], path: Path) -> dict[str, Text]:
-        """Compile `env`. A value can extend its own variable, as in `PATH: /opt/bin:$PATH`. Warn about any other."""
+        """Compile `env`. Warn if a value uses another variable: only its own is expanded, as in `PATH: /opt:$PATH`."""
         for key in value:
             self._check_variable(key, (*path, key))
             others = [variable for variable in _VARIABLE.findall(str(value[key])) if variable != key]
@@ -483,6 +484,7 @@ class TaskReader:
         return {key: text for key, text in parsed.items() if isinstance(text, Template)}
 
     def _retry(self, name: str, value: int | RawRetry, checkpoint: Checkpoint | None, path: Path) -> Retry:
+        """Compile `retry`. Report a `retry.window` on a task without `checkpoint`, since only checkpoints renew it."""
         retry = self._resources.retry(value, path)
         if retry.window_ms and checkpoint is None:
             message = f"`retry.window` limits the time without a new checkpoint, but task `{name}` has no `checkpoint`"
@@ -585,10 +587,10 @@ class TaskReader:
         return self.known.get(parent) is self.known[name] and parent != name
 
     def _written_needs(self, raw: RawTask, first_site: int) -> tuple[str, ...]:
-        """Return the names listed in `needs`, without the inferred dependencies, if a cache key may need them.
+        """Return the task names that the author wrote in `needs`, for use in cache keys.
 
-        A task may read the files of a task that it lists, so those files can become part of its cache key. That matters
-        only if it has `cache`, or an expression that it could pass to a cached sub-workflow. Otherwise, return ().
+        With `needs: [prepare]`, the task may read files that `prepare` wrote, so its key must account for `prepare`.
+        Return () if the task has neither `cache` nor an expression, which might feed a cached task of a sub-workflow.
         """
         has_expressions = first_site != len(self.texts.sites)
         if raw.needs is UNSET or (raw.cache is UNSET and not has_expressions):

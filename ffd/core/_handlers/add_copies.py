@@ -33,6 +33,7 @@ def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) ->
 
     new_tasks = tuple(evaluator.tasks)
     work.emit(ev.CopiesAdded(live.row.id, evaluator.expansions, new_tasks))
+    # Charge this step for the new tasks, and for rebuilding the whole graph.
     work.budget -= len(new_tasks) + len(live.tasks) // TASKS_PER_WORK_UNIT
     is_being_aborted = bool(live.row.verdict)
     if is_being_aborted:  # Repeat the abort from the first item of the first task, to cover the new tasks.
@@ -40,7 +41,10 @@ def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) ->
 
 
 def _evaluate_lists(work: StepContext, live: LiveWorkflow, deferred: DeferredWork, evaluator: ListEvaluator) -> None:
-    """Take joins from `deferred.lists` and collect their copies in `evaluator`. An invalid list fails its join."""
+    """Evaluate the `foreach` list of each sub-workflow in `deferred.lists`, and remove its entry there.
+
+    `evaluator` collects the tasks to add. If a list is invalid, its sub-workflow fails.
+    """
     for join in tuple(deferred.lists):
         if len(evaluator.tasks) >= work.budget:  # Adding the tasks collected so far takes the rest of this step.
             break

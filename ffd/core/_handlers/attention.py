@@ -58,7 +58,10 @@ def attention_checked(work: StepContext, report: reports._AttentionChecked) -> N
 
 
 def pauses_on_nan(live: LiveWorkflow, name: str, item: Item) -> bool:
-    """Return whether a NaN would pause the item now. A workflow that is ending cannot be suspended."""
+    """Return whether a NaN in its metrics would pause this item of the task `name`.
+
+    The task must set `metrics.pause_on_nan`, the item must be running, and the workflow must not be ending.
+    """
     is_ending = bool(live.row.verdict) or live.row.finalizing
     return live.dag.tasks[name].pause_on_nan and item.state == "running" and not is_ending
 
@@ -98,7 +101,11 @@ def step_seen(work: StepContext, report: reports._StepSeen) -> None:
 
 
 def _updated_first_step(recorded: _FirstStep | None, report: reports._StepSeen, running_for_ms: int) -> _FirstStep:
-    """Return the record that replaces `recorded`, the item's latest first step, now that `report` has arrived."""
+    """Return the new value of `item.first_step` after `report`.
+
+    `recorded` is the old value, which may be from an earlier attempt. `running_for_ms` is how long the reporting
+    attempt has been running.
+    """
     attempt_number = report.attempt.attempt
     if recorded is None:
         return _FirstStep(attempt_number, report.step, after_ms=running_for_ms)
@@ -143,8 +150,8 @@ def is_new_first_step(item: Item, step: int) -> bool:
 def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms: int) -> None:
     """Warn if the attempt's first training step is overdue. A timer calls this every `step_ms` (`timeout.step`).
 
-    If an earlier attempt reported steps, its startup time is allowed too. With a timeout of 5 minutes and an earlier
-    first step after 8 minutes, the step is overdue after 13 minutes.
+    The timeout is extended by the time that an earlier attempt took to reach its first step. If that took 8 minutes and
+    the timeout is 5 minutes, the step is overdue after 13 minutes.
     """
     recorded = item.first_step
     if recorded is None:

@@ -140,7 +140,7 @@ def _find_current_or_legacy(
     # The older key told items apart only by their evaluated expressions. If this task's items differ in other ways,
     # several may have had the same key, so accept only a result that came from the item with the same index.
     result, _ = legacy_entry
-    may_share_key = fingerprint.identity != "expressions"
+    may_share_key = fingerprint.identity != "expressions"  # `identity` says what tells the items apart.
     if may_share_key and result.origin.item != number:
         return None
     return legacy_entry
@@ -151,11 +151,13 @@ def _find(
 ) -> tuple[Result, int] | None:
     """Return an item's cached result and its size in bytes, or None.
 
+    `fingerprint` is the part of the cache key that all items of the task `name` share.
+
     Two keys are tried. If the program read its parameters and upstream outputs through the SDK, its result was stored
     under a second key that also covers these values.
     """
     results = work.state.result_cache
-    shared_files = work.contents.setdefault((live.row.id, name), {})
+    shared_files = work.contents.setdefault((live.row.id, name), {})  # avoids rendering `files` again for each item
     key = item_cache_key(live, fingerprint, name, number, shared_files)
     return results.find(key) or results.find(with_inputs(live, fingerprint, name, number, key))
 
@@ -179,7 +181,10 @@ def _fits_outputs(spec: Task, result: Result) -> bool:
 
 
 def _fits_locations(spec: Task, result: Result, project: str) -> bool:
-    """Return whether a result's artifacts are where the task keeps them now: at a path, in the blob store or in S3."""
+    """Return whether a cached result's artifacts are in the kind of storage that the task `spec` declares.
+
+    For example, a result with a local file cannot be reused after the task was changed to upload that file to S3.
+    """
     if not spec.env:  # Artifacts are declared in `env`.
         return True
     for name, value in result.outputs.items():
@@ -234,7 +239,8 @@ def _is_cacheable(task: LiveTask, item: Item) -> bool:
 
     * It lacks a declared output, which another run might produce.
     * Its artifacts cannot be reused (see `is_reusable`).
-    * Its key does not describe it: `cache.files` were edited, or an outdated checkpoint or older code contributed.
+    * A fresh run with the same key might give another result. That is so if `cache.files` were edited, or if the
+      result builds on an outdated checkpoint or on older code.
     """
     spec = task.vertex.spec
     outputs = item.outputs or {}

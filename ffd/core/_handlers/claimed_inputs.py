@@ -30,9 +30,9 @@ _RUNTIME_VARIABLE: Final = re.compile(rf"\$\{{?({'|'.join(SAME_EVERYWHERE)})\b")
 
 
 def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ...]:
-    """Return the input artifacts of the launch request `reader`, with `claimed_as` set where it is needed.
+    """Return the input artifacts of the launch request `reader`, adding the paths that their producers claimed.
 
-    It is set to the path that the producer claimed, if that path contains a variable such as `$HOME`.
+    For example, `/home/me/m-3` gets `claimed_as="$HOME/m-3"`. An artifact claimed without a variable is unchanged.
     """
     claimed = _claimed_by_registered_path(live, reader)
     inputs = []
@@ -93,7 +93,7 @@ def _producer_request(live: LiveWorkflow, producer: LiveTask, number: int, reade
     rendered = render_task_or_role(live, without_files, has_expressions, item=number, shared={})
     _, _, env, _, workdir, checkpoint_path = rendered
 
-    # The pieces tell a `$HOME` in the workflow file, which is expanded, from one in an expression's value.
+    # Split each value into literal text and expression results, because `$HOME` is expanded only in literal text.
     env_pieces = ExprContext(live, task, number).env_pieces(env) if has_expressions else {}
     return replace(
         reader,

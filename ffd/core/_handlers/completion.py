@@ -80,7 +80,7 @@ def start_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
 def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
     """Restart a manually retried workflow: request approvals again and start the tasks whose dependencies are met."""
     live = work.state.workflows[event.workflow]
-    for name in event.asks:
+    for name in event.asks:  # the retried tasks that must be approved again
         work.emit(ev.ApprovalAsked(event.workflow, name, live.dag.tasks[name].approve))
     _evaluate_tasks(work, live, live.dag.main_names)
     _end_if_complete(work, live)
@@ -95,7 +95,7 @@ def items_requeued(work: StepContext, event: ev.ItemsRequeued) -> None:
 
 
 def copies_added(work: StepContext, event: ev.CopiesAdded) -> None:
-    """Start the first tasks of new copies of sub-workflows, and end the sub-workflows whose lists are empty."""
+    """Start the tasks just added for a sub-workflow with `foreach`, or end the sub-workflow if its list is empty."""
     _evaluate_tasks(work, work.state.workflows[event.workflow], (*event.tasks, *event.expansions))
 
 
@@ -222,7 +222,7 @@ def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
 
 
 def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
-    """Return the maximum number of instances that each daemon limit allows a new fan-out, keyed by limit name."""
+    """Return how many items a new fan-out in `project` may have under each daemon limit, keyed by limit name."""
     state = work.state
     limits = state.limits
     # All teams share the limit on the items in memory. `room` is how many more this team may add.
@@ -296,7 +296,7 @@ def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, it
 
 
 def _has_progressed(spec: Task, item: Item, attempt: Attempt, now_ms: int) -> bool:
-    """Return whether a failed attempt did enough work to end the item's series of failures.
+    """Return whether a failed attempt did enough work to reset the count of failures in a row, and so the backoff.
 
     Normally it must have run for a while (see `has_made_progress`). With `retry.window`, a saved checkpoint is enough.
     """
@@ -340,7 +340,7 @@ def _retry_policy(retry: Retry, cause: Cause) -> Retry:
 
 
 def backoff_ms(retry: Retry, failures: int, attempt: AttemptId) -> int:
-    """Compute the retry delay, using exponential backoff with jitter.
+    """Return the delay before retrying `attempt`. It grows exponentially with `failures`, the failures in a row.
 
     The jitter comes from a hash of the attempt ID, so it is evenly distributed but the same in every replay.
     """
@@ -507,7 +507,7 @@ def _is_blocked(live: LiveWorkflow, name: str) -> bool:
     For example, in `a -> b -> c`, suppose that `c` has a `not-failed` dependency on `b`. If `b` is skipped because of
     its `when` condition, `c` runs. If `b` is skipped because `a` failed, `c` must not run, and the result is True.
 
-    The result is False if no downstream task has such a dependency (see `Vertex.awaits_all_needs`).
+    Only such dependencies need the answer. Without one downstream, `awaits_all_needs` and the result are False.
     """
     vertex = live.tasks[name].vertex
     if not vertex.awaits_all_needs:

@@ -88,8 +88,8 @@ def resume(work: StepContext, command: Resume) -> None:
     if live is None:
         return
     if live.row.state == "suspended":
-        # `suspensions` is (start, end, start, ...). Older releases recorded no start. The time that items had already
-        # waited is then unknown, so their queue timers start from zero.
+        # `suspensions` alternates start and end times, so its length is odd during a suspension. Older releases
+        # recorded no start. How long the items had waited is then unknown, so their queue timers start from zero.
         is_start_recorded = len(live.row.suspensions) % 2 == 1
         work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not is_start_recorded))
     respond_done(work, command, live)
@@ -192,7 +192,11 @@ def _retry_finished(work: StepContext, command: Retry) -> None:
 
 
 def _check_retry_allowed(state: State, live: LiveWorkflow, command: Retry, review: RetryReview) -> None:
-    """Raise `Refusal` if the retry planned in `review` cannot fit, bypasses an approver or lacks the user's consent."""
+    """Raise `Refusal` if the retry planned in `review` must not start.
+
+    Its gang roles must fit on the cluster, and it must not bypass an approver. Discarding results, or keeping results
+    from older code, needs the user's consent.
+    """
     plan = review.plan
     has_new_file = command.mended is not None
     if has_new_file:
@@ -273,7 +277,7 @@ def _reopened_event(live: LiveWorkflow, command: Retry, review: RetryReview, max
         notes_round=True,  # Reset tasks ignore their stored items from before this retry.
         file_digests=command.file_digests,
         asks=need_approval,
-        given=diff.given,
+        given=diff.given,  # the names of the parameters that a user has set
         outdated_items=review.outdated_items,
         outdated_checkpoints=review.outdated_checkpoints,
         rejected=standing_rejections(live, (*reset_tasks, *need_approval), command),
@@ -283,9 +287,10 @@ def _reopened_event(live: LiveWorkflow, command: Retry, review: RetryReview, max
         only=command.task,
         code=command.code,
         code_commit=command.code_commit,
+        # A result from an older code snapshot also affects every task downstream of it.
         older_code=tuple(name for name in with_downstream(new_dag, review.older_code) if name not in obsolete_tasks),
-        continued=command.continue_tasks,
-        expansions=kept_expansions(new_dag, plan.names()),
+        continued=command.continue_tasks,  # These tasks rerun their successful items too.
+        expansions=kept_expansions(new_dag, plan.names()),  # the computed `foreach` lists that stay valid
         removed=removed_tasks,
     )
     if command.mended is None:
@@ -322,7 +327,8 @@ def _items_to_requeue_now(
     items_left = max_items
     for name in task_names:
         task = live.tasks[name]
-        # A checkpoint reader may have no unsuccessful item. Deferring it ensures that the retry still includes it.
+        # Only tasks that appear in the result are reopened. A task that runs for each checkpoint of another must
+        # reopen even if it has no item to requeue, so always list it as deferred.
         is_checkpoint_reader = bool(task.vertex.producer)
         if len(task.items) > items_left or is_checkpoint_reader:
             deferred_tasks.append(name)
