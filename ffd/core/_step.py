@@ -211,7 +211,12 @@ def _advance_clock(state: State, now_ms: int) -> None:
         state.ready_queue.front_search_rate.refill()
         state.ready_queue.check_search_rate.refill()
     state.now_ms = max(state.now_ms, now_ms)
+
+    previous_tick = state.tenancy.tick
     state.tenancy.advance(state.now_ms)
+    if state.tenancy.tick != previous_tick:
+        # Past usage has decayed, which can move a held-back gang ahead of the gang whose reservation stopped it.
+        state.ready_queue.mark_dirty()
 
 
 def _handle_inputs(work: StepContext, inputs: Sequence[commands.AnyCommand | reports.AnyReport]) -> None:

@@ -86,6 +86,21 @@ def test_job_stops_waiting_for_a_protected_victim_once_it_no_longer_needs_it() -
     assert urgent.starts
 
 
+def test_held_back_job_starts_once_the_decay_of_past_usage_puts_it_first() -> None:
+    cluster = SharedCluster(pool(1), {}, Policy(usage_half_life_ms=HOUR))
+    cluster.submit(0, Job("a", 8, run_ms=3 * HOUR))
+    cluster.submit(3 * HOUR, Job("b", 4, run_ms=10 * HOUR, declared_ms=11 * HOUR))
+    cluster.submit(3 * HOUR + MINUTE, Job("b", 8))
+    held_back = cluster.submit(3 * HOUR + 2 * MINUTE, Job("a", 4, declared_ms=DAY))
+    cluster.run(3 * HOUR + 10 * MINUTE)
+    assert not held_back.starts
+    cluster.run(5 * HOUR)
+    cluster.world.send(Poke())
+    cluster.run(5 * HOUR + 5 * MINUTE)
+    assert held_back.starts
+    assert next_check_ms(cluster.world.state) is None, "decay alone must not keep the scheduler busy"
+
+
 @pytest.mark.parametrize("quotas", QUOTAS)
 @pytest.mark.parametrize("gpus", [0, 8])
 def test_idle_scheduler_sets_no_timer_even_if_users_watch_the_queue(quotas: str, gpus: int) -> None:
