@@ -1960,6 +1960,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "Folders": "DirectoryPool",
         "LEAST_COUNT": "MIN_POOL_SIZE",
         "MOST_COUNT": "MAX_POOL_SIZE",
+        "supervisor": "ffd.plugins._runtime.local.supervisor:",
     },
     "ffd.plugins._runtime.local.file_pool": {
         "Demand.ask": "record_request",

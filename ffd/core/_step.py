@@ -204,7 +204,7 @@ def step(
 
 
 def _advance_clock(state: State, now_ms: int) -> None:
-    """Move the state's time forward to `now_ms`. If the clock was set back, time stands still until it catches up."""
+    """Move the state's time forward to `now_ms`. If the clock was set back, time pauses until it catches up."""
     if now_ms < state.now_ms:
         # Searches for work to preempt have two rate limits, which normally refill as time passes. Refill them here, or
         # a clock that was set back by an hour could block preemption for an hour.

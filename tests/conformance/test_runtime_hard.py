@@ -21,7 +21,7 @@ from support.conformance.runtime_worlds import LocalWorld, in_loop, launch_of, l
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed, ReplicaStarted
 from ffd.errors import Unavailable
-from ffd.plugins._runtime.local import file_pool
+from ffd.plugins._runtime.local import file_pool, supervisor
 from ffd.plugins._runtime.local.file_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, FilePool
 from ffd.plugins._runtime.local.records import Records
 from ffd.plugins._runtime.local.supervisor import Connection, claim
@@ -314,3 +314,7 @@ def test_next_supervisor_reuses_only_unused_pool_files(pool: FilePool) -> None:
     assert sorted(next_pool.available) == sorted(pool.available)
     assert len(os.listdir(POOL_DIR)) == MIN_POOL_SIZE - 3
     assert len(_full_pool().available) == MIN_POOL_SIZE
+
+
+def test_supervisors_of_different_protocols_do_not_share_a_file_pool() -> None:
+    assert file_pool.POOL_DIR.endswith(f"-{supervisor.PROTOCOL}")

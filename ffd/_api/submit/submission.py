@@ -178,6 +178,8 @@ class Submitter:
 
         The files are in the snapshot `code`, or else in `base_dir`. If there is neither, also return the Python modules
         that the tasks run, so that the client can warn about local ones that it has not sent.
+
+        The result is empty until a required snapshot is uploaded.
         """
         engine = access.engine
         if _is_uploaded(code):
@@ -501,7 +503,7 @@ async def _build_command(
     """
     payload_digest = _payload_digest(submission, compiled.source_digest, project)
     prebuilt = None
-    encoded_spec = compiled.row  # empty for a small workflow, whose graph the core builds itself
+    encoded_spec = compiled.row  # If this is empty, the workflow is small and the core builds its graph.
     if encoded_spec and not submission.dry_run:
         prebuilt = await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, encoded_spec)
 
@@ -532,7 +534,7 @@ def _with_spec(compiled: CompiledFile, spec: Spec) -> CompiledFile:
         compiled,
         spec=spec,
         spec_digest=sha256(encoded).hexdigest(),
-        row=encoded if compiled.row else b"",  # A small workflow does not keep its encoded spec.
+        row=encoded if compiled.row else b"",  # Keep the encoding only if the old one was kept.
         cache_files=cache_file_paths(spec),
     )
 

@@ -88,7 +88,8 @@ class SubmissionCompiler:
     async def compile(self, submission: Submission, team: str) -> CompiledFile:
         """Return the compiled workflow, or raise `DocumentRefusal` if the file is invalid.
 
-        A small file is compiled at once, on the event loop. Any other file waits for the turn of the caller's `team`.
+        A small file without sub-workflows or YAML anchors is compiled at once, on the event loop. Any other file waits
+        for the turn of the caller's `team`.
         """
         digest = _source_digest(submission)
         compiled = self._cache_get(submission, digest)

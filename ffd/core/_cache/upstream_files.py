@@ -36,8 +36,8 @@ def _uncovered_tasks(live: LiveWorkflow, task: Task, upstream: list[str]) -> lis
 
     Only the tasks that the author listed under `needs` count, together with the tasks of their sub-workflows.
 
-    `upstream` names the tasks whose rerun changes the key directly. A rerun can also change it indirectly: if `train`
-    is in `upstream` and its own key depends on `prepare`, neither task is returned.
+    `upstream` names the tasks whose rerun changes the key directly. A rerun can also change it indirectly. With
+    `needs: [prepare, train]`, neither is returned if `train` is in `upstream` and its default key depends on `prepare`.
     """
     written = set(task.written_needs)
     names = set(written)

@@ -534,7 +534,7 @@ class _Compiler:
         return {key: self.faults.text_of(value, ("labels", key)) for key, value in labels.items()}
 
     def _ttl(self, raw: RawDocument) -> tuple[int, int]:
-        """Return how long to keep the workflow after a success and after a failure. 0 selects the default."""
+        """Return the milliseconds to keep the workflow after a success and after a failure. 0 selects the default."""
         if raw.ttl is UNSET:
             return 0, 0
         if not isinstance(raw.ttl, RawTtl):

@@ -94,7 +94,7 @@ def _load_target(work: StepContext, command: SetTtl | Remove) -> LiveWorkflow | 
 
     # The core cannot read the store, so the daemon attaches a finished workflow's rows to the command.
     loaded = loaded_state(command.rows, state)
-    if loaded is None:  # The daemon attached none, because the workflow was still running at the time.
+    if loaded is None:  # The command carries no workflow (see `loaded_state`).
         work.answer(Unavailable(f"workflow {workflow} ended while the change was being prepared", hint="try again"))
         return None
     if workflow not in loaded.workflows:

@@ -57,7 +57,7 @@ def would_retry(state: State, attempt: AttemptId) -> bool:
 
     If so, the task wrapper does not delay the retry by waiting for space in a full blob store.
 
-    False can be wrong: an attempt that made progress may earn an extra retry, which this ignores.
+    False can be wrong: this ignores free retries, such as after a preemption, and retries that progress earns.
     """
     current = state.current(attempt)
     if current is None:

@@ -304,7 +304,7 @@ def _with_kept_checkpoints(
 ) -> effects.Launch:
     """Extend a launch request for a workflow that keeps checkpoints for other tasks to read (`checkpoint.each`).
 
-    A producer is told which checkpoints to keep, and a reader which one to read. Every task gets the directories of
+    A producer learns which checkpoints to keep, and a reader which one to read. Every task gets the directories of
     upstream checkpoints, because it may be passed a path in them.
     """
     staging = request.staging
@@ -323,7 +323,7 @@ def _with_staging(
     """Fill in `request.staging`, which tells the task wrapper what to fetch and store, and how long it has."""
     request = stage(live, live_task, request)
     if request.staging is not None and task.checkpoint is not None:
-        # A new checkpoint counts as progress only if the attempt outlives it by `progress_ms`.
+        # A new checkpoint file counts as progress only if the attempt outlives it by `progress_ms`.
         request = replace(request, staging=replace(request.staging, progress_ms=work.state.policy.progress_ms))
     if request.staging is not None and request.staging.stored:  # The wrapper will upload artifacts.
         run_ms = run_timeout_ms(task, running)

@@ -33,7 +33,7 @@ def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
     live = work.state.workflows[event.workflow]
     task = live.tasks[event.task]
     if not task.vertex.is_timed:
-        return  # The task needs no timers of any kind.
+        return  # The task needs no queue timers.
     is_manual_retry = bool(task.row.again_round)
     if not is_manual_retry:  # Retried items get their timers when they are put back in the queue.
         watch(work, live, event.task, range(event.item_count))

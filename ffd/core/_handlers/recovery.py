@@ -45,7 +45,7 @@ from ffd.core.model import Attempt, AttemptId, Cause, Item, Recovery
 from ffd.core.spec import Resources, Task
 
 REPLAN_MS: Final = 60_000  # Time alone can change a plan, e.g. when a node's GPU error is no longer recent.
-OUTAGE_MS: Final = 3_600_000  # Failures that go on for longer are not put down to a passing outage.
+OUTAGE_MS: Final = 3_600_000  # Failures that continue for longer are not put down to a passing outage.
 
 
 def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:

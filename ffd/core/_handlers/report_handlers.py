@@ -479,7 +479,7 @@ def _outcome(stop_cause: Cause | None, last_failure: Cause | None, replica_count
     if stop_cause.kind == "leader-done":  # The replicas that decide the outcome succeeded, so ffd stopped the rest.
         return "succeeded", None
     if stop_cause.kind == "timeout" and last_failure is not None and replica_count == 1:
-        # The only replica must be the one that hung, and the end of its log shows where.
+        # The only replica is the one that timed out, and the end of its log shows where it was.
         stop_cause = replace(stop_cause, rank=0, tail=last_failure.tail, node=last_failure.node)
     if stop_cause.kind in CANCELLATION_CAUSES:
         return "cancelled", stop_cause

@@ -203,7 +203,7 @@ def _extend_combinations(
     """Add `millis` of one of the GPU `models` to each combination, in every possible way.
 
     Adding 1000 of h100 or l4 to {"h100": 8000} gives {"h100": 9000} and {"h100": 8000, "l4": 1000}.
-    Return the distinct results that `check` allows, and the first quota that blocked a result, if any.
+    Return up to `_MAX_MODEL_COMBINATIONS` distinct results that `check` allows, and the first blocking quota, if any.
     """
     allowed: dict[tuple[tuple[str, int], ...], dict[str, int]] = {}  # keyed by content, to drop duplicates
     first_block: QuotaBlock | None = None

@@ -134,7 +134,7 @@ class Cycle:
     def _should_visit(self, kind: Kind) -> bool:
         """Return whether the main loop should try the gangs of `kind`, given what earlier cycles found out about them.
 
-        Skipping known results lets a cycle get further than a previous one that ran out of budget.
+        Skipping such gangs lets a cycle get further than a previous one that ran out of budget.
         """
         state = self._state
         shape = kind.shape
@@ -497,7 +497,7 @@ class Cycle:
         """
         state = self._state
         has_run_before = candidate.entry[ENTRY_ATTEMPT] > 0
-        is_retry = has_run_before or item_of(state, candidate).avoided is not None  # hardware on which it failed
+        is_retry = has_run_before or item_of(state, candidate).avoided is not None  # nodes that it must avoid
 
         # Most gangs can use every node, so they skip the cost of filtering.
         needs_node_filter = is_retry or len(state.capacity.expiring) > 0
@@ -656,7 +656,7 @@ class Cycle:
         if can_forecast:
             forecast = trusted_forecast(state, shape, deadline_ms) or self._forecast(candidate)
             if forecast is None:
-                return True  # It would not fit even after the running attempts end, so preempting them is pointless.
+                return True  # No start can be forecast, so it does not preempt before its patience ends.
             if forecast.start_at_ms > deadline_ms:
                 return False
             until_ms = forecast.start_at_ms

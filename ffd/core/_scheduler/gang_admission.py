@@ -1,6 +1,6 @@
 """Decide whether one pending gang can start now, and on which nodes. `cycle` chooses which gang to ask about.
 
-A gang must pass these checks. An elastic gang that fails one tries again with one replica fewer.
+A gang must pass these checks. If an elastic gang fails one and may already shrink, it tries with one replica fewer.
 
     check                                                   result if it fails
     Its tenant has enough quota.                            a `QuotaBlock`, which names the quota
@@ -245,7 +245,7 @@ class GangAdmitter:
             return False  # Each size of an elastic gang has its own placement.
         if self._obligations.is_insisting or self._state.ready_queue.holds:
             return False  # Gangs differ in which reservations and holds they may ignore.
-        # Nodes that a preemption frees are open only to the lane that preempted.
+        # Nodes that a preemption frees are open only to the project that preempted.
         return not (shape in self._enforced and self._enforced[shape].victims)
 
     def _search_placement(

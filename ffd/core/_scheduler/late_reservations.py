@@ -192,6 +192,8 @@ def _wait_for_late_tasks(
 def _reserve_again(state: State, shape: Shape, reservation: Reservation, now_ms: int) -> Reservation | None:
     """Return the earliest replacement for `reservation` that avoids its `late_nodes`, where tasks ran late.
 
+    It also avoids nodes that would expire before the gang ends.
+
     The replacement inherits the earlier placements that stay reserved (`also_kept`). Return None if there are too many
     of them, if the workflow no longer exists, or if no nodes can be reserved for the gang's request `shape`.
     """

@@ -51,7 +51,7 @@ class Obligations:
         """Return the holds of starving gangs that a gang must respect.
 
         A gang that is insisting, or is taking the resources of a recovery hold, acts like one that preempts. It may
-        therefore ignore the hold of any gang that it could preempt anyway.
+        therefore ignore the hold of any gang that it could reclaim from anyway.
         """
         state = self._state
         if not state.ready_queue.holds:

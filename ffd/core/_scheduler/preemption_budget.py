@@ -72,7 +72,7 @@ class VictimSearchBudget:
         if self._state.policy.preempt == "off":
             return False
         shape = lane.kind.shape
-        self._postponed.pop(lane, None)  # This call decides anew whether the lane is postponed.
+        self._postponed.pop(lane, None)  # This call decides again whether the lane is postponed.
 
         if not self._is_dry_run and self._is_known_to_fail(lane, live):
             self.failed.add(live.tenant, shape, live.row.priority)
@@ -189,7 +189,7 @@ class VictimSearchBudget:
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
         """Defer the gang's next victim search until `until_ms`.
 
-        By then, either running attempts should have ended by themselves, or one is old enough to be preempted.
+        By then, running attempts should have ended, one is old enough to be preempted, or the gang's patience is over.
         """
         if not self._is_dry_run:
             self._state.ready_queue.preemption_deferred[lane] = until_ms

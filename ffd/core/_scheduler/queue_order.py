@@ -334,11 +334,14 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
 
 
 def _close_below(parent: Branch, child: Branch, lane: Lane, resource: str) -> None:
-    """Skip the gangs that would fail like the one in `lane`, for which the quota of `parent` lacked `resource`.
+    """Skip other gangs with the same request, after the quota of `parent` had too little `resource` for one in `lane`.
 
-    If the quota of `lab` (`parent`) refuses a gang under `lab/a` (`child`), normally skip all similar gangs under
-    `lab/a`. If `lab/a` was borrowing, skip its borrowing siblings too. `parent.refused` lists what to reopen when the
-    usage or settings of `lab` change.
+    For example, the quota of `lab` (`parent`) refuses a gang of `lab/a/x`, which is under `lab/a` (`child`):
+
+    * If `lab/a` contains idle quota that is not lent out, skip only `lane`.
+    * Otherwise, skip all of `lab/a`. If it was borrowing, also skip the other borrowers under `lab`.
+
+    `parent.refused` lists what to reopen when the usage or settings of `lab` change.
     """
     unlent_idle_quota = child.tenant.reserve.get(resource)
     if unlent_idle_quota:

@@ -54,7 +54,7 @@ def review_if_due(state: State) -> None:
 
 
 def _unblock_if_avoidance_ended(state: State) -> None:
-    """Make the scheduler try blocked gangs again once a pending item may return to a node on which it failed."""
+    """Make the scheduler try blocked gangs again once a pending item may return to a node that it avoided."""
     queue = state.ready_queue
     if queue.avoidance_ends_ms != _UNSET and queue.avoidance_ends_ms <= state.now_ms:
         queue.avoidance_ends_ms = _UNSET
@@ -151,7 +151,7 @@ def _lanes_above_running_work(state: State) -> dict[Lane, None]:
 def review_at_expiry(state: State, item: Item) -> None:
     """Make the scheduler run again when a pending item next stops avoiding a node. Do nothing in a dry run.
 
-    After a failure, an item avoids nodes for a limited time. No input marks the end of that time, so the queue keeps
+    An item avoids its listed nodes only for a limited time. No input marks the end of that time, so the queue keeps
     the earliest end among all items in `avoidance_ends_ms`, for the scheduler's timer.
     """
     queue = state.ready_queue

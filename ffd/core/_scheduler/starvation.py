@@ -352,7 +352,7 @@ def _earliest_fit(
     """
     live, task = _task_of(state, candidate)
     shape = candidate.lane.kind.shape
-    avoided_nodes = listed_nodes(state, task, item_of(state, candidate), state.now_ms)  # after earlier failures
+    avoided_nodes = listed_nodes(state, task, item_of(state, candidate), state.now_ms)
     with (
         set_aside(state, holds=(), avoided=avoided_nodes),
         SimulatedEviction(state, shape, live.tenant, affinity_domains(state, live, task)) as simulation,

@@ -53,7 +53,7 @@ class TenantState(NodeState):
 
         `changed` holds the new values of fields in the tenant's row.
         """
-        # Tenants inherit settings, so note how things stand before the change to find all that it affects.
+        # Tenants inherit settings, so record their state before the change to find all that it affects.
         disabled_before = [name for name, tenant in self.tenancy.nodes.items() if not tenant.is_open]
         row = replace(self.tenancy.tenant(path).row, **changed)
         max_run_ms_before: dict[Tenant, int] = {}

@@ -1,7 +1,7 @@
 """Update the ready queue and the reservations after a task's duration estimate has changed.
 
-An estimate changes when an attempt of the task ends. In this module, `source` is that attempt's workflow. All runs with
-the same project and name form a *series* and share their estimates, so the change affects each of them.
+An estimate changes when an attempt of the task succeeds. In this module, `source` is that attempt's workflow. All runs
+with the same project and name form a *series* and share their estimates, so the change affects each of them.
 
 A pending item's duration determines its lane, and its *critical path* helps determine its position there. The critical
 path is the estimated duration of the longest chain of dependent tasks that starts at the item's task.

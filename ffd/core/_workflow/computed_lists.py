@@ -181,8 +181,10 @@ def _arguments(context: ExprContext, template: _CopyTemplate, index: int) -> dic
 def used_directories(live: LiveWorkflow) -> dict[str, tuple[str, int]]:
     """Return which list element last used each copy's directories, as {prefix: (label, generation)}.
 
-    The label is the element as text. If a retry gives `trial_0__` another element, its generation number increases, so
-    that it gets new directories instead of the old element's files. Copies that a retry has removed are included.
+    The label is a hash of the element, with a counter for duplicates (see `copy_labels`).
+
+    If a retry gives `trial_0__` another element, its generation number increases, so that it gets new directories
+    instead of the old element's files. Copies that a retry has removed are included.
     """
     current = {copy.prefix: (copy.label, copy.generation) for copy in live.dag.spec.subworkflows if copy.label}
     return {**live.row.removed_copies, **current}

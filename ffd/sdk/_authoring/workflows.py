@@ -270,7 +270,10 @@ def _as_json(header: Mapping[str, Any], draft: Draft) -> str:
 
 
 def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Value]]:
-    """Return the declaration and the placeholder of each parameter of a workflow function."""
+    """Return a workflow function's `params` section, and the arguments with which to call it to record its tasks.
+
+    For `def train(lr: float)`, the argument `lr` is a placeholder that stands for the expression `params.lr`.
+    """
     hints = hints_of(function)
     params = {}
     values = {}

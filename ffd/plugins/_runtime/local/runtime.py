@@ -273,6 +273,9 @@ class LocalRuntime:
             self._waiting[replica.key] = _WaitingStart(launch, credentials, file_in_use=in_use.with_traceback(None))
             return
         except (GpuGone, Unstartable, OSError) as error:
+            if isinstance(error, OSError) and error.errno in FULL_ERRNOS:
+                self._is_disk_full = True
+                raise  # The launch is retried, and counts as no task or node failure.
             is_pulling_image = isinstance(error, ImageMissing) and self._pulls.start(launch.image)
             if is_pulling_image:
                 self._waiting[replica.key] = _WaitingStart(launch, credentials)
@@ -312,17 +315,11 @@ class LocalRuntime:
         return self._supervisor.encode_start(replica.name, prepared, self._boot_id, running_count=len(self._replicas))
 
     def _fail_start(self, key: Key, error: GpuGone | Unstartable | OSError) -> None:
-        """Report that a replica could not be prepared.
-
-        If the disk is full, raise `error` instead. The launch is then retried, and counts as no task or node failure.
-        """
+        """Report that a replica could not be prepared."""
         if isinstance(error, GpuGone):  # An assigned GPU has disappeared, which is not the task's fault.
             self._report(LaunchFailed(*key, "evicted", str(error), now_ms()))
         elif isinstance(error, Unstartable):  # The task cannot run as it is defined.
             self._report(LaunchFailed(*key, "error", str(error), now_ms()))
-        elif error.errno in FULL_ERRNOS:
-            self._is_disk_full = True
-            raise error
         else:
             self._report(exit_report.launch_failed(key, error.errno or 0, now_ms()))
 
