@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import product
 from typing import Any
 
 import pytest
@@ -69,6 +71,23 @@ def test_index_matches_a_rebuild_and_trials_roll_back(inventory: tuple[Node, ...
         assert find_places(capacity, resources, gang, 2) == find_places(fresh, resources, gang, 2), (
             "a trial was not rolled back"
         )
+
+
+@pytest.mark.parametrize("starts_closed", [False, True])
+def test_every_short_sequence_of_changes_to_one_node_rolls_back(starts_closed: bool) -> None:
+    capacity = ClusterCapacity()
+    capacity.replace(nodes(1, gpu_count=8))
+    close = partial(capacity.close, "n1", "test")
+    reopen = partial(capacity.open, "n1")
+    allocate = partial(capacity.allocate, (Place("n1"),), Resources())
+    if starts_closed:
+        close()
+    before = snapshot(capacity)
+    for changes in product((close, reopen, allocate), repeat=4):
+        with capacity.trial():
+            for change in changes:
+                change()
+        assert snapshot(capacity) == before, changes
 
 
 def test_trial_rolls_back_after_an_exception() -> None:

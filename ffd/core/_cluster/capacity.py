@@ -460,4 +460,7 @@ class Trial:
                 for name in {**closed_in_trial, **capacity.closed}
                 if (name in closed_in_trial) != (name in capacity.closed)
             )
+            for index in self._saved:  # A node may have been saved while the dry run had it closed or opened.
+                restored = capacity.order[index]
+                restored.is_closed = restored.node.name in capacity.closed
         capacity.version, capacity.inventory_version = self._versions
