@@ -196,7 +196,7 @@ class ProgramProcesses:
         children: dict[int, list[ProcessStat]] = {}
         for process in read_processes(all_pids()):
             if (process.start_ticks, process.pid) < (main.start_ticks, main.pid):
-                continue  # ffd's own helpers are older than the program.
+                continue  # ffd's own helpers are older than the program, unless they are marked (`is_spared`).
             if process.session in sessions or process.parent == main.parent:
                 tree.append(process)
             else:

@@ -60,9 +60,13 @@ class GpuMonitor:
         return b""
 
     def _start(self) -> None:
-        command = reader_command(self._uuids)
         self._process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True
+            reader_command(self._uuids),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            env={**os.environ, "FFD_SPARED": "1"},  # A stopping task must not wait for it (`process_tree.is_spared`).
+            start_new_session=True,
         )
         assert self._process.stdout is not None
         os.set_blocking(self._process.stdout.fileno(), False)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,7 +16,10 @@ from typing import Any
 
 import msgspec
 import pytest
+from support.sampling import nvml_stand_in
+from support.waiting import eventually
 
+from ffd._portable.process_tree import all_pids, read_processes
 from ffd._runner.sidecar import remainder
 from ffd._runner.sidecar.shipper import Shipper
 from ffd._runner.sidecar.spool import SpoolReader, SpoolWriter
@@ -74,6 +78,27 @@ def test_the_relay_passes_on_only_the_signals_of_its_parent(tmp_path: Path) -> N
         relay.send_signal(signal.SIGTERM)
         assert relay.stdout.read() == b"stopped\n" and relay.wait() == 7
     assert SpoolReader(str(tmp_path / "spool")).has_ended()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("cc"), reason="the stand-in for NVML needs a C compiler")
+def test_a_stopped_relay_does_not_wait_for_its_own_gpu_sampler(tmp_path: Path) -> None:
+    env = nvml_stand_in.build(tmp_path)
+    nvml_stand_in.set_devices(env, "GPU-a -1 55 -1 1024 ok")
+    stop_file = tmp_path / "stop"
+
+    def is_sampling() -> bool:
+        children = [process.pid for process in read_processes(all_pids()) if process.parent == relay.pid]
+        return any("libnvidia-ml" in Path(f"/proc/{pid}/maps").read_text() for pid in children)
+
+    with start_relay(tmp_path, "cat", FFD_GPU_COUNT="1", FFD_STOP_FILE=str(stop_file), **env) as relay:
+        try:
+            eventually(is_sampling)
+            stop_file.touch()
+            relay.send_signal(signal.SIGTERM)
+            assert relay.wait(timeout=30) == 128 + signal.SIGTERM
+        finally:
+            relay.kill()
 
 
 def test_a_background_process_does_not_keep_the_relay_running(tmp_path: Path) -> None:
