@@ -98,11 +98,14 @@ class Session:
         async with await self.connect(config or self.config) as client:
             yield client
 
-    def call(self, work: Callable[[Client], Awaitable[T]]) -> T:
-        """Run the async function `work` with a client, and return its result."""
+    def call(self, work: Callable[[Client], Awaitable[T]], *, is_read_only: bool = False) -> T:
+        """Run the async function `work` with a client, and return its result.
+
+        Read-only work is repeated if the daemon exits before its first response.
+        """
         from ffd._cli.lifecycle import routing
 
-        return run_async(lambda: routing.send(self, work))
+        return run_async(lambda: routing.send(self, work, is_read_only=is_read_only))
 
     def read(self, work: Callable[[Client], Awaitable[T]], saved_notice: str = "") -> T:
         """Call `work` with a client for read-only requests.
@@ -112,7 +115,10 @@ class Session:
         """
         from ffd._cli.lifecycle import routing
 
-        return run_async(lambda: routing.send(self, work, lambda: routing.read_saved_state(self, work, saved_notice)))
+        def read_saved_state() -> Awaitable[T]:
+            return routing.read_saved_state(self, work, saved_notice)
+
+        return run_async(lambda: routing.send(self, work, read_saved_state, is_read_only=True))
 
     def change(self, work: Callable[[Client], Awaitable[T]], may_create: bool = False) -> T:
         """Call `work` with a client, for a command that changes state.
@@ -142,7 +148,7 @@ class Session:
 
         if self.has_no_daemon():
             return None
-        return run_async(lambda: routing.send(self, fetch, routing.skip))
+        return run_async(lambda: routing.send(self, fetch, routing.skip, is_read_only=True))
 
     def has_no_daemon(self) -> bool:
         """Return whether no daemon address is configured and no daemon listens on the default socket."""

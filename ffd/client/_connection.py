@@ -49,6 +49,10 @@ class _LoginRejected(Unavailable):
         self.token = token
 
 
+class NeverAnswered(Unavailable):
+    """The connection to the Unix socket broke before the first response. The daemon may have received a request."""
+
+
 class NeverConnected(Unavailable):
     """The client has not been able to connect to the Unix socket, so the daemon has received nothing."""
 
@@ -366,6 +370,8 @@ class Connection:
         message = f"{summary} at {self._address}: {why_unreachable(error)}"
         if is_local and not self._reached and isinstance(error, FileNotFoundError | ConnectionRefusedError):
             return NeverConnected(message, hint=hint)
+        if is_local and not self._reached:
+            return NeverAnswered(message, hint=hint)
         return Unavailable(message, hint=hint)
 
 

@@ -7,10 +7,12 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -66,10 +68,36 @@ def test_work_behind_another_run_finishes_and_holds_none_of_its_pipes(machine):
         finally:
             (machine.work / "a.go").touch()
         while machine.json("daemon", "status")["lifetime"] != "background":
-            pass  # No command fails during the hand-over.
+            pass  # Reading does not fail during the hand-over.
         assert b"a background daemon continues b.1" in run.communicate(timeout=120)[0]
     assert_finishes(machine, "b")
     machine.ffd("run", "--pretend", "1x1:H100", "--", "true")
+
+
+@pytest.mark.parametrize(
+    ("command", "code", "expected"),
+    [("get a", 0, "succeeded"), ("daemon status", 5, "no daemon is running"), ("cancel a", 5, "cannot reach a daemon")],
+)
+def test_only_a_read_starts_over_if_the_daemon_exits_during_its_first_request(machine, command, code, expected):
+    (machine.work / "a.go").touch()
+    machine.ffd("run", write_chain(machine, "a"))
+
+    def exit_at_first_request(listener):
+        while True:
+            connection, _ = listener.accept()
+            with connection:
+                if connection.recv(1):  # The check for a listening daemon sends nothing.
+                    listener.close()
+                    return
+
+    with socket.socket(socket.AF_UNIX) as listener, ThreadPoolExecutor() as pool:
+        listener.bind(str(machine.home / "runtime/ffd/ffd.sock"))
+        listener.listen()
+        listener.settimeout(60)
+        exited = pool.submit(exit_at_first_request, listener)
+        result = machine.ffd(*command.split(), code=code)
+        exited.result()
+    assert expected in result.stdout + result.stderr
 
 
 @pytest.mark.parametrize("moment", ["submission", "following"])

@@ -121,7 +121,7 @@ def _given_flags(session: Session, options: dict[str, Any]) -> dict[str, Any]:
 @pass_session
 def status(session: Session, form: str) -> None:
     """Show the daemon's role, store, runtime and load."""
-    page = session.call(lambda client: client.status())
+    page = session.call(lambda client: client.status(), is_read_only=True)
     output.emit_object(
         page, form, lambda: _format_status(page, session.config.address.text), session.config.address.text
     )

@@ -32,11 +32,20 @@ def has_no_daemon(config: Config) -> bool:
         return not embedded.is_listening(config.address.text)
 
 
-async def send(session: Session, work: Work[T], without_daemon: Callable[[], Awaitable[T]] | None = None) -> T:
+async def send(
+    session: Session,
+    work: Work[T],
+    without_daemon: Callable[[], Awaitable[T]] | None = None,
+    *,
+    is_read_only: bool = False,
+) -> T:
     """Call `work` with a client of the daemon, and return its result.
 
     If no daemon is running and no address is configured, return the result of `without_daemon()` instead. Raise
     Unavailable if that fallback was not given.
+
+    If the daemon exits just as the command connects, start over once. A request that the daemon may have received is
+    repeated only if `work` is read-only.
     """
     may_repeat = not session.config.chosen
     while True:
@@ -47,11 +56,12 @@ async def send(session: Session, work: Work[T], without_daemon: Callable[[], Awa
         except Unavailable as error:
             if is_missing:
                 break
-            from ffd.client._connection import NeverConnected
+            from ffd.client._connection import NeverAnswered, NeverConnected
 
-            if not (may_repeat and isinstance(error, NeverConnected)):
+            had_no_effect = isinstance(error, NeverConnected) or (is_read_only and isinstance(error, NeverAnswered))
+            if not (may_repeat and had_no_effect):
                 raise
-            may_repeat = False  # The daemon has exited since the check, and has received nothing.
+            may_repeat = False
     if without_daemon is None:
         _fail(session)
     return await without_daemon()

@@ -72,7 +72,7 @@ def find_destination(session: Session) -> Destination:
 
 def _is_older(session: Session) -> bool:
     try:
-        version = session.call(lambda client: client.status()).version
+        version = session.call(lambda client: client.status(), is_read_only=True).version
     except FfdError:  # --print needs no daemon, and a submission reports the error itself.
         return False
     return re.match(r"0\.[0-4]\.", version) is not None
