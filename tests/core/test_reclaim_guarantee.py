@@ -22,6 +22,7 @@ from support.core.reclaim_check import (
 )
 
 from ffd.core._policy import Policy
+from ffd.core.reports import InventoryReported
 
 
 @pytest.mark.scaled
@@ -221,3 +222,28 @@ def test_first_victim_to_stop_does_not_take_back_the_freed_quota(order: str) -> 
     victims = [cluster.submit(0, Job("a", gpus=4, grace_ms=grace_ms)) for grace_ms in (0, GRACE)]
     assert wait_of(cluster, HOUR, Job("a", gpus=8, priority=600)) == GRACE
     assert [len(job.stops) for job in victims] == [1, 1]
+
+
+@pytest.mark.parametrize("owned_model", ["H100", "L4"])
+@pytest.mark.parametrize("limit", ["pods", "cpus", "gpus"])
+def test_gang_that_reclaims_a_shared_limit_starts_on_the_model_that_covers_it(limit: str, owned_model: str) -> None:
+    """On the other model, the gang would have no guarantee, so its victim would preempt it in return."""
+    own_quota = {f"gpus/{owned_model}": (4, None)}
+    quotas = {"org": {limit: (1, 0)}, "org/a": own_quota, "org/b": own_quota}
+    cluster = SharedCluster([*pool(1, "H100"), *pool(1, "L4")], quotas)
+    first = cluster.submit(0, Job("org/a", 1, cpus=1))
+    second = cluster.submit(MINUTE, Job("org/b", 1, cpus=1))
+    cluster.run(3 * HOUR)
+    assert len(first.stops) <= 1 and not second.stops
+
+
+def test_gang_starts_on_another_model_if_its_reserved_node_leaves_during_the_preemption() -> None:
+    quotas = {"org": {"pods": (1, 0)}, "org/b": {"gpus/L4": (4, None)}}
+    cluster = SharedCluster([*pool(1, "H100"), *pool(1, "L4")], quotas)
+    victim = cluster.submit(0, Job("org/a", 1, model="H100", grace_ms=GRACE))
+    gang = cluster.submit(MINUTE, Job("org/b", 1))
+    cluster.run(MINUTE + 1_000)
+    assert victim.stops and not gang.starts
+    cluster.world.send(InventoryReported(tuple(pool(1, "H100"))))
+    cluster.run(HOUR)
+    assert gang.starts

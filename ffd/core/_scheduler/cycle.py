@@ -78,7 +78,7 @@ from ffd.core._scheduler.recovery_overrides import holds_ended_by, overriding_ga
 from ffd.core._scheduler.reservation_slots import competing_reservations, has_free_slot
 from ffd.core._scheduler.retry_placement import move_retry
 from ffd.core._scheduler.starvation import is_outranked, record_start, release_hold
-from ffd.core._scheduler.victim_rules import best_claims
+from ffd.core._scheduler.victim_rules import best_claims, weakens_claims
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 
@@ -367,18 +367,21 @@ class Cycle:
     def _admit_after_preemption(self, candidate: Candidate, shape: Shape, reservation: Reservation) -> Proposal | None:
         """Propose starting a gang for which preemption has freed the nodes of `reservation`, or return None.
 
-        Prefer the best placement in the whole cluster. If there is none, or it would delay a gang that is ahead in the
-        queue, prefer the freed nodes.
+        Prefer the best placement in the whole cluster. Prefer the freed nodes instead if there is none, if it would
+        delay a gang that is ahead in the queue, or if it has a GPU model on which the gang's quota guarantee is weaker.
         """
         state = self._state
+        tenant = self._workflow_of(candidate).tenant
         # An elastic gang may start more replicas than it preempted for, but not so many that it becomes a victim.
-        max_replicas = safe_size(state, self._workflow_of(candidate).tenant, shape, len(reservation.places))
+        max_replicas = safe_size(state, tenant, shape, len(reservation.places))
         with self._admitter.usable_nodes_only(candidate):
             best = self._admitter.try_admit(candidate, max_replicas)
-            if best is not None and not delays_gang_ahead(state, candidate, best.places, self._now_ms):
-                return best
+            if best is not None:
+                is_exposed = weakens_claims(state, shape, tenant, reservation.places, best.places)
+                if not is_exposed and not delays_gang_ahead(state, candidate, best.places, self._now_ms):
+                    return best
             on_freed_nodes = self._admitter.admit_on_reserved_nodes(candidate, reservation)
-            return on_freed_nodes or best  # Delaying another gang is better than wasting the preemption.
+            return on_freed_nodes or best  # Any start is better than wasting the preemption.
 
     def _schedule_recovering(self, untried: list[QueueKey]) -> Proposal | None:
         """Pop recovering gangs from `untried` until one can start or preempt, and return that proposal, or None."""

@@ -39,7 +39,7 @@ from ffd.core._scheduler.release_search import ReleaseCandidates
 from ffd.core._state.allocations import AllocationEntry
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core.model import Attempt, AttemptId
+from ffd.core.model import Attempt, AttemptId, Place
 
 LENT: Final = 0
 LOWER_PRIORITY: Final = 1
@@ -431,3 +431,22 @@ def best_claims(state: State, shape: Shape, tenant: Tenant, replicas: int = 0) -
         for ancestor, claim in claims_of(tenant, usage).items():
             best[ancestor] = max(claim, best.get(ancestor, NONE))
     return best
+
+
+def weakens_claims(
+    state: State, shape: Shape, tenant: Tenant, planned: tuple[Place, ...], places: tuple[Place, ...]
+) -> bool:
+    """Return whether quotas for GPU models would cover a gang less firmly at `places` than at the `planned` places.
+
+    For example, a gang preempts because it is within its quota of L4s. If it then started on an H100, for which it has
+    no quota, its victim could preempt it in return (invariant L7).
+    """
+    if not quota_models(state, shape, tenant):
+        return False
+    if any(place.node not in state.capacity.nodes for place in planned):
+        return False  # A planned node has left the cluster, so there is no choice.
+
+    ask = shape.ask
+    planned_claims = claims_of(tenant, amounts_on(ask, len(planned), state.models_of(planned, ask)))
+    claims = claims_of(tenant, amounts_on(ask, len(places), state.models_of(places, ask)))
+    return any(claims.get(ancestor, NONE) < planned_claim for ancestor, planned_claim in planned_claims.items())
