@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import pairwise
 from random import Random
 
 import pytest
@@ -42,16 +41,6 @@ def split_into_roles(rng: Random, gang: Job, is_unlimited: bool) -> None:
         gang.other_roles += (Job("", 0, 1, cpus=gang.gpus),) * (gang.topology != "compact")
     if gang.topology == "any" and is_unlimited:
         gang.other_roles += (rng.choice((Job("", 0, 3, slices=2), Job("", 0, 1, cpus=60))),)
-
-
-def lost_to_restarts_ms(cluster: SharedCluster) -> int:
-    """Add up the daemon's runs that were too short to count the overtaking gangs and then wait for them to end."""
-    starts_ms = [at_ms for job in cluster.jobs for at_ms in job.starts]
-    return sum(
-        end_ms - start_ms
-        for start_ms, end_ms in pairwise(cluster.daemon_restarts_ms)
-        if sum(start_ms <= at_ms < end_ms - RUN for at_ms in starts_ms) < OVERTAKES
-    )
 
 
 def check_no_starvation(seed: int, has_faults: bool, has_roles: bool, kinds: tuple[str, ...] = FAULTS) -> None:
@@ -110,7 +99,7 @@ def check_no_starvation(seed: int, has_faults: bool, has_roles: bool, kinds: tup
             continue  # These gangs leave gaps, so one can start and be preempted repeatedly. It stays first in line.
         # A gang that has used its turn and is then interrupted takes another turn.
         turns_count = sum(max(1, len(other.starts)) if has_faults and other is not gang else 1 for other in gangs)
-        deadline_ms = HOUR + k * MINUTE + turns_count * turn_ms + lost_to_restarts_ms(cluster)
+        deadline_ms = HOUR + k * MINUTE + turns_count * turn_ms
         if deadline_ms > until_ms:
             continue
         assert gang.starts and gang.starts[0] <= deadline_ms, f"seed {seed}: {gang} starved on {sizes} with {quotas}"
@@ -223,3 +212,34 @@ def test_a_node_failure_does_not_restart_the_wait() -> None:
         cluster.run(at_ms + HOUR)
         cluster.repair()
     assert gang.starts and gang.starts[0] < 12 * HOUR
+
+
+@pytest.mark.parametrize(("overtakes_count", "start_hour"), [(4, 8), (OVERTAKES, 10), (30, 17)])
+@pytest.mark.parametrize("every_ms", [HOUR, 3 * HOUR, DAY], ids=["hourly", "every 3 hours", "never"])
+def test_daemon_restarts_neither_delay_nor_hasten_a_hold(every_ms: int, overtakes_count: int, start_hour: int) -> None:
+    cluster = SharedCluster(pool(3), {}, Policy(overtakes_count=overtakes_count), has_faults=True)
+    cluster.submit(0, Job("b", 8))
+    cluster.run(0)
+    trickle(cluster, Job("a", run_ms=RUN), until_ms=DAY)
+    gang = cluster.submit(HOUR + MINUTE, Job("b", 8, 2, RUN))
+    for at_ms in range(every_ms + 5 * MINUTE, DAY, every_ms):
+        cluster.run(at_ms)
+        cluster.inject_fault(Random(0), ("restart",))
+    cluster.run(DAY)
+    assert gang.starts == [start_hour * HOUR]
+
+
+def test_gang_starts_although_three_daemon_restarts_discard_its_hold() -> None:
+    check_no_starvation(5611389, has_faults=True, has_roles=True)
+
+
+def test_items_of_an_earlier_sweep_still_count_as_overtakes_after_a_restart() -> None:
+    cluster = SharedCluster(pool(2), {}, has_faults=True)
+    cluster.submit(0, Job("b", 8))
+    cluster.submit(0, Job("a", run_ms=RUN, fields={"foreach": tuple(range(40)), "max_parallel": 2}))
+    cluster.submit(HOUR + MINUTE, Job("b", 8, 2))
+    cluster.run(5 * HOUR + MINUTE)
+    cluster.inject_fault(Random(0), ("restart",))
+    queue = cluster.world.state.ready_queue
+    (lane,) = [lane for lane in queue.lanes.values() if lane.project == "b"]
+    assert queue.admitted_count - lane.stalled_at_count == 8  # two items at each of 2:00, 3:00, 4:00 and 5:00

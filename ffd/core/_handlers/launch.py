@@ -30,6 +30,7 @@ from ffd.core._handlers.role_stop import spared_ranks
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core._roles import role_tasks
+from ffd.core._scheduler.overtakes import restore_overtakes
 from ffd.core._workflow.artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
 from ffd.core._workflow.dag import has_queue_timer
 from ffd.core._workflow.expr_context import ExprContext
@@ -399,6 +400,7 @@ def recovered(work: StepContext, report: Recovered) -> None:
         watch_all(work, live)
     _restore_node_timers(work)
     _stop_orphaned_replicas(work, report)
+    restore_overtakes(work.state)
 
     if report.store_id and work.state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))

@@ -257,6 +257,7 @@ class Lane:
         has_preempted: Whether the lane's last search for preemption victims found some.
         stalled_at_ms: When the lane last started a gang or lost its hold (see `_scheduler.starvation`), or `NEVER`.
         stalled_at_count: The value of `ReadyQueue.admitted_count` at that time, or when the lane was first reviewed.
+            It is None before that. After a restart, it can be negative (see `_scheduler.overtakes`).
     """
 
     __slots__ = (
@@ -287,7 +288,7 @@ class Lane:
         self.entitled_at_ms = NEVER
         self.has_preempted = False
         self.stalled_at_ms = NEVER
-        self.stalled_at_count = NEVER
+        self.stalled_at_count: int | None = None
         self.count = 0  # number of entries, including stale ones
         self.compact_at_count = MIN_COMPACTION_SIZE
 

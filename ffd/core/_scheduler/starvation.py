@@ -176,8 +176,10 @@ def _starving_gangs(state: State) -> list[Candidate]:
     cutoff_ms = state.now_ms - policy.starvation_ms  # A wait that began after this time is still too short.
     starving: list[tuple[int, int, Candidate]] = []
     for lane in queue.lanes.values():
-        if lane.stalled_at_count == NEVER:
+        if lane.stalled_at_count is None:
             lane.stalled_at_count = queue.admitted_count
+        if queue.admitted_count - lane.stalled_at_count < policy.overtakes_count:
+            continue  # Too few gangs have overtaken it.
         if lane.stalled_at_ms > cutoff_ms or not _may_have_hold(state, lane, cutoff_ms):
             continue
         candidate = head_of(state, lane)
@@ -197,13 +199,12 @@ def _starving_gangs(state: State) -> list[Candidate]:
 def _may_have_hold(state: State, lane: Lane, cutoff_ms: int) -> bool:
     """Return whether a lane that has waited long enough may get or keep a hold.
 
-    Enough gangs must have overtaken it, and it must not have a recovery hold already. A project that used a hold
-    recently gets no new one. Recently means after `cutoff_ms`, which is `starvation_ms` before now.
+    It must not have a recovery hold already. A project that used a hold recently gets no new one. Recently means
+    after `cutoff_ms`, which is `starvation_ms` before now.
     """
     queue = state.ready_queue
-    overtakes_count = queue.admitted_count - lane.stalled_at_count
     has_recovery_hold = lane.kind.shape.owner is not None
-    if overtakes_count < state.policy.overtakes_count or has_recovery_hold:
+    if has_recovery_hold:
         return False
     if lane in queue.holds:
         return True

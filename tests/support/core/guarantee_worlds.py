@@ -143,7 +143,6 @@ class SharedCluster:
         has_faults: bool = False,
     ) -> None:
         self.nodes, self.quotas, self.jobs = nodes, quotas, list[Job]()
-        self.daemon_restarts_ms: list[int] = []
         self._by_name = {node.name: node for node in nodes}
         self._faults_count = 0
         self._by_attempt: dict[object, Job] = {}
@@ -217,7 +216,6 @@ class SharedCluster:
             stored = Rows({key: rows.workflows[key] for key in unfinished}, tasks, items, specs, meta)
             world.state = State.load(stored, UNBOUNDED, world.state.policy)
             world.send(Recovered(()))
-            self.daemon_restarts_ms.append(world.now_ms)
         elif attempts:
             wide = [each for each in attempts if len({node.name for node in each[1].nodes}) > 1]
             attempt, job = rng.choice(wide or attempts)
