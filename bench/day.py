@@ -121,7 +121,12 @@ def document(shape: int, gangs: tuple[tuple[str, int, int], ...]) -> Spec:
     """Build a workflow from a WfInstances graph. Each entry in `gangs` is (task name, GPUs, timeout in seconds)."""
     tasks = dict(cpu_tasks(shape))
     for name, gpus, limit_s in gangs:
-        topology = "any" if gpus == 1 else "same-node" if gpus <= GPUS else "compact"
+        if gpus == 1:
+            topology = "any"
+        elif gpus <= GPUS:
+            topology = "same-node"
+        else:
+            topology = "compact"
         tasks[name] = Task(
             name,
             "command",
@@ -163,8 +168,9 @@ def behave(launch: ef.Launch, submission: Submission) -> Behaviour:
 
 def tenant_commands(nodes_count: int) -> Iterator[SetTenant | SetQuota]:
     """Yield commands that set the Philly tenants' weights and quotas, scaled to `nodes_count` nodes."""
-    total = reference()["nodes"]
-    for tenant, partition in reference()["private"].items():
+    partitions = reference()["private"]
+    total = sum(partition["nodes"] for partition in partitions.values())
+    for tenant, partition in partitions.items():
         yield SetTenant(tenant=tenant, weight_millis=partition["nodes"] * MS)
         nominal = partition["nodes"] * nodes_count * GPUS * 1_000 // total
         yield SetQuota(tenant=tenant, changes={"gpus": {"nominal": nominal}})

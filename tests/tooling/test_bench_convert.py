@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gzip
 import json
+import subprocess
+import sys
 from pathlib import Path
 from random import Random
 
@@ -89,6 +91,15 @@ def test_the_skip_message_names_the_command_that_ends_it(clones: Path) -> None:
     assert not any(dataset.explain_missing() for dataset in datasets)
     published = gzip.decompress((data.DATA / "gpu/openb_published.csv.gz").read_bytes())
     assert published == b"trace,policy,seed,load_pct,alloc_pct\ndefault,FGD,7,0,0.5\ndefault,FGD,7,130,91.25\n"
+
+
+def test_the_day_benchmark_reads_the_converted_data(clones: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    main([str(clones)])
+    monkeypatch.setenv("FFD_BENCH_DATA", str(data.DATA))
+    program = "from bench import day; day.WORKFLOWS_COUNT = 30; day.main('10', '1')"
+    root = Path(data.__file__).parents[1]
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=root, text=True, timeout=60)
+    assert "day default: makespan" in output
 
 
 def test_other_data_than_the_documented_is_reported(clones: Path, capsys, monkeypatch: pytest.MonkeyPatch) -> None:
