@@ -189,10 +189,10 @@ def document() -> str:
 
     Field names and types come from the JSON Schema. Defaults and descriptions come from `FIELD_DOCS`.
     """
-    from ffd.core._document import json_schema
     from ffd.core._document.field_docs import FIELD_DOCS
+    from ffd.core._document.schema import type_schema
 
-    schema = json_schema()
+    schema = type_schema()
     parts = [(PARTS / "document.md").read_text(), "## Fields\n"]
     for name, docs in FIELD_DOCS.items():
         if name == "document":

@@ -111,3 +111,13 @@ def test_every_field_has_one_description_without_links() -> None:
             assert field["description"].endswith(".")
             assert "](" not in field["description"]
     assert sections["mig"]["properties"]["count"]["description"] == "The number of slices. Default: 1."
+
+
+def test_no_type_description_hides_that_of_a_field_in_an_editor() -> None:
+    schema = json_schema()
+    definitions = schema["definitions"]
+    assert not any("description" in definition for definition in definitions.values())
+    for section in (schema, *definitions.values()):
+        for field in section["properties"].values():
+            assert str(field).count("'description':") == 1, field
+    assert definitions["retry"]["properties"]["window"]["description"].endswith("Accepts a duration: 90s, 15m, 1h30m.")

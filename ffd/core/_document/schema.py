@@ -27,6 +27,19 @@ EXPRESSION = {"type": "string", "pattern": r"\$\{\{"}
 
 def json_schema() -> dict[str, Any]:
     """Build the JSON Schema for workflow files. Each call returns a new object that the caller may modify."""
+    schema = type_schema()
+    definitions = schema["definitions"]
+    for definition in definitions.values():
+        _remove_descriptions(definition)  # They would hide those of the fields that have this type.
+    for name, section in {"document": schema, **definitions}.items():
+        properties = section["properties"]
+        for field in properties:
+            properties[field] = _with_description(properties[field], _editor_text(FIELD_DOCS[name][field]))
+    return schema
+
+
+def type_schema() -> dict[str, Any]:
+    """Build the schema with descriptions of its types, but not of its fields. The reference uses this form."""
     kinds = (raw.RawDocument, raw.RawParam)
     (_, param), components = msgspec.json.schema_components(kinds, ref_template="#/definitions/{name}")
     scalar = {"type": ["string", "integer", "number", "boolean", "array"]}
@@ -37,11 +50,6 @@ def json_schema() -> dict[str, Any]:
         properties = components[struct]["properties"]
         for field in expression_fields or properties:
             properties[field] = {"anyOf": [properties[field], EXPRESSION]}
-    for struct, component in components.items():
-        docs = FIELD_DOCS[_public_name(struct)]
-        properties = component["properties"]
-        for field in properties:
-            properties[field] = _with_description(properties[field], _editor_text(docs[field]))
     document = components.pop("RawDocument")
     schema = {
         "$schema": "http://json-schema.org/draft-07/schema#",
@@ -79,7 +87,22 @@ def _public_names(schema: dict[str, Any]) -> dict[str, Any]:
 
 
 def _with_description(schema: dict[str, Any], description: str) -> dict[str, Any]:
-    # Draft-07 ignores keywords next to `$ref`, and a type such as a duration has a description of its own.
-    if "$ref" in schema or "description" in schema:
+    """Return a field's schema with one description, which also says how to write a duration or size.
+
+    Editors show the innermost description of a field, so that of its type would hide the field's own.
+    """
+    for type_description in _remove_descriptions(schema):
+        description += f" Accepts {type_description}."
+    if "$ref" in schema:  # Draft-07 ignores keywords next to `$ref`.
         return {"description": description, "allOf": [schema]}
     return {"description": description, **schema}
+
+
+def _remove_descriptions(schema: dict[str, Any]) -> list[str]:
+    """Remove the descriptions of a type and of its alternatives, and return them."""
+    removed = []
+    if "description" in schema:
+        removed.append(schema.pop("description"))
+    for alternative in schema.get("anyOf", ()):
+        removed += _remove_descriptions(alternative)
+    return removed
