@@ -219,7 +219,7 @@ def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
     """Record which of the workflow's tasks can ever be scheduled, if it uses `max_parallel`."""
     if not live.dag.has_bounds:
         return
-    for name in live.dag.names:
+    for name in live.dag.file_order:
         update_feasibility(work, live, name)
 
 

@@ -141,7 +141,8 @@ class Dag:
 
     Attributes:
         tasks: The definitions of all main and `finally` tasks, keyed by name.
-        names: The names of the tasks, by `Vertex.order`.
+        names: The names of the tasks, by `Vertex.order`. This order depends on when computed lists became known, so use
+            `file_order` wherever users can observe it.
         file_order: The same names in the order of the workflow file, with `finally` tasks last.
         limited: For each main task, those of its `enclosing` copies that have `max_parallel`.
         vertices: The graph vertex of each task, keyed by name.

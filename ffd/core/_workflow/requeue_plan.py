@@ -67,7 +67,7 @@ def plan_requeue(live: LiveWorkflow, command: Retry) -> RequeuePlan:
         for reader in _started_readers(live, name):
             if live.tasks[reader].row.state in TERMINAL:
                 items.setdefault(reader, ())
-    waiting = [name for name in live.dag.names if name in unstarted and live.tasks[name].row.state in TERMINAL]
+    waiting = [name for name in live.dag.file_order if name in unstarted and live.tasks[name].row.state in TERMINAL]
     return RequeuePlan(items, tuple(waiting), tuple(warnings[:MAX_WARNINGS_COUNT]))
 
 

@@ -132,7 +132,7 @@ def named_tasks(dag: Dag, handle: str, name: str) -> list[str]:
 def remaining_failure(live: LiveWorkflow, dag: Dag, plan: RetryPlan) -> Cause | None:
     """Return why the workflow cannot succeed even if all tasks in `plan` do, or None if it can."""
     rerun = plan.names()
-    kept = {name: live.tasks[name].row for name in dag.names if name not in rerun}
+    kept = {name: live.tasks[name].row for name in dag.file_order if name not in rerun}
     for name, row in kept.items():
         if row.state == "failed" and row.cause is not None and not dag.is_failure_allowed(name):
             return replace(row.cause, task=name)
@@ -166,7 +166,7 @@ def loses_checkpoints(live: LiveWorkflow, name: str) -> bool:
 def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None) -> RetryPlan:
     """Select the tasks to rerun in a manual retry. The tasks in `diff.changed` always rerun in full."""
     dag, changed = diff.dag, diff.changed
-    states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.names}
+    states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.file_order}
     states.update(dict.fromkeys(diff.continued, "changed"))
     candidates = [name for name, state in states.items() if state in ("failed", "cancelled", "changed")]
     if only is None:
@@ -193,7 +193,7 @@ def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None
     reset = {*changed, *lost, *discarded_tasks(dag, rerun)}
     waiting: list[str] = []
     partly: list[tuple[str, int]] = []
-    for name in filter(rerun.__contains__, dag.names):
+    for name in filter(rerun.__contains__, dag.file_order):
         is_downstream = any(need.task in rerun for need in dag.tasks[name].needs) or (
             main and dag.vertices[name].is_final
         )

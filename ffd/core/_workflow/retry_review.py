@@ -86,7 +86,7 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
     diff = replace(diff, continued=frozenset(command.continue_tasks))
     only, repeated = select_tasks(live, diff, command.task) if command.task else (None, ())
     changed = diff.changed.union(repeated, diff.continued)
-    existing = [name for name in diff.dag.names if name in live.tasks]
+    existing = [name for name in diff.dag.file_order if name in live.tasks]
     is_new_code = has_new_code(row, command)
     # An approval does not cover a new snapshot, with which every unsuccessful task runs in this or a later retry.
     recoded = [name for name in existing if is_new_code and live.tasks[name].row.state in RETRYABLE_STATES]
@@ -176,7 +176,7 @@ def _gates_with_new_params(live: LiveWorkflow, diff: SpecDiff, command: Retry) -
         return []
     names = [
         name
-        for name in diff.dag.names
+        for name in diff.dag.file_order
         if name in live.tasks
         and live.tasks[name].row.state in RETRYABLE_STATES
         and visible_params(live.dag, live.row.params, name) != visible_params(diff.dag, diff.params, name)

@@ -50,7 +50,7 @@ def diff_spec(
     dag = updated_dag(live, Dag(with_previous_run_dirs(spec, live.dag.with_templates())), params)
     old = Inputs(live.dag, row.params, row.file_digests)
     new = Inputs(dag, params, row.file_digests if file_digests is None else file_digests)
-    gone = tuple(name for name in live.dag.names if name not in dag.tasks)
+    gone = tuple(name for name in live.dag.file_order if name not in dag.tasks)
     loses_main_task = any(name not in dag.vertices or dag.vertices[name].is_final for name in live.dag.main_names)
     changed = [
         name
