@@ -11,6 +11,7 @@ import os, pty, signal, sys
 os.chdir(sys.argv[1])
 pid, terminal = pty.fork()
 if not pid:
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # The tests may be running under nohup.
     os.execvp("ffd", ["ffd", *sys.argv[2:]])
 shown = b""
 while b"submitted to" not in shown:
