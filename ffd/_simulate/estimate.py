@@ -17,11 +17,12 @@ from collections import Counter
 
 from msgspec.structs import replace
 
+from ffd.core._packed_env import literal_entries
 from ffd.core._state.apply import State
 from ffd.core._text import duration_text
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.effects import Launch, Staging
-from ffd.core.spec import Task, Text
+from ffd.core.spec import Task
 from ffd.plugins._support.simulated_task import Behaviour, gang_behavior, is_configured
 
 ASSUMED_MS = 3_600_000
@@ -95,11 +96,7 @@ def _with_environment(request: Launch, task: Task) -> Launch:
         return request
     staging = Staging(stored={name: "" for name in task.outputs if task.is_stored_artifact(name)})
     roles = tuple(
-        replace(role, env=_literals(task.role_programs[role.name].env), staging=staging if role.is_lead else None)
+        replace(role, env=literal_entries(task.role_programs[role.name].env), staging=staging if role.is_lead else None)
         for role in request.roles
     )
-    return replace(request, env=_literals(task.env), staging=staging, roles=roles)
-
-
-def _literals(env: dict[str, Text]) -> dict[str, str]:
-    return {name: text for name, text in env.items() if isinstance(text, str)}
+    return replace(request, env=literal_entries(task.env), staging=staging, roles=roles)

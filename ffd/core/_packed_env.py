@@ -4,25 +4,27 @@ Early releases kept some fields of a task in its `env`. That form is frozen, bec
 keys, and passed to plugins and running tasks. The order of the entries is part of it.
 
     workflow file                                         entries of `env`                    read with
+    env: {LR: "0.1"}                                      LR: "0.1"                           declared_variables
     artifacts: {model: {path: m.bin, to: s3://b/m}}       FFD_ARTIFACT_model: m.bin           artifact_locations
                                                           FFD_STORE:model: s3://b/m           artifact_destinations
     inputs: {data.csv: s3://b/data}                       FFD_INPUT:data.csv: s3://b/data     input_uris
     inherit_env: true                                     FFD_INHERIT_ENV: "1"                inherits_env
 
 The functions take the `env` of a `Task`, a gang role or a `Launch`, also as JSON. Each `pack_` function returns
-entries to merge into an `env`. Code that only evaluates, compares or copies all values may treat `env` as a whole.
+entries for `with_entries`. Other code may pass on or compare a task's `env`, but never looks inside it.
 
 Do not add a key. A new field goes at the end of `spec.Task`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
 V = TypeVar("V")  # a value of `env`: `spec.Text` in a task, and `str` once it has been evaluated
+W = TypeVar("W")
 
 EntryKind = Literal[
     "variable",
@@ -63,6 +65,7 @@ _KIND_BY_KEY: Final[dict[str, EntryKind]] = {
     _INHERIT_ENV: "inherit_env",
     _IMAGE_ID: "image_id",
 }
+_ALL: Final = (*_KIND_BY_PREFIX, *_KIND_BY_KEY)
 _NEEDS_WRAPPER: Final = (_INPUT, _STORE, _METRICS, _PYTHON_LOCK)
 _ONLY_FOR_WRAPPER: Final = (*_NEEDS_WRAPPER, _PYTHON_REQUEST, _SHELL)  # The program gets all other entries.
 
@@ -80,6 +83,36 @@ def entry_kind(key: str) -> tuple[EntryKind, str]:
         if key.startswith(prefix):
             return kind, key.removeprefix(prefix)
     return "variable", key
+
+
+def declared_variables(env: Mapping[str, V]) -> dict[str, V]:
+    """Return the variables that the workflow file lists under `env`."""
+    return {key: value for key, value in env.items() if not key.startswith(_ALL)}
+
+
+def entry_values(env: Mapping[str, V]) -> Iterable[V]:
+    """Return the values of the variables and the packed fields, for a search for paths or expressions."""
+    return env.values()
+
+
+def map_values(env: Mapping[str, V], convert: Callable[[V], W]) -> dict[str, W]:
+    """Return a copy of `env` with `convert` applied to the value of each variable and packed field."""
+    return {key: convert(value) for key, value in env.items()}
+
+
+def literal_entries(env: Mapping[str, object]) -> dict[str, str]:
+    """Return a copy of `env` without the entries that have expressions."""
+    return {key: value for key, value in env.items() if isinstance(value, str)}
+
+
+def entry_value(env: Mapping[str, V], key: str) -> V | None:
+    """Return the written value behind a key of the evaluated `env`, or None if the evaluation added the key."""
+    return env.get(key)
+
+
+def with_entries(env: Mapping[str, V], entries: Mapping[str, V]) -> dict[str, V]:
+    """Return a copy of `env` with more variables or packed fields. A replaced entry keeps its position."""
+    return {**env, **entries}
 
 
 def without_entries(env: Mapping[str, V], *kinds: EntryKind) -> dict[str, V]:

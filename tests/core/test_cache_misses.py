@@ -29,6 +29,8 @@ CHANGES = {
     "the argument `b`": "call: 'm:f', with: {a: 1, b: VALUE}",
     "the variable B": "run: a, env: {A: a, B: VALUE}",
     "the variable C": "roles: {one: {run: a}, two: {run: a, env: {C: VALUE}}}",
+    "the field `metrics.tensorboard`": "run: a, metrics: {tensorboard: VALUE}",
+    "the field `metrics.regex`": "run: a, metrics: {regex: 'VALUE (?P<loss>.+)'}",
     "the inline file f": "run: a, files: {f: VALUE}",
     "the item's value": "run: a, foreach: [VALUE]",
     "`cache.version`": "run: a, cache: {version: VALUE}",
@@ -63,6 +65,11 @@ def test_only_the_changed_part_is_named_and_its_value_is_not_stored(cluster: Clu
     text = run(cluster, CHANGES[label].replace("VALUE", "hunter3"))
     assert text.partition(": ")[2] == f"{label} changed since demo.1"
     assert not any(b"hunter" in row for _, row in cluster.state.result_cache)
+
+
+def test_a_change_of_inherit_env_is_named_as_a_field(cluster: Cluster) -> None:
+    run(cluster, "run: a")
+    assert run(cluster, "run: a, inherit_env: false").endswith(": the field `inherit_env` changed since demo.1")
 
 
 def test_a_hit_has_no_explanation_and_a_miss_is_compared_with_the_latest_result(cluster: Cluster) -> None:

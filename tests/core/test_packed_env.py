@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from pathlib import Path
 from typing import Any
@@ -58,6 +59,8 @@ def test_the_packed_form_is_frozen() -> None:
         ("FFD_PYTHON:lock", Template(("", f"{lock}.uri", " ", f"{lock}.sha256", ""))),
         ("FFD_IMAGE_ID", "id of a.sif"),
     ]
+    assert packed.declared_variables(task.env) == PROGRAM["env"]
+    assert packed.declared_variables(resolver.env | packed.pack_shell({})) == {}
     assert list(resolver.env) == ["FFD_PYTHON:request", "FFD_ARTIFACT_lock", "FFD_STORE:lock", "FFD_IMAGE_ID"]
     assert packed.pack_shell({"idle_s": 1}) == {"FFD_SHELL:settings": '{"idle_s":1}'}
     for env in (task.env, resolver.env, packed.pack_shell({})):
@@ -88,3 +91,42 @@ def test_only_one_module_knows_the_keys() -> None:
     root = Path(ffd.__file__).parent
     knowing = {str(path.relative_to(root)) for path in root.rglob("*.py") if pattern.search(path.read_text())}
     assert knowing == {"core/_packed_env.py", "_compat/moved.py"}  # the second one has the released constants
+
+
+# The packages that handle compiled tasks, and their names for objects whose `env` is not a task's.
+PACKAGES = ("core", "_api", "_daemon", "_simulate")
+NOT_TASKS = {"raw", "launch", "program"}
+
+
+def containers_read_by(node: ast.AST) -> list[ast.expr]:
+    """Return the expressions whose entries this node indexes, searches, iterates over or unpacks."""
+    match node:
+        case ast.Attribute(value=value) | ast.Subscript(value=value) | ast.Starred(value=value):
+            return [value]
+        case ast.For(iter=value) | ast.comprehension(iter=value):
+            return [value]
+        case ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=values):
+            return values
+        case ast.Dict():
+            return [value for key, value in zip(node.keys, node.values, strict=True) if key is None]
+        case ast.BinOp():
+            return [node.left, node.right]
+        case ast.Call(func=ast.Name(id="dict" | "filter" | "len" | "list" | "map" | "set" | "sorted" | "tuple")):
+            return node.args
+    return []
+
+
+def test_only_one_module_looks_inside_the_env_of_a_task() -> None:
+    """Any other reader would take the packed fields for variables. It should call `declared_variables`."""
+    root = Path(ffd.__file__).parent
+    sources = {path: path.read_text() for package in PACKAGES for path in (root / package).rglob("*.py")}
+    del sources[root / "core/effects.py"]  # It defines `Launch`.
+    readers = [
+        f"{path.relative_to(root)}:{value.lineno}"
+        for path, source in sources.items()
+        if re.search(r"\.env\b", source)
+        for node in ast.walk(ast.parse(source))
+        for value in containers_read_by(node)
+        if isinstance(value, ast.Attribute) and value.attr == "env" and ast.unparse(value.value) not in NOT_TASKS
+    ]
+    assert readers == []

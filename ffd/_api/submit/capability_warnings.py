@@ -12,7 +12,7 @@ from typing import NamedTuple
 from ffd.core._document import has_file_artifacts
 from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._expr import references
-from ffd.core._packed_env import has_inputs, inherits_env, sets_inherit_env
+from ffd.core._packed_env import entry_values, has_inputs, inherits_env, sets_inherit_env
 from ffd.core._roles import all_role_tasks
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.upstream_run_dirs import other_run_dirs
@@ -151,9 +151,8 @@ def _run_dir_warnings(spec: Spec) -> tuple[str, ...]:
         return ()
     dag = Dag(spec)
     for task in all_role_tasks(dag.tasks.values()):
-        texts = (
-            text if isinstance(text, str) else " ".join(text.parts[::2]) for text in (*task.argv, *task.env.values())
-        )
+        written = (*task.argv, *entry_values(task.env))
+        texts = (text if isinstance(text, str) else " ".join(text.parts[::2]) for text in written)
         if task.kind != "run" and not has_file_artifacts(task) and other_run_dirs(dag, task.name, texts):
             return (
                 f"`{task.name}` has another $FFD_RUN_DIR than a task that it needs, because each copy of a "

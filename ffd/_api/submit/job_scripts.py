@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from ffd.core._packed_env import inherits_env
+from ffd.core._packed_env import declared_variables, inherits_env
 from ffd.core.spec import Task
 from ffd.errors import Refusal
 
@@ -87,7 +87,8 @@ def job_scripts(tasks: Iterable[Task]) -> JobScripts:
 
 
 def _use(task: Task, command: str) -> _Use:
-    variables = {"SLURM_CONF", *(name for name in task.env if name.startswith("SLURM_")), *_handled(command)}
+    declared = [name for name in declared_variables(task.env) if name.startswith("SLURM_")]
+    variables = {"SLURM_CONF", *declared, *_handled(command)}
     if inherits := inherits_env(task.env):
         variables |= {"SLURM_TMPDIR", "SLURM_SUBMIT_DIR"}
         if task.resources.cpu_millis:

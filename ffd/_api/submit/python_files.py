@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from ffd._runner.python_env.requirements_files import RequirementSources
 from ffd.core._document.python_envs import is_known_at_start
-from ffd.core._packed_env import python_lock, python_request
+from ffd.core._packed_env import declared_variables, python_lock, python_request, with_entries
 from ffd.core._roles import all_role_tasks
 from ffd.core.spec import Spec, Task, Template, Text
 from ffd.errors import Refusal
@@ -61,7 +61,7 @@ def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
         # A stored definition that gets a new snapshot has its markers already.
         key += [marker for marker, applies in markers if applies and marker not in task.cache.key]
         cache = replace(task.cache, key=tuple(key), files=tuple(sources.files))
-        return replace(task, env={**task.env, **variables}, cache=cache)
+        return replace(task, env=with_entries(task.env, variables), cache=cache)
 
     tasks = tuple(completed(task, spec.tasks) for task in spec.tasks)
     finally_tasks = tuple(completed(task, spec.finally_tasks) for task in spec.finally_tasks)
@@ -75,12 +75,14 @@ def variables_of_users(resolver: Task, section: Sequence[Task], names: Sequence[
     artifact = f"tasks.{resolver.name}.artifacts.lock.uri"
     locks = ((task, python_lock(task.env)) for task in all_role_tasks(section if names else ()))
     users = [task for task, lock in locks if isinstance(lock, Template) and artifact in lock.expressions]
+    declared = [(task, declared_variables(task.env)) for task in users]
     variables = {}
-    for name in sorted({*names} - {*resolver.env, *resolver.secrets}):
-        if (first := next((task for task in users if name in task.env), None)) is None:
+    for name in sorted({*names} - {*declared_variables(resolver.env), *resolver.secrets}):
+        values = [(task, own[name]) for task, own in declared if name in own]
+        if not values:
             continue
-        variables[name] = first.env[name]
-        if not is_known_at_start(variables[name]) or any(task.env.get(name) != variables[name] for task in users):
+        first, variables[name] = values[0]
+        if not is_known_at_start(variables[name]) or any(own.get(name) != variables[name] for _, own in declared):
             raise Refusal(
                 f"the Python requirements of {first.name} use ${{{name}}}, which needs one value for all their tasks",
                 hint=f"set {name} in the `env` of `defaults`, with no expressions other than params",

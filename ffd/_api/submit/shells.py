@@ -21,7 +21,7 @@ from ffd._api.limits import check_name, limit_exceeded
 from ffd._api.submit.capability_warnings import INHERIT_ENV_HINT
 from ffd._runner.shell import COMMAND, FILES
 from ffd.core._document.scalars import InvalidScalar, duration_ms
-from ffd.core._packed_env import input_uris, pack_shell, python_lock
+from ffd.core._packed_env import input_uris, pack_shell, python_lock, with_entries
 from ffd.core._views.shell_source import ShellSource
 from ffd.core.commands import Submit
 from ffd.core.spec import SCHEME, WHOLE_MILLIS, Resources, Task
@@ -179,9 +179,9 @@ def _as_shell(command: Submit, settings: dict[str, Any], source: ShellSource | N
     def complete(task: Task) -> Task:
         if source is not None:
             original = source.task
-            task = replace(task, env={**original.env, **task.env}, files=original.files, workdir=original.workdir)
-            task = replace(task, checkpoint=original.checkpoint)
-        return replace(task, env={**task.env, **pack_shell(settings)})
+            task = replace(task, env=with_entries(original.env, task.env), files=original.files)
+            task = replace(task, workdir=original.workdir, checkpoint=original.checkpoint)
+        return replace(task, env=with_entries(task.env, pack_shell(settings)))
 
     tasks = tuple(complete(task) if task.name == NAME else task for task in command.spec.tasks)
     spec = replace(command.spec, tasks=tasks)

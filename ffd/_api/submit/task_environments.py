@@ -11,7 +11,7 @@ from functools import cache
 
 from msgspec.structs import replace
 
-from ffd.core._packed_env import pack_image_id, without_entries
+from ffd.core._packed_env import pack_image_id, with_entries, without_entries
 from ffd.core._roles import map_roles
 from ffd.core.spec import Spec, Task
 
@@ -19,9 +19,11 @@ from ffd.core.spec import Spec, Task
 def with_image_ids(spec: Spec, identify: Callable[[str], str]) -> Spec:
     """Add the identity of each task's image file, which thereby becomes part of its cache key."""
     id_of = cache(identify)
-    return _changed(
-        spec, lambda task: replace(task, env={**task.env, **pack_image_id(id_of(task.image))}) if task.image else task
-    )
+
+    def with_id(task: Task) -> Task:
+        return replace(task, env=with_entries(task.env, pack_image_id(id_of(task.image)))) if task.image else task
+
+    return _changed(spec, with_id)
 
 
 def without_inherit_env(spec: Spec) -> Spec:

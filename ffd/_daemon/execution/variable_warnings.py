@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ffd._daemon.execution.variable_checksums import Differences
 from ffd._host.variables import BASIC_VARIABLES, GPU_LIST, WITHHELD, inheritable
-from ffd.core._packed_env import inherits_env, sets_inherit_env
+from ffd.core._packed_env import inherits_env, program_variables, sets_inherit_env
 from ffd.core._roles import all_role_tasks
 from ffd.core._text import some
 from ffd.core._workflow.doubts import new_doubt
@@ -79,7 +79,8 @@ def changed_since_last_round(tasks: Sequence[Task], differences: Differences) ->
 
 def relevant_names(names: Iterable[str], tasks: Sequence[Task]) -> str:
     """List the variables in `names` that can affect a result, and that one of `tasks` does not set itself."""
-    inherited = (name for name in sorted(names) if any(name not in task.env for task in tasks))
+    variables = [program_variables(task.env) for task in tasks]
+    inherited = (name for name in sorted(names) if any(name not in own for own in variables))
     return some((name for name in inherited if not SESSION_VARIABLE.fullmatch(name)), NAMES_SHOWN)
 
 
@@ -99,7 +100,7 @@ def dropped_variable_doubts(spec: Spec, terminal: Mapping[str, str]) -> tuple[_D
         script = _COMMENT.sub("", task.script)
         if _LOADS_VARIABLES.search(script):
             continue
-        provided = {*BASIC_VARIABLES, *task.env, *task.secrets, *_assigned(script), *reported}
+        provided = {*BASIC_VARIABLES, *program_variables(task.env), *task.secrets, *_assigned(script), *reported}
         names = [name for name in _READ.findall(script) if name in terminal and name not in provided]
         names = [name for name in names if not any(pattern.fullmatch(name) for pattern in _NOT_FROM_TERMINAL)]
         if names:

@@ -32,7 +32,7 @@ from ffd.core._cache.upstream_files import upstream_checksums
 from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._document.staging import uses_s3
 from ffd.core._expr import ExprError
-from ffd.core._packed_env import image_id, not_confidential
+from ffd.core._packed_env import image_id, map_values, not_confidential
 from ffd.core._roles import role_tasks
 from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
@@ -86,7 +86,7 @@ def _evaluate_fields(task: Task, values: ExprContext, shared: dict[str, str]) ->
 
     A shell script receives the values of its `${{ }}` expressions as extra environment variables.
     """
-    env = {name: values.string(text) for name, text in task.env.items()}
+    env = map_values(task.env, values.string)
     env.update((name, values.source_string(source)) for name, source in task.bindings.items())
     return (
         tuple(values.string(text) for text in task.argv),

@@ -53,12 +53,17 @@ LABELS: Final[dict[str, str]] = {
     "param": "the parameter `{}`",
     "upstream": "the result of {}",
 }
-_PART_BY_ENTRY_KIND: Final = {  # Stored digests have every other entry of `env` as a variable.
+_PART_BY_ENTRY_KIND: Final = {
     "input": "input",
     "artifact": "artifact",
     "destination": "artifact",
     "python_lock": "python",
     "python_request": "python",
+}
+_FIELD_BY_ENTRY_KIND: Final = {  # Stored digests have these entries of `env` as variables.
+    "metrics": "metrics.{}",
+    "inherit_env": "inherit_env",
+    "not_confidential": "secrets",
 }
 
 Digests = dict[str, dict[str, int]]
@@ -104,8 +109,8 @@ def explain_miss(
     if now is None:
         return None
     changed = [
-        label.format(name) if name != OTHERS else f"one of its other {kind} entries"
-        for kind, label in LABELS.items()
+        _label(kind, name)
+        for kind in LABELS
         for name in _changed_names(before.digests.get(kind, {}), now.digests.get(kind, {}))
     ]
     snapshots: tuple[str, ...] = ()
@@ -113,6 +118,17 @@ def explain_miss(
         snapshots = (before.snapshot, now.snapshot)
     subject = some(changed, SHOWN_PARTS_COUNT) or "an upstream output or another part of its key"
     return _CacheMiss(item, f"{subject} changed since {origin.handle}", snapshots)
+
+
+def _label(kind: str, name: str) -> str:
+    """Name a part as the workflow file does."""
+    if name == OTHERS:
+        return f"one of its other {kind} entries"
+    if kind == "variable":
+        entry, subject = entry_kind(name)
+        if entry in _FIELD_BY_ENTRY_KIND:
+            return LABELS["field"].format(_FIELD_BY_ENTRY_KIND[entry].format(subject))
+    return LABELS[kind].format(name)
 
 
 def may_record(task: LiveTask, item: int) -> bool:

@@ -24,7 +24,7 @@ from ffd.core._document.interpolation import TextReader
 from ffd.core._document.raw import RawCache
 from ffd.core._document.scalars import InvalidScalar, duration_ms, is_file_path
 from ffd.core._expr import references
-from ffd.core._packed_env import not_confidential
+from ffd.core._packed_env import entry_values, not_confidential
 from ffd.core._roles import role_tasks
 from ffd.core._text import some
 from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
@@ -128,7 +128,7 @@ def template_sources(task: Task) -> Iterator[str]:
         return
     yield from task.bindings.values()
     yield from _expressions_in(
-        (*task.argv, *task.env.values(), *task.files.values(), *task.file_names.values(), task.workdir)
+        (*task.argv, *entry_values(task.env), *task.files.values(), *task.file_names.values(), task.workdir)
     )
     yield from expressions_in_data(task.with_)
     if task.checkpoint is not None:
@@ -148,7 +148,7 @@ def mentions(task: Task, variable: str) -> bool:
     """
     if task.role_programs:
         return any(mentions(each, variable) for each in role_tasks(task))
-    texts = (*task.argv, str(task.with_), *task.env.values(), *task.files.values(), task.workdir)
+    texts = (*task.argv, str(task.with_), *entry_values(task.env), *task.files.values(), task.workdir)
     parts = (part for text in texts for part in ((text,) if isinstance(text, str) else text.parts[::2]))
     return variable in task.script or any(variable in part for part in parts)
 

@@ -28,11 +28,13 @@ from ffd.core._document.raw import RawPython
 from ffd.core._document.scalars import is_file_path
 from ffd.core._expr import references
 from ffd.core._packed_env import (
+    declared_variables,
     pack_artifact,
     pack_destination,
     pack_python_lock,
     pack_python_request,
     python_request,
+    with_entries,
     without_entries,
 )
 from ffd.core._roles import all_role_tasks, map_roles, role_tasks
@@ -154,7 +156,7 @@ def _with_resolvers(tasks: Sequence[Task], names: Iterator[str]) -> tuple[Task, 
             return task
         need, lock = links[_identity(task)]
         env = without_entries(task.env, "python_request")
-        return replace(task, needs=(*task.needs, need), env={**env, **pack_python_lock(lock)})
+        return replace(task, needs=(*task.needs, need), env=with_entries(env, pack_python_lock(lock)))
 
     return (*resolvers.values(), *(map_roles(task, with_lock) for task in tasks))
 
@@ -212,8 +214,9 @@ def _secret_indexes(task: Task) -> list[str]:
 
 def _uv_variables(task: Task) -> dict[str, Text]:
     """Return the task's variables that affect uv, except for those whose value is not known before any task runs."""
-    names = sorted(filter(_UV_VARIABLE.fullmatch, task.env))
-    return {name: task.env[name] for name in names if is_known_at_start(task.env[name])}
+    variables = declared_variables(task.env)
+    names = sorted(filter(_UV_VARIABLE.fullmatch, variables))
+    return {name: variables[name] for name in names if is_known_at_start(variables[name])}
 
 
 def is_known_at_start(text: Text) -> bool:

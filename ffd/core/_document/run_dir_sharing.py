@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from ffd.core._document.diagnostics import Diagnostics
-from ffd.core._packed_env import entry_kind
+from ffd.core._packed_env import artifact_locations, entry_values, without_entries
 from ffd.core._roles import all_role_tasks, role_tasks
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Spec, Task, Text
 
@@ -97,8 +97,9 @@ def _whole_paths(task: Task) -> dict[str, bool]:
     """Return the literal paths in `$FFD_RUN_DIR` that the task mentions, and whether each is its artifact."""
     if task.role_programs:
         return {path: is_artifact for each in role_tasks(task) for path, is_artifact in _whole_paths(each).items()}
-    texts = [(text, False) for text in (task.script, *task.argv, *task.files.values())]
-    texts += [(text, entry_kind(variable)[0] == "artifact") for variable, text in task.env.items()]
+    others = entry_values(without_entries(task.env, "artifact"))
+    texts = [(text, False) for text in (task.script, *task.argv, *task.files.values(), *others)]
+    texts += [(text, True) for text in artifact_locations(task.env).values()]
     return {
         path: is_artifact
         for text, is_artifact in texts
@@ -111,11 +112,11 @@ def _file_names(tasks: Iterable[Task]) -> tuple[set[str], set[str]]:
     names: set[str] = set()
     artifacts: set[str] = set()
     for task in all_role_tasks(tasks):
-        for text in (task.script, *task.argv, *task.files.values()):
+        for text in (task.script, *task.argv, *task.files.values(), *entry_values(task.env)):
             names.update(_names_in(text))
-        for variable, text in task.env.items():
-            (artifacts if entry_kind(variable)[0] == "artifact" else names).update(_names_in(text))
-    return names | artifacts, artifacts
+        for text in artifact_locations(task.env).values():
+            artifacts.update(_names_in(text))
+    return names, artifacts
 
 
 def _names_in(text: Text) -> list[str]:

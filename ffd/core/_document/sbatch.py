@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ffd.core._document.diagnostics import Diagnostics, Path
 from ffd.core._document.raw import RawTask
-from ffd.core._packed_env import pack_inherit_env
+from ffd.core._packed_env import pack_inherit_env, with_entries
 from ffd.core.spec import _SBATCH_RESOURCES, Task
 
 # The fields that such a task cannot have and does not take from `defaults`, each with what to do instead.
@@ -47,4 +47,4 @@ def as_sbatch_task(task: Task, raw: RawTask, path: Path, faults: Diagnostics) ->
     for field, hint in EXCLUDED_FIELDS.items():
         if getattr(raw, field) is not UNSET:
             faults.add((*path, field), f"`{field}` cannot be combined with `sbatch`", hint=hint, key=True)
-    return replace(task, env={**task.env, **pack_inherit_env(True)}, resources=_SBATCH_RESOURCES)
+    return replace(task, env=with_entries(task.env, pack_inherit_env(True)), resources=_SBATCH_RESOURCES)

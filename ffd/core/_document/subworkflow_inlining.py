@@ -37,6 +37,7 @@ from ffd.core._document.run_dir_sharing import (
 )
 from ffd.core._document.scalars import NAME
 from ffd.core._expr import LIMITS, ExprError, declared_type, references, renamed
+from ffd.core._packed_env import map_values
 from ffd.core._roles import map_roles
 from ffd.core.spec import (
     Need,
@@ -567,7 +568,7 @@ def map_expressions(task: Task, rewrite: Callable[[str], str]) -> Task:
         bindings={name: rewrite(source) for name, source in task.bindings.items()},
         argv=tuple(map(text, task.argv)),
         with_=map_data(task.with_, rewrite),
-        env={name: text(value) for name, value in task.env.items()},
+        env=map_values(task.env, text),
         files={name: text(value) for name, value in task.files.items()},
         file_names={name: text(value) for name, value in task.file_names.items()},
         workdir=text(task.workdir),

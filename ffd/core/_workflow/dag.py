@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from ffd.core._expr import Expect, Program, Scope, compile_expr, references
+from ffd.core._packed_env import entry_values
 from ffd.core._resources import Amounts, amounts_on
 from ffd.core._role_request import ask_of
 from ffd.core._roles import role_tasks
@@ -440,7 +441,7 @@ def is_literal(task: Task) -> bool:
         return False
     texts = [*task.argv, task.workdir]
     if task.env or task.files:
-        texts += (*task.env.values(), *task.files.values())
+        texts += (*entry_values(task.env), *task.files.values())
     return Template not in map(type, texts)
 
 

@@ -28,6 +28,7 @@ from ffd.core._expr import (
     render_text,
 )
 from ffd.core._expr.text import stringify
+from ffd.core._packed_env import entry_value
 from ffd.core._text import utc_text
 from ffd.core._workflow.checkpoints.kept import available, value_of
 from ffd.core._workflow.checkpoints.ranking import hidden_items
@@ -136,7 +137,7 @@ class ExprContext(Mapping[str, Any]):
         for name, value in env.items():
             if "$" not in value:
                 continue
-            text = self._task.env.get(name)
+            text = entry_value(self._task.env, name)
             if text is None:  # the variable carries an expression of the script
                 pieces[name] = ("", value, "")
             elif isinstance(text, Template):

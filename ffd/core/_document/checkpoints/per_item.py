@@ -17,6 +17,7 @@ import re
 from msgspec.structs import replace
 
 from ffd.core._document.diagnostics import Diagnostics
+from ffd.core._packed_env import entry_values
 from ffd.core._roles import role_tasks
 from ffd.core.spec import _RUN_DIR_PREFIX, SUBWORKFLOW_SEPARATOR, Spec, Task, Text
 
@@ -57,7 +58,8 @@ def literal_text(task: Task) -> str:
     """Return the fields in which a task can name a file, apart from `checkpoint`. An expression appears as `$`."""
     texts: list[Text] = []
     for each in role_tasks(task):
-        texts += [each.script, *each.argv, *each.env.values(), *each.files.values(), each.workdir, str(each.with_)]
+        texts += [each.script, *each.argv, *entry_values(each.env), *each.files.values()]
+        texts += [each.workdir, str(each.with_)]
     return "\n".join(_literal(text) for text in texts)
 
 
