@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,9 +24,12 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
 
     Do nothing if the job could fit later, for example after a quota is raised or a cluster gains nodes.
     """
-    if not result.unfit:
+    unfit = result.unfit or _unfit_before_0_6(result.warnings)
+    if not unfit:
         return False
     status = await client.status()
+    if not result.unfit and not re.match(r"0\.[0-5]\.", status.version):
+        return False  # A newer daemon's warnings decide nothing.
     if status.runtime != "local" or status.lifetime not in TEMPORARY_LIFETIMES:
         return False
     has_gpus = any(node.gpu_count or node.mig for node in await client.nodes())
@@ -32,7 +37,7 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
         return False
     problem = "the request does not fit on this machine"
     remedy = "ask for less (see `ffd nodes`)"
-    if not has_gpus and result.unfit == "gpu-task":
+    if not has_gpus and unfit == "gpu-task":
         problem = "this machine has no GPU"
         remedy = "omit --gpus" if is_one_line else "remove `gpus`"
     if not is_one_line:
@@ -42,6 +47,18 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
     terminal.say(f"error: {problem}, so {result.handle} was cancelled")
     terminal.say(f"hint: {remedy}, {ALTERNATIVES}")
     return True
+
+
+def _unfit_before_0_6(warnings: Sequence[str]) -> str:
+    """Derive `SubmitResult.unfit` from the warnings of a daemon before 0.6.0, which does not send that field.
+
+    These are the texts of those releases: never reword them.
+    """
+    for warning in warnings:
+        reason = warning.partition(" will never run here: ")[2]
+        if reason and " quota " not in reason:
+            return "gpu-task" if "GPU" in reason else "cpu-task"
+    return ""
 
 
 async def _may_find_gpus() -> bool:
