@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 import anyio
 
@@ -36,6 +37,20 @@ WINDOWS_PER_TTL, RENEWALS_PER_WINDOW, POLLS_PER_WINDOW = 10, 4, 10
 SLOW_RENEWALS = "the store responds too slowly; if this persists, raise daemon.lease_ttl_ms"
 
 TermFactory = Callable[[LeaseGuard, Poison], TermRunner]
+
+
+class _LeaseAnswer(NamedTuple):
+    """The outcome of a request for the leader lease.
+
+    Attributes:
+        response: A `Lease` if the request was granted, a `LeaseInfo` that describes the current holder, or None if the
+            store is unavailable or full.
+        reason: Why there is no response, or "".
+    """
+
+    response: Lease | LeaseInfo | None
+    reason: str = ""
+    is_storage_full: bool = False
 
 
 class LeaderElection:
@@ -130,7 +145,7 @@ class LeaderElection:
         while True:
             await self._deps.failpoints.reach("lease.acquire")
             requested_at_ms = self._deps.clock.monotonic_ms()
-            response, reason = await self._request_lease(0)
+            response, reason, _ = await self._request_lease(0)
             if isinstance(response, Lease):
                 self._deps.log.info("leading", epoch=response.epoch)
                 return LeaseGuard(response, requested_at_ms, self._deps.clock, self._effect_window_ms, self._paused_ms)
@@ -146,16 +161,13 @@ class LeaderElection:
             pause_ms = max(self._poll_ms, min(10 * (self._deps.clock.monotonic_ms() - requested_at_ms), STANDBY_MS))
             await self._deps.clock.sleep_ms(pause_ms if response is not None else backoff.next_ms())
 
-    async def _request_lease(self, epoch: int) -> tuple[Lease | LeaseInfo | None, str]:
-        """Ask the store to grant or renew the leader lease.
-
-        Returns `(response, "")`. The response is a `Lease` if the request was granted, or a `LeaseInfo` that describes
-        the current holder. Returns `(None, reason)` if the store is unavailable or full.
-        """
+    async def _request_lease(self, epoch: int) -> _LeaseAnswer:
+        """Ask the store to grant or renew the leader lease."""
         try:
-            return await self._requests.hold(epoch), ""
+            return _LeaseAnswer(await self._requests.hold(epoch))
         except (Unavailable, Refusal) as error:
-            return None, "storage full" if error.code == "storage_full" else error.message
+            is_storage_full = error.code == "storage_full"
+            return _LeaseAnswer(None, "storage full" if is_storage_full else error.message, is_storage_full)
 
     async def _renew(self, guard: LeaseGuard, scope: anyio.CancelScope) -> None:
         """Renew the leader lease regularly, and more often after a failed renewal.
@@ -170,7 +182,7 @@ class LeaderElection:
             await clock.sleep_ms(pause_ms)
             await self._deps.failpoints.reach("lease.renew")
             requested_at_ms = clock.monotonic_ms()
-            response, reason = await self._request_lease(guard.epoch)
+            response, reason, is_storage_full = await self._request_lease(guard.epoch)
             if isinstance(response, Lease) and response.epoch == guard.epoch:
                 guard.renew(requested_at_ms)
                 pause_ms = max(0.0, requested_at_ms + self._renewal_ms - clock.monotonic_ms())
@@ -180,7 +192,7 @@ class LeaderElection:
                     reason = guard.own_pause() or SLOW_RENEWALS
                 self._report_renewal(guard, reason)
                 continue
-            if response is not None or (guard.has_expired() and reason != "storage full"):
+            if response is not None or (guard.has_expired() and not is_storage_full):
                 causes = filter(None, (reason or "another daemon holds the lease", guard.own_pause()))
                 self._deps.log.error("lost the lease", epoch=guard.epoch, reason="; ".join(causes))
                 self._on_standby(response if isinstance(response, LeaseInfo) else reason)
@@ -192,7 +204,7 @@ class LeaderElection:
     async def _renew_once(self, guard: LeaseGuard) -> None:
         """Try to renew the lease now, because a term that ends quickly never reaches its first regular renewal."""
         requested_at_ms = self._deps.clock.monotonic_ms()
-        response, _ = await self._request_lease(guard.epoch)
+        response = (await self._request_lease(guard.epoch)).response
         if isinstance(response, Lease) and response.epoch == guard.epoch:
             guard.renew(requested_at_ms)
 
