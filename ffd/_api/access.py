@@ -76,6 +76,7 @@ class Change(msgspec.Struct, frozen=True):
         warnings: Warnings about those values, which the preview shows.
         code, code_commit, file_digests: The code snapshot for the updated file, if any, as in the `Retry` command.
         doubts: The lasting warnings about the updated file.
+        missing_secrets: The warning about each secret that the runtime lacks, by name.
     """
 
     spec: Spec | None = None
@@ -85,6 +86,7 @@ class Change(msgspec.Struct, frozen=True):
     code_commit: str = ""
     file_digests: dict[str, str] = {}
     doubts: tuple[_Doubt, ...] = ()
+    missing_secrets: dict[str, str] = {}
 
 
 class Access(RequestContext, frozen=True):

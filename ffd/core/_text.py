@@ -13,11 +13,6 @@ LOST_PROGRESS = "a restart loses progress"  # the key of that warning, and the s
 NO_NVLINK = "no NVLink between nodes"  # likewise
 
 
-def missing_secret_text(name: str) -> str:
-    """Return the start of a runtime's warning about a missing secret, by which `ffd restart` recognizes it."""
-    return f"secret {name} does not exist"
-
-
 def counted(count: int, word: str) -> str:
     """Format a count with a regular English noun, e.g. `1 gang` or `2 gangs`."""
     return f"{count} {word}" + ("" if count == 1 else "s")

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from ffd._api.access import Access, Change
 from ffd._api.limits import check_name
 from ffd.core._roles import all_role_tasks
-from ffd.core._text import missing_secret_text
 from ffd.core.commands import Restart, Restarted
 from ffd.errors import Refusal
 
@@ -53,7 +52,7 @@ def _check_secrets_exist(change: Change, name: str) -> None:
     """
     tasks = (*change.spec.tasks, *change.spec.finally_tasks) if change.spec else ()
     programs = all_role_tasks(task for task in tasks if name in ("", task.name))
-    missing = tuple({missing_secret_text(secret) for each in programs for secret in each.secrets.values()})
-    for warning in change.warnings:
-        if warning.startswith(missing):
+    needed = {secret for each in programs for secret in each.secrets.values()}
+    for secret, warning in change.missing_secrets.items():
+        if secret in needed:
             raise Refusal(warning, field="secrets")

@@ -49,6 +49,7 @@ from ffd.core.commands import Accepted, Submit
 from ffd.core.model import _Doubt
 from ffd.core.spec import Spec
 from ffd.errors import FfdError, Refusal
+from ffd.plugins._secrets.values import MissingSecretWarning
 from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import Auth, Capabilities
 from ffd.protocol.shapes import PENDING_CODE, Submission, SubmitResult
@@ -161,7 +162,7 @@ class Submitter:
         Raises `Refusal` if it uses something that the project may not, or if its tasks could not get their code or
         input artifacts.
         """
-        secret_warnings = await self._check_policy(access, compiled, project)
+        secret_warnings, _ = await self._check_policy(access, compiled, project)
         uses_snapshot = _uses_snapshot(compiled.spec, submission.code)
         if uses_snapshot and not submission.code and not submission.dry_run:
             raise missing_snapshot_error()
@@ -247,7 +248,7 @@ class Submitter:
         compiled = await self._compiler.compile(merged, access.team)
 
         await _check_same_after(access, workflow_id, compiled.spec)
-        warnings = await self._check_policy(access, compiled, own_project)
+        warnings, missing_secrets = await self._check_policy(access, compiled, own_project)
         new_params = _submitted_params(compiled.spec, submission)
         warnings += number_warnings(compiled.spec, submission.params_text)
         warnings += await self._approver_warnings(access, compiled.approvers)
@@ -277,7 +278,7 @@ class Submitter:
         in_submit_dir = self._capabilities.has_files and access.is_daemon_user and not code
         doubts = await self._checkpoint_doubts(access, compiled.spec, own_project, params, code, in_submit_dir)
         doubts += _client_doubts(submission)
-        return Change(compiled.spec, new_params, warnings, code, git_commit, file_digests, doubts)
+        return Change(compiled.spec, new_params, warnings, code, git_commit, file_digests, doubts, missing_secrets)
 
     async def code_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Build the update for a retry of the workflow `ref` that sends new code, but no workflow file.
@@ -383,8 +384,10 @@ class Submitter:
             unfit=answer.unfit,
         )
 
-    async def _check_policy(self, access: Access, compiled: CompiledFile, project: str) -> tuple[str, ...]:
-        """Check that the project may use what the workflow requests, and return warnings about its secrets.
+    async def _check_policy(
+        self, access: Access, compiled: CompiledFile, project: str
+    ) -> tuple[tuple[str, ...], dict[str, str]]:
+        """Check that the project may use what the workflow requests. Return warnings and `Change.missing_secrets`.
 
         Resources such as volume claims and secrets need permission. Only the user who runs the daemon may give tasks
         the daemon's environment, which can hold credentials. A refusal is recorded in the audit log and raised.
@@ -398,7 +401,9 @@ class Submitter:
             tenant_policy.check(all_but_secrets, project, self._capabilities)
         except Refusal as refusal:
             raise access.refused(refusal, project) from None
-        return await check_secrets(access, requested.secrets, project, self._capabilities)
+        warnings = await check_secrets(access, requested.secrets, project, self._capabilities)
+        missing = {each.name: str(each) for each in warnings if isinstance(each, MissingSecretWarning)}
+        return tuple(map(str, warnings)), missing
 
     def _check_request(self, submission: Submission) -> None:
         """Raise `Refusal` if a field of the request is invalid or exceeds a limit."""

@@ -5,6 +5,21 @@ from __future__ import annotations
 MIN_MASKED_CHARS = 6  # must match `mask_secrets.MIN_SECRET_CHARS`, which runs as a script and cannot import this
 
 
+class MissingSecretWarning(str):
+    """A runtime's warning that the secret `name` does not exist.
+
+    It is a `str` because the port `SupportsSecretWarnings` returns strings. Convert it to a plain one to encode it.
+    """
+
+    name: str
+
+    @classmethod
+    def about(cls, name: str, text: str) -> MissingSecretWarning:
+        warning = cls(text)
+        warning.name = name
+        return warning
+
+
 def value_of(data: bytes) -> str:
     """Convert the content of a file to a value. Raise UnicodeDecodeError unless it is UTF-8.
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from ffd._portable.contexts import user_path
-from ffd.core._text import missing_secret_text
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._secrets.values import value_of, value_warning
+from ffd.plugins._secrets.values import MissingSecretWarning, value_of, value_warning
+
+
+class _MissingSecret(Unstartable):
+    """Raised when a secret has no file."""
 
 
 def read_secret(directory: Path | None, name: str) -> str:
@@ -19,8 +22,8 @@ def read_secret(directory: Path | None, name: str) -> str:
     try:
         return value_of(path.read_bytes())
     except FileNotFoundError:
-        message = f"{missing_secret_text(name)}; write its value to {path}, or run `ffd secret set {name}`"
-        raise Unstartable(message) from None
+        message = f"secret {name} does not exist; write its value to {path}, or run `ffd secret set {name}`"
+        raise _MissingSecret(message) from None
     except (OSError, UnicodeDecodeError) as error:
         reason = getattr(error, "strerror", "the file does not contain valid text")
         raise Unstartable(f"cannot read secret {name} from {path}: {reason}") from None
@@ -30,6 +33,8 @@ def secret_warning(directory: Path | None, name: str) -> str:
     """Return a warning about the secret's file, or "" if it looks right. The warning never contains the value."""
     try:
         value = read_secret(directory, name)
+    except _MissingSecret as error:
+        return MissingSecretWarning.about(name, str(error))
     except Unstartable as error:
         return str(error)
     return value_warning(name, value)
