@@ -20,6 +20,7 @@ UNKNOWN = "-"  # written for a field that has no value
 PREDATES = "+old"
 MAX_NUMBER_CHARS = 20
 MAX_DOUBT_CHARS = 500  # Kubernetes passes on only 4 KiB of the file.
+MAX_LOST_INPUT_CHARS = 900  # for the same reason
 
 ErrorCode = Literal["missing", "unset", "unread", "broken", "passing", "unsummed", "overwritten", "lost", "changed"]
 WarningCode = Literal["left", "clash", "together", "edited", "skipped", "partial", "dropped", "apart", "uv", "others"]
@@ -127,6 +128,16 @@ class ArtifactError(NamedTuple):
         return _line(self.name, self.code, text=self.path)
 
 
+class LostInput(NamedTuple):
+    """The path or URI of the input that the following `Failure` is about, or "" if it is no task's artifact."""
+
+    path: str
+
+    def line(self) -> str:
+        path = self.path[:MAX_LOST_INPUT_CHARS].partition("\n")[0]
+        return _line("input", "+lost", text=path or UNKNOWN)
+
+
 class Failure(NamedTuple):
     """A failure of the task wrapper or a launcher. `category` is "error", "input" or "output"."""
 
@@ -147,6 +158,7 @@ Record = Union[
     Doubt,
     TaskWarning,
     ArtifactError,
+    LostInput,
     Failure,
 ]
 
@@ -175,6 +187,8 @@ def _parse(name: str, tag: str, detail: str, text: str) -> Record | None:
         return Metric(name, detail)
     if tag == "+doubt":
         return Doubt(name, text)
+    if tag == "+lost":
+        return LostInput("" if text == UNKNOWN else text)
     if tag == "+discarded":
         return DiscardedOutput(detail, text)
     if tag == "+changed":

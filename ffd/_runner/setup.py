@@ -69,16 +69,23 @@ class Plan(TypedDict, total=False):
 
 
 class StagingError(Exception):
-    """A failure of the wrapper. `cause` is "input" for a bad input, "output" for a failed copy, or else "error"."""
+    """A failure of the wrapper. `cause` is "input" for a bad input, "output" for a failed copy, or else "error".
 
-    def __init__(self, message: str, cause: str = "error") -> None:
+    `lost_input` is the path or URI of a bad input, if running the task that produced it again could restore it.
+    """
+
+    def __init__(self, message: str, cause: str = "error", lost_input: str = "") -> None:
         super().__init__(message)
         self.cause = cause
+        self.lost_input = lost_input
 
 
 @contextmanager
-def failing_as(what: str, missing_cause: str = "error") -> Iterator[None]:
-    """Turn the errors of a transfer or file operation into a `StagingError` whose message starts with `what`."""
+def failing_as(what: str, missing_cause: str = "error", lost_input: str = "") -> Iterator[None]:
+    """Turn the errors of a transfer or file operation into a `StagingError` whose message starts with `what`.
+
+    Without `lost_input`, the input at fault is the one that the error names in its `field`, if any.
+    """
     try:
         yield
     except Superseded:
@@ -86,7 +93,7 @@ def failing_as(what: str, missing_cause: str = "error") -> Iterator[None]:
     except FfdError as error:
         hint = f"; {error.hint}" if error.hint and error.code != "storage_full" else ""
         cause = missing_cause if error.code in ("not_found", "conflict") else "error"
-        raise StagingError(f"{what}: {error.message}{hint}", cause) from None
+        raise StagingError(f"{what}: {error.message}{hint}", cause, lost_input or error.field) from None
     except OSError as error:
         raise StagingError(f"{what}: {error.strerror or error}") from None
 

@@ -102,7 +102,8 @@ def fetch_inputs(setup: Setup) -> None:
         uris.update((f"{path}/{index}", uri) for index, uri in enumerate(value))
     for number, (path, uri) in enumerate(uris.items(), start=1):
         setup.daemon.phase(f"fetching input {number} of {len(uris)}: {path}")
-        with failing_as(f"cannot fetch the input {path} from {uri}", missing_cause="input"):
+        lost_input = "" if uri.startswith(BUCKET_SCHEMES) else uri  # The copier names a damaged artifact itself.
+        with failing_as(f"cannot fetch the input {path} from {uri}", missing_cause="input", lost_input=lost_input):
             _clear(setup, path)
             if not _link_shared(setup, uri, path):
                 _fetch(setup, uri, os.path.abspath(path))

@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, NoReturn
 from ffd._portable import report_lines
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.process_tree import ProgramProcesses
-from ffd._portable.report_lines import FAILURE_PREFIX, RECORD_PREFIX, Failure, Record, TaskWarning
+from ffd._portable.report_lines import FAILURE_PREFIX, RECORD_PREFIX, Failure, LostInput, Record, TaskWarning
 from ffd._runner.artifacts.failure_store import FailureStore
 from ffd._runner.checkpoint_watch import reporting_checkpoints
 from ffd._runner.daemon_link import DaemonLink
@@ -104,8 +104,11 @@ def _report_failure(error: StagingError | FfdError, output: str) -> None:
     message = " ".join(str(error).split())  # on one line
     notice(message)
     cause = getattr(error, "cause", "error")
+    records: list[Record] = [Failure(cause, message[:MESSAGE_CHARS])]
+    if isinstance(error, StagingError) and cause == "input":
+        records.insert(0, LostInput(error.lost_input))
     with suppress(OSError):
-        append_records(output, [Failure(cause, message[:MESSAGE_CHARS])])
+        append_records(output, records)
 
 
 def _pop_plan(env: dict[str, str]) -> Plan:

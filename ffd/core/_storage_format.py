@@ -59,6 +59,7 @@ Format versions:
     * Workflows declare their results, and copies of a sub-workflow record their variables. Map parameters can have
       `fields`, and nodes the numbers of their GPUs. `~lineage` records which workflows came from a backup.
     * Causes have a `reason`, and schedules record whether a user paused them.
+    * Causes name their `lost_input`. Items, attempts, `OutputsSet` and `AttemptEnded` have `changed_inputs`.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:

@@ -16,6 +16,7 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
+from ffd.core._use_summary import _AttemptUse
 from ffd.core.model import (
     AttemptId,
     Cause,
@@ -25,11 +26,11 @@ from ffd.core.model import (
     Quota,
     Recovery,
     Result,
-    _AttemptUse,
     _Attention,
     _AvoidedNodes,
     _AwaitedRun,
     _CacheMiss,
+    _ChangedInputs,
     _Doubt,
     _Expansions,
     _FailureArtifact,
@@ -507,14 +508,15 @@ class AttemptStopping(Event, frozen=True, gc=False):
 class OutputsSet(Event, frozen=True, gc=False):
     """A running attempt set some of its outputs, replacing any earlier values with the same names.
 
-    `warnings` describes invalid or undeclared outputs, keyed by output name. `metric_values` is added to
-    `Attempt.metric_values`.
+    `warnings` describes invalid or undeclared outputs, keyed by output name. `metric_values` and `changed_inputs`
+    are added to the same fields of `Attempt`.
     """
 
     attempt: AttemptId
     outputs: dict[str, Any]
     warnings: dict[str, str] | None = None
     metric_values: dict[str, tuple[int, str]] | None = None
+    changed_inputs: _ChangedInputs | None = None
 
 
 class FailureArtifactsStored(Event, frozen=True, gc=False):
@@ -540,6 +542,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
             with `timeout.run`. Other tasks update their estimate regardless of it.
         metrics: The last progress and metrics that the attempt reported, keyed by name.
         use: What the attempt was measured to use, or None if the leader has no samples of it.
+        changed_inputs: The new content of all inputs that changed during a successful attempt.
     """
 
     attempt: AttemptId
@@ -550,6 +553,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
     teaches: bool = False
     metrics: dict[str, Any] = {}
     use: _AttemptUse | None = None
+    changed_inputs: _ChangedInputs | None = None
 
 
 class InputsRead(Event, frozen=True, gc=False):

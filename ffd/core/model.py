@@ -16,7 +16,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core import _reasons
+from ffd.core import _old_messages, _reasons
+from ffd.core._use_summary import _AttemptUse
 from ffd.core.spec import Request, Resources
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
@@ -108,6 +109,8 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         tail: The last lines of that replica's log, limited in size. Remove control characters before printing them.
         task, item, attempt: Where the failure happened. These fields identify its source when the cause is recorded on
             the workflow or on another task.
+        lost_input: For the kind `input`, the path or URI of the input that was missing or had changed, or "" if no
+            task's artifact can be at fault. It is None for other kinds, and if the runtime did not report it.
     """
 
     kind: CauseKind
@@ -121,10 +124,11 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     attempt: int = 0
     node: str = ""
     reason: _reasons.Reason = ""
+    lost_input: str | None = None
 
     def __post_init__(self) -> None:
         """Give a reason to a cause from an older release. Every decoder calls this, in the daemon and in clients."""
-        if not self.reason and (reason := _reasons.reason_before_0_6(self.kind, self.message, self.rank)):
+        if not self.reason and (reason := _old_messages.reason_before_0_6(self.kind, self.message, self.rank)):
             msgspec.structs.force_setattr(self, "reason", reason)
 
     @property
@@ -382,6 +386,10 @@ class _AvoidedNodes(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_swapped: bool = False  # there is or has been a suspect
 
 
+# The new size and checksum, by path, of the inputs that changed while their reader ran (`_workflow.artifact_changes`).
+_ChangedInputs = dict[str, tuple[int, str]]
+
+
 class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     """One execution of a task instance (item). This object exists only while the execution holds resources."""
 
@@ -407,6 +415,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     request: Request | None = None  # what the attempt holds, if a restart has since replaced its task's definition
     saves: _Saves | None = None  # None until ffd has seen a checkpoint of this attempt or an earlier one
     hung_at_ms: int = 0  # when the program ceased to work, if it is stopped for that
+    changed_inputs: _ChangedInputs | None = None  # those of the replicas that have succeeded
 
     @property
     def _is_multi_node(self) -> bool:
@@ -448,23 +457,6 @@ class _FailureArtifact(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sha256: str
 
 
-class _UseSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What an attempt's replicas were measured to use. `pages.UsePage` and `pages.UseValues` describe the fields."""
-
-    measured_ms: int
-    gpu_percent: float | None = None
-    gpu_memory_bytes: int | None = None
-    gpu_total_memory_bytes: int = 0
-    cpu_millis: int | None = None
-    memory_bytes: int | None = None
-    idlest_rank: int = 0
-    idlest_gpu_percent: float | None = None
-
-
-# With gang roles, an attempt has a summary for each role that was measured, and that of all replicas under the key "".
-_AttemptUse = _UseSummary | dict[str, _UseSummary]
-
-
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
     """The stored state of an item, which is one instance of a task and the unit of work that ffd schedules.
 
@@ -504,6 +496,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     attention: tuple[_Attention, ...] = ()  # at most one of each kind
     first_step: _FirstStep | None = None  # of the latest attempt with steps; needs `checkpoint` or `timeout.step`
     job_id: str = ""  # the Slurm job of the latest attempt of an `sbatch` task
+    changed_inputs: _ChangedInputs | None = None  # those of the successful attempt
 
     def _attention_of(self, kind: str) -> _Attention | None:
         return next((each for each in self.attention if each.kind == kind), None)

@@ -10,6 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from ffd.core._use_summary import _AttemptUse
 from ffd.core.model import (
     AttemptId,
     Node,
@@ -17,9 +18,9 @@ from ffd.core.model import (
     Place,
     RuntimeQuota,
     Timer,
-    _AttemptUse,
     _Attention,
     _BatchPool,
+    _ChangedInputs,
     _Doubt,
     _KeptCheckpoint,
 )
@@ -136,6 +137,8 @@ class ReplicaExited(Report, frozen=True, gc=False):
         use: What the whole attempt has been measured to use. The daemon fills in this field.
         doubts: Reasons why the result may be wrong. They count only if the replica succeeded.
         reason: `nothing-saved` if the replica was `preempted` after a long run in which it saved no checkpoint.
+        lost_input: See `Cause.lost_input`. It counts only for the kind `input`.
+        changed_inputs: The new size and checksum, by path, of each changed input in `artifact_warnings`.
     """
 
     attempt: AttemptId
@@ -157,6 +160,8 @@ class ReplicaExited(Report, frozen=True, gc=False):
     use: _AttemptUse | None = None
     doubts: tuple[_Doubt, ...] = ()
     reason: Literal["", "nothing-saved"] = ""
+    lost_input: str | None = None
+    changed_inputs: _ChangedInputs | None = None
 
 
 class LaunchFailed(Report, frozen=True, gc=False):

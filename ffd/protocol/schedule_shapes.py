@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from ffd.core import _old_messages
+
 OVERLAP_POLICIES = ("skip", "allow", "replace")
 DEFAULT_CATCH_UP_MS = 12 * 3_600_000
 
@@ -72,7 +74,7 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
     is_paused_by_user: bool = False
 
     def __post_init__(self) -> None:
-        if self.paused.startswith("paused by "):  # Releases before 0.6.0 stored only this text.
+        if _old_messages.is_paused_by_user_before_0_6(self.paused):
             msgspec.structs.force_setattr(self, "is_paused_by_user", True)
 
 

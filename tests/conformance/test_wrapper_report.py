@@ -24,6 +24,8 @@ LINES = {
     "FFD_ARTIFACT_m=+skipped 2 a link": report.TaskWarning("m", "skipped", "a link", "2"),
     "FFD_ARTIFACT_m=+clash - /m": report.TaskWarning("m", "clash", "/m"),
     "FFD_ARTIFACT_m=changed - /m": report.ArtifactError("m", "changed", "/m"),
+    "FFD_ARTIFACT_input=+lost - s3://b/my m": report.LostInput("s3://b/my m"),
+    "FFD_ARTIFACT_input=+lost - -": report.LostInput(""),
     "FFD_FAILURE=output the disk is full": report.Failure("output", "the disk is full"),
 }
 
@@ -51,9 +53,29 @@ def test_the_category_of_an_error_does_not_depend_on_its_message(
     assert outputs.failure_kind == category and outputs.lacks.startswith("artifact m: ")
 
 
-def test_the_warning_about_a_changed_input_keeps_its_stored_ending() -> None:
-    outputs = parse_outputs(report.ChangedInput("m", "7", "4f1c", "/m").line().encode())
-    assert outputs.warnings["changed input /m"].endswith("it now has 7 bytes and the checksum 4f1c")
+@pytest.mark.parametrize(
+    ("size", "sha256", "content"),
+    [("7", "4f1c", (7, "4f1c")), ("7", "-", (7, "")), ("", "", None), ("9" * 20, "4", None)],
+)
+def test_a_changed_input_has_a_warning_and_its_new_content(size: str, sha256: str, content: object) -> None:
+    outputs = parse_outputs(report.ChangedInput("m", size, sha256, "/m").line().encode())
+    assert "changed input /m" in outputs.warnings
+    assert (outputs.changed_inputs or {}).get("/m") == content
+
+
+@pytest.mark.parametrize(
+    ("records", "lost_input"),
+    [
+        ([report.ArtifactError("m", "lost", "/m")], "/m"),
+        ([report.ArtifactError("m", "changed", "/m")], "/m"),
+        ([report.ArtifactError("m", "missing", "/m")], None),
+        ([report.LostInput("s3://b/m"), report.Failure("input", "gone")], "s3://b/m"),
+        ([report.LostInput(""), report.Failure("input", "cannot fetch /m")], ""),
+        ([report.Failure("input", "cannot fetch /m")], None),  # as the task wrapper of 0.5.0 reports it
+    ],
+)
+def test_the_report_names_a_lost_input(records: list[report.Record], lost_input: str | None) -> None:
+    assert parse_outputs("\n".join(record.line() for record in records).encode()).lost_input == lost_input
 
 
 def test_a_failure_replaces_the_rest_of_the_report() -> None:

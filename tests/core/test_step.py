@@ -516,7 +516,7 @@ def test_recovery_survives_launch_request_that_cannot_be_rebuilt() -> None:
     decision = step(state, [rp.Recovered(())], cluster.now_ms)
     assert kinds(decision.effects) == ["Stop"]
     (stopping,) = [event for event in decision.events if isinstance(event, ev.AttemptStopping)]
-    assert stopping.cause == Cause("input", "`tasks.a.outputs.x` has no value: a succeeded without it")
+    assert stopping.cause == Cause("input", "`tasks.a.outputs.x` has no value: a succeeded without it", lost_input="")
 
 
 def test_retried_items_have_their_queue_timers() -> None:

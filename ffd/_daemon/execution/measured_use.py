@@ -9,7 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-from ffd.core.model import AttemptId, _AttemptUse, _UseSummary
+from ffd.core._use_summary import _AttemptUse, _UseSummary
+from ffd.core.model import AttemptId
 from ffd.core.pages import UseValues
 from ffd.plugins._interfaces.use_samples import UseSample
 

@@ -178,10 +178,10 @@ def verify(path: str, digest: str, when: str) -> None:
         contents = contents_of(path)
     except OSError as error:
         hint = "check that it was not deleted, and that this task has the storage of the task that saved it"
-        raise StagingError(f"cannot read the checkpoint {path}: {error.strerror}; {hint}", "input") from None
+        raise StagingError(f"cannot read the checkpoint {path}: {error.strerror}; {hint}", "input", path) from None
     if contents.digest != digest:
         hint = "no task may write to `item.path`, and `checkpoint.each` must name the file that is written last"
-        raise StagingError(f"the checkpoint {path} changed {when}; {hint}", "input")
+        raise StagingError(f"the checkpoint {path} changed {when}; {hint}", "input", path)
 
 
 def _digest(value: object) -> str:

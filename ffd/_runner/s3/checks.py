@@ -116,7 +116,7 @@ def download_artifact(
 ) -> bool:
     """Download `key`, which is an artifact or a part of it, and return whether it is as its producer wrote it.
 
-    Raise `Refusal` if it has changed in a way that no upstream task accounts for.
+    Raise `Refusal` if it has changed in a way that no upstream task accounts for. The error's `field` is then its URI.
     """
     uri, sha256 = expected.uri, expected.sha256
     bucket, root = RecordingStore(store), split_uri(uri)[2]
@@ -135,7 +135,7 @@ def download_artifact(
     except Refusal as error:
         if error.code != "not_found":
             raise
-        raise Refusal(f"the artifact {uri} lacks an object: {error.message}", code="not_found") from None
+        raise Refusal(f"the artifact {uri} lacks an object: {error.message}", code="not_found", field=uri) from None
     if os.path.isfile(whole):
         is_intact = file_checksum(whole) == sha256
         if not is_intact and not expected.allows(bucket.origins[root]):
@@ -153,7 +153,8 @@ def download_artifact(
 
 
 def _changed(uri: str) -> Refusal:
-    return Refusal(f"the artifact {uri} has changed since it was registered; {CHANGED_HINT}", code="conflict")
+    message = f"the artifact {uri} has changed since it was registered; {CHANGED_HINT}"
+    return Refusal(message, code="conflict", field=uri)
 
 
 def _keep_own_files(path: str, prefix: str, origins: dict[str, Origin], expected: Expected) -> bool:
@@ -180,7 +181,8 @@ def _keep_own_files(path: str, prefix: str, origins: dict[str, Origin], expected
         if not origin.sha256 and origin.modified >= producer.modified and expected.may_be_edited:
             is_intact = False
         elif not origin.sha256 and origin.modified > producer.modified:
-            raise Refusal(f"the artifact {uri} has gained the object {name}; delete that object", code="conflict")
+            message = f"the artifact {uri} has gained the object {name}; delete that object"
+            raise Refusal(message, code="conflict", field=uri)
         elif not is_intact and origin.modified > producer.modified:  # It may have replaced one of the artifact's.
             raise _changed(uri)
         else:

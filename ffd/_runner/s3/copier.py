@@ -241,7 +241,7 @@ def main() -> None:
         else:
             download(store, key, request["path"])
     except Refusal as error:
-        result = {"error": error.message, "code": error.code}
+        result = {"error": error.message, "code": error.code, "field": error.field}
     except (BaseError, OSError, ValueError) as error:
         result = {"error": error_reason(error), "code": "invalid"}
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):

@@ -78,5 +78,5 @@ def _run(
         for name in _MASKED:  # A server's error may repeat them.
             if len(config.get(name, "")) >= MIN_MASKED_CHARS:
                 message = message.replace(config[name], "***")
-        raise Refusal(message, code=result["code"], hint=hint)
+        raise Refusal(message, code=result["code"], hint=hint, field=result.get("field", ""))
     return result

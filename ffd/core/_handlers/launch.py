@@ -63,7 +63,7 @@ def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
     try:
         request = build_launch_request(work, event.attempt)
     except ExprError as error:
-        cause = Cause("input", str(error))
+        cause = Cause("input", str(error), lost_input="")
         work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
 
@@ -522,7 +522,7 @@ def _launch_again(work: StepContext, attempt: AttemptId, item: Item, running: At
         if attempt not in work.state.path_claims.waiting:
             work.effect(build_launch_request(work, attempt))
     except ExprError as error:
-        work.emit(ev.AttemptStopping(attempt, Cause("input", str(error)), work.stop_grace_ms(task)))
+        work.emit(ev.AttemptStopping(attempt, Cause("input", str(error), lost_input=""), work.stop_grace_ms(task)))
         return
     if timeout_ms := start_timeout_ms(task, running):
         _set_timer(work, Timer("start", attempt), item.since_at_ms, timeout_ms)

@@ -51,11 +51,13 @@ from ffd.core.model import (
     Item,
     Outcome,
     Place,
+    _ChangedInputs,
 )
 from ffd.core.spec import Task
 from ffd.errors import Refusal
 
 WARNINGS_COUNT, WARNING_CHARS = 10, 300  # limits on the output warnings kept per attempt
+MAX_LOST_INPUT_CHARS = 4096  # the longest path on Linux
 
 
 def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
@@ -305,7 +307,8 @@ def _replica_ended(
 
     if replica_count > 1:  # For a single replica, the event that ends the attempt says it all.
         if outputs or warnings or metric_values:
-            work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None))
+            changes = _changed_inputs(report) if cause is None else None
+            work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None, changes))
             # The attempt now holds these, so its last event need not repeat them.
             outputs = {}
             warnings = {}
@@ -409,7 +412,10 @@ def _end_attempt(
         final_warnings = with_lost_progress(output_warnings, item, attempt, outcome)
         # An attempt that may have resumed from a checkpoint does not show how long the whole task takes.
         is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
-        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, final_warnings, is_full_run, metrics, usage))
+        changes = attempt.changed_inputs if len(attempt.places) > 1 else _changed_inputs(report)
+        work.emit(
+            ev.AttemptEnded(attempt_id, outcome, cause, outputs, final_warnings, is_full_run, metrics, usage, changes)
+        )
     else:
         if spec.stored_on_failure:
             # A replica that succeeded before the stop reached it has reported these artifacts as ordinary outputs.
@@ -418,6 +424,12 @@ def _end_attempt(
         work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, final_warnings, metrics=metrics, use=usage))
 
     _update_node_health(work, attempt_id, attempt, outcome, cause)
+
+
+def _changed_inputs(report: reports.ReplicaExited | reports.LaunchFailed) -> _ChangedInputs | None:
+    if isinstance(report, reports.ReplicaExited):
+        return report.changed_inputs
+    return None
 
 
 def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warnings: dict[str, str]) -> dict[str, str]:
@@ -511,7 +523,10 @@ def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) 
     node = attempt.places[report.rank].node
     message = report.message[:tail_bytes] or exit_status_text(report.exit_code, report.signal)
     kind = _cause_kind(report.kind)
-    return Cause(kind, message, report.rank, report.exit_code, report.signal, tail, node=node, reason=report.reason)
+    cause = Cause(kind, message, report.rank, report.exit_code, report.signal, tail, node=node, reason=report.reason)
+    if kind == "input" and report.lost_input is not None:
+        return replace(cause, lost_input=report.lost_input[:MAX_LOST_INPUT_CHARS])
+    return cause
 
 
 def _cause_kind(kind: str) -> CauseKind:

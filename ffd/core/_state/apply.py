@@ -572,10 +572,9 @@ def _copy_result_to_item(e: ev.AttemptEnded, spec: TaskSpec, attempt: Attempt, i
     item.outputs = attempt.outputs if is_success else None
     item.cause = e.cause
     item.warnings = e.warnings
+    item.changed_inputs = e.changed_inputs
     item.use = e.use
-    item.ran_ms = 0
-    if attempt.running_at_ms:
-        item.ran_ms = max(at_ms - attempt.running_at_ms, 1)  # 0 would mean that it never ran.
+    item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 means that it never ran.
 
     item.run_left_ms = 0
     if e.cause and e.cause._is_restart:  # `ffd restart` must not reset the project's maximum run time.

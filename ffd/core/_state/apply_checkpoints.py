@@ -71,6 +71,7 @@ def discard_result(state: PersistentState, attempt: AttemptId) -> None:
     item = task.mutable_item(attempt.item)
     item.outputs = None
     item.warnings = None
+    item.changed_inputs = None
     item.attention = ()
     end_item_doubts(state, state.workflows[attempt.workflow], attempt.task, attempt.item)
     if item.state in TERMINAL and not task.awaits_retry(item):

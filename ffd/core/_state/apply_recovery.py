@@ -22,6 +22,8 @@ def outputs_set(state: PersistentState, e: ev.OutputsSet, at_ms: int) -> None:
     running.outputs = {**running.outputs, **e.outputs}
     if e.metric_values:
         running.metric_values = {**(running.metric_values or {}), **e.metric_values}
+    if e.changed_inputs:
+        running.changed_inputs = {**(running.changed_inputs or {}), **e.changed_inputs}
     if running.warnings or e.warnings:  # a valid value clears an earlier warning for the same output
         kept = {name: warning for name, warning in (running.warnings or {}).items() if name not in e.outputs}
         running.warnings = {**kept, **(e.warnings or {})}

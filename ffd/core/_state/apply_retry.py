@@ -189,6 +189,7 @@ def _discard_results(state: PersistentState, live: LiveWorkflow, name: str) -> N
         item.state = advance(ITEM, item.state, "WorkflowReopened.continued", f"{live.row.handle}/{name}[{number}]")
         item.outputs = None
         item.warnings = None
+        item.changed_inputs = None
         task.cancelled += 1
         state._dirty_items[(live.row.id, name, number)] = item
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from ffd.core._use_summary import _AttemptUse, _UseSummary
 from ffd.core._workflow.live import LiveTask
-from ffd.core.model import _AttemptUse, _UseSummary
 from ffd.core.pages import UsePage, UseValues
 from ffd.core.spec import Resources, Task
 

@@ -92,6 +92,7 @@ def _cause(cause: Cause | None) -> dict[str, Any] | None:
         ("item", cause.item, -1),
         ("attempt", cause.attempt, 0),
         ("node", cause.node, ""),
+        ("lost_input", cause.lost_input, None),
     ):
         if value != unknown:
             fields[name] = value

@@ -4,9 +4,9 @@
     slim:     {run: "rm ${{ tasks.train.artifacts.ck.uri }}/optimizer"}
     publish:  {needs: [slim], run: "upload ${{ tasks.train.artifacts.ck.uri }}"}
 
-The runtime verifies `ck` again when `slim` exits, and reports the new checksum in a warning that is stored with the
-item. `publish` is downstream of `slim`, so it expects exactly that content. Any other reader still expects what `train`
-registered.
+The runtime verifies `ck` again when `slim` exits, and reports the new checksum (`Item.changed_inputs`) and a
+warning. `publish` is downstream of `slim`, so it expects exactly that content. Any other reader still expects what
+`train` registered.
 
 If the items of a task fill one directory, readers expect the content that the last of them saw. Its artifact has the
 highest value of `shared`.
@@ -21,17 +21,16 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from ffd.core._old_messages import new_content_before_0_6
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.effects import Artifact
-from ffd.core.model import AttemptId
+from ffd.core.model import AttemptId, Item
 
 SHARED: Final = "shared"  # a field of an artifact's value: how many items had ended when it was registered
 # Prefixes of keys in `Item.warnings`.
 CHANGED: Final = "changed input "  # followed by the path
 DOUBTED: Final = "doubted artifact "  # followed by the name; the artifact has files from an attempt that failed
 DIRECTORY_SUFFIXES: Final = ("", ".d", ".delta", ".lance", ".parquet", ".zarr")
-# The end of a `change_warning`. It is a stored format, and the only record of the new content: never reword it.
-_NEW_CONTENT: Final = re.compile(r"it now has (\d+) bytes and the checksum (\S+)$")
 _COPY_INDEX: Final = re.compile(r"_\d+(?=__)")
 
 
@@ -87,12 +86,20 @@ def upstream_changes(live: LiveWorkflow, reader: LiveTask) -> dict[str, Artifact
     upstream = upstream_names(live, reader) if live.changing_items else set()
     for name, number in live.changing_items:  # in the order in which they ended
         items = live.tasks[name].items if name in upstream else []
-        warnings = items[number].warnings if number < len(items) and items[number].state == "succeeded" else None
-        for key, text in (warnings or {}).items():
-            if key.startswith(CHANGED) and (content := _NEW_CONTENT.search(text)):
-                path, sha256 = key.removeprefix(CHANGED), content[2].strip("-")
-                changes[path] = Artifact(name, "", path, int(content[1]), sha256, changed_by=name)
+        if number < len(items) and items[number].state == "succeeded":
+            for path, (size, sha256) in _new_contents(items[number]).items():
+                changes[path] = Artifact(name, "", path, size, sha256, changed_by=name)
     return changes
+
+
+def _new_contents(item: Item) -> dict[str, tuple[int, str]]:
+    """Return the size and checksum, by path, of the inputs that an item changed."""
+    contents = dict(item.changed_inputs or {})
+    for key, text in (item.warnings or {}).items():
+        path = key.removeprefix(CHANGED)
+        if key.startswith(CHANGED) and path not in contents and (content := new_content_before_0_6(text)):
+            contents[path] = content
+    return contents
 
 
 def with_changes(live: LiveWorkflow, artifact: Artifact, changes: Mapping[str, Artifact]) -> Artifact:

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from ffd.core._document.cache import has_file_artifacts, sources
 from ffd.core._document.staging import names_bucket
 from ffd.core._expr import references
+from ffd.core._old_messages import lost_inputs_before_0_6
 from ffd.core._packed_env import artifact_destination
 from ffd.core._workflow.artifact_changes import SHARED, sharing_group
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
@@ -103,17 +104,24 @@ def upstream_artifact_names(live: LiveWorkflow, task: Task) -> tuple[str, ...]:
 def producers_of_lost_inputs(live: LiveWorkflow, name: str) -> list[str]:
     """Return the tasks whose artifacts were missing or changed when an item of the task `name` tried to start."""
     task = live.tasks[name]
-    messages = [item.cause.message for item in task.items if item.cause is not None and item.cause.kind == "input"]
-    if not messages:
+    inputs: dict[str, None] = {}
+    for item in task.items:
+        cause = item.cause
+        if cause is None or cause.kind != "input":
+            continue
+        if cause.lost_input is None:
+            inputs.update(dict.fromkeys(lost_inputs_before_0_6(cause.message)))
+        elif cause.lost_input:
+            inputs[cause.lost_input] = None
+    if not inputs:
         return []
     producers = (*referenced_tasks(live, task.vertex.spec), *(need.task for need in task.vertex.spec.needs))
-    lost = UpstreamArtifacts(live, task, producers).named_in(messages)
-    if any(STORED_SCHEME in message for message in messages):
-        lost += UpstreamArtifacts(live, task, producers, with_stored=True).named_in(messages)
+    lost = UpstreamArtifacts(live, task, producers).named_in(inputs)
+    if any(STORED_SCHEME in each for each in inputs):
+        lost += UpstreamArtifacts(live, task, producers, with_stored=True).named_in(inputs)
     names = [artifact.task for artifact in lost]
-    if any(names_bucket(message) for message in messages):
-        text = "\n".join(messages)
-        names += [name for name, uri, _ in copied_artifacts(live, producers) if f"the artifact {uri} " in text]
+    if any(names_bucket(each) for each in inputs):
+        names += [producer for producer, uri, _ in copied_artifacts(live, producers) if uri in inputs]
     return list(dict.fromkeys(names))
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from ffd.core._program_error import SEARCHED_BYTES, excerpt
-from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId, _Doubt
+from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId, _ChangedInputs, _Doubt
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.plugins._runtime.wrapper_report import MAX_ARTIFACT_LINES_BYTES, parse_artifacts
 
@@ -43,7 +43,7 @@ class Outputs(msgspec.Struct, frozen=True):
         lacks: The reason why an artifact could not be verified or registered. This error fails the task.
         kind: The failure category of `lacks`, or "" if that is empty.
         warnings: See `ReplicaExited.artifact_warnings`.
-        doubts: See `ReplicaExited.doubts`.
+        doubts, lost_input, changed_inputs: See `ReplicaExited`.
     """
 
     pairs: tuple[tuple[str, Any], ...] = ()
@@ -53,6 +53,8 @@ class Outputs(msgspec.Struct, frozen=True):
     kind: str = ""
     warnings: dict[str, str] = {}
     doubts: tuple[_Doubt, ...] = ()
+    lost_input: str | None = None
+    changed_inputs: _ChangedInputs | None = None
 
     @property
     def failure_kind(self) -> str:
@@ -115,6 +117,8 @@ def exit_report(
         outputs.are_json,
         artifact_warnings=outputs.warnings,
         doubts=outputs.doubts,
+        lost_input=outputs.lost_input,
+        changed_inputs=outputs.changed_inputs,
     )
 
 
@@ -177,7 +181,15 @@ def parse_outputs(data: bytes, fault: str = "") -> Outputs:
     message = "; ".join(filter(None, (outputs.fault, artifacts.warning)))
     pairs = (*artifacts.values.items(), *others)
     return Outputs(
-        pairs, message, outputs.are_json, artifacts.fault, artifacts.kind, artifacts.warnings, artifacts.doubts
+        pairs,
+        message,
+        outputs.are_json,
+        lacks=artifacts.fault,
+        kind=artifacts.kind,
+        warnings=artifacts.warnings,
+        doubts=artifacts.doubts,
+        lost_input=artifacts.lost_input,
+        changed_inputs=artifacts.changed_inputs,
     )
 
 

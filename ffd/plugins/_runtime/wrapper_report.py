@@ -13,10 +13,12 @@ from ffd._portable import report_lines
 from ffd.core._packed_env import metric_output_key
 from ffd.core._workflow.artifact_changes import DOUBTED, SHARED, change_warning
 from ffd.core._workflow.doubts import new_doubt
-from ffd.core.model import _Doubt
+from ffd.core.model import _ChangedInputs, _Doubt
 from ffd.plugins._runtime.shell_wrapper.run_dir_check import RUN_DIR_WARNING
 
 MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the records at the end of an output file.
+MAX_SIZE_DIGITS = 18  # A longer number may not fit in a stored integer.
+MAX_CHECKSUM_CHARS = 128
 INPUT_PREFIX = "input artifact"  # Starts the message of an error that is not the task's own fault.
 # The messages of an `ArtifactError`, by its code. Each table has one failure category.
 ERROR_MESSAGES = {
@@ -103,7 +105,7 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
         rest: The file's contents without the records.
         kind: The failure category of `fault`.
         warnings: Further warnings, by their key in `Item.warnings`.
-        doubts: See `ReplicaExited.doubts`.
+        doubts, lost_input, changed_inputs: See `ReplicaExited`.
     """
 
     values: dict[str, Any]
@@ -113,6 +115,8 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
     kind: str = ""
     warnings: dict[str, str] = {}
     doubts: tuple[_Doubt, ...] = ()
+    lost_input: str | None = None
+    changed_inputs: _ChangedInputs | None = None
 
 
 def parse_artifacts(data: bytes) -> ParsedArtifacts:
@@ -123,13 +127,18 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
     warnings: dict[str, str] = {}
     doubts: list[_Doubt] = []
     unchanged: list[str] = []
+    changed_inputs: _ChangedInputs = {}
+    lost_input: str | None = None
     error = warning = kind = ""
     for record in records:
         match record:
             case report_lines.Failure(category, message):
-                return ParsedArtifacts({}, message, "", b"", category)
-            case report_lines.ArtifactError():
+                return ParsedArtifacts({}, message, "", b"", category, lost_input=lost_input)
+            case report_lines.LostInput(path):
+                lost_input = path
+            case report_lines.ArtifactError(_, _, path):
                 kind, error = _describe_error(record)
+                lost_input = path if kind == "input" else None
             case report_lines.Artifact(name):
                 values[name] = _artifact_value(record)
             case report_lines.SharedArtifact(name, ended_count):
@@ -146,6 +155,8 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
                     doubts.append(new_doubt("artifact", text))
             case report_lines.ChangedInput(_, size, sha256, path):
                 warnings.update([change_warning(path, size, sha256)])
+                if size.isdecimal() and len(size) <= MAX_SIZE_DIGITS and 0 < len(sha256) <= MAX_CHECKSUM_CHARS:
+                    changed_inputs[path] = (int(size), sha256.strip(report_lines.UNKNOWN))
             case report_lines.DiscardedOutput(name, reason):
                 warnings[name] = f"output {name} was discarded: {reason}".replace(f": output {name} ", ": it ", 1)
             case report_lines.Doubt(doubt_kind, text):
@@ -159,7 +170,9 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
         elif name in unchanged and f"{DOUBTED}{name}" not in warnings:
             warning = f"artifact {name} already existed and the task did not change it; check the artifact's `path`"
             doubts.append(new_doubt("artifact", warning))
-    return ParsedArtifacts({**values, **metrics}, error, warning, rest, kind, warnings, tuple(doubts))
+    return ParsedArtifacts(
+        {**values, **metrics}, error, warning, rest, kind, warnings, tuple(doubts), lost_input, changed_inputs or None
+    )
 
 
 def _artifact_value(artifact: report_lines.Artifact) -> dict[str, Any]:

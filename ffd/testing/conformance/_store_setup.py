@@ -218,7 +218,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.AttemptRunning(_ATTEMPT),
     ev.ReplicaEnded(_ATTEMPT, 1, 137),
     ev.AttemptStopping(_ATTEMPT, Cause("timeout", "it hung", reason="idle"), 10_000),
-    ev.OutputsSet(_ATTEMPT, {"loss": 0.25}),
+    ev.OutputsSet(_ATTEMPT, {"loss": 0.25}, changed_inputs={"/data/m": (7, "4f1c")}),
     ev.CheckpointSaved(_ATTEMPT, {"step": 100}),
     ev.AttemptEnded(_ATTEMPT, "failed", _CAUSE, {}, teaches=True),
     ev.ItemBackedOff(_ATTEMPT, AT_MS + 5, True),

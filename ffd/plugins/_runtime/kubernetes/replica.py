@@ -95,4 +95,6 @@ class Replica:
             outputs.are_json,
             artifact_warnings=outputs.warnings,
             doubts=outputs.doubts,
+            lost_input=outputs.lost_input,
+            changed_inputs=outputs.changed_inputs,
         )

@@ -6,7 +6,7 @@
 A leftover process counts as work if it is not a known helper, and if it either started just before the script ended or
 has kept a CPU busy. That excludes a monitoring loop, which starts first and mostly sleeps.
 
-The supervisor runs as a script, so this module may import only the standard library, `process_tree` and `stops`.
+The supervisor runs as a script, so this module may import only the standard library and the three modules below.
 Without /proc, it finds nothing.
 """
 
@@ -20,10 +20,11 @@ import time
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
-    from ffd._portable import process_tree
+    from ffd._portable import process_tree, report_lines
     from ffd.plugins._runtime.local import stops
 else:
     import process_tree
+    import report_lines
     import stops
 
 RECENT_S = 5.0
@@ -66,7 +67,7 @@ def report(main_pid: int, log: str, orphans: set[int]) -> None:
     count = "1 process" if len(names) == 1 else f"{len(names)} processes"
     text = f"stopped {count} that the script left running ({names[0]}); add `wait` at the end of the script"
     with contextlib.suppress(OSError), open(f"{prefix}.output", "a", encoding="utf-8") as file:
-        file.write(f"\nFFD_ARTIFACT_background=+doubt - {text}\n")  # a `report_lines.Doubt`
+        file.write(f"\n{report_lines.Doubt('background', text).line()}\n")
 
 
 def _command(process: process_tree.ProcessStat) -> str:
