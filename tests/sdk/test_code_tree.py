@@ -52,6 +52,8 @@ def test_working_tree_is_sent_without_ignored_and_private_files(tmp_path: Path) 
     assert tree.left_out["data/"] == tree.left_out["out.log"] == IGNORED
     assert {".git/", ".env.prod", "py/", "pkg/__pycache__/", "state/", "pipe", "workflow.yaml"} < set(tree.left_out)
     assert tree.left_out["pipe"] == "not a regular file"
+    assert [tree.omissions[path].kind for path in ("data/", ".env.prod", "py/")] == ["ignored", "env-file", "other"]
+    assert Tree(str(tmp_path), exclude=["pkg"]).omissions["pkg/"].kind == "excluded"
     assert tree.commit == f"{commit}-dirty"
 
 

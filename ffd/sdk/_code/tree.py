@@ -22,6 +22,7 @@ import sys
 import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Literal, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.sdk._code.archive import DOCUMENTS, FILES_COUNT
@@ -45,6 +46,17 @@ MARKERS = {  # a directory that contains one of these names is left out
 IGNORED = "ignored by git"
 _LEFT_OUT = re.compile("|".join(map(fnmatch.translate, LEFT_OUT)))
 _GIT_LOCATION = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR")  # set inside git hooks
+
+
+class Omission(NamedTuple):
+    """Why a path is left out of a snapshot. `text` is for the user."""
+
+    text: str
+    kind: Literal["ignored", "empty", "excluded", "env-file", "other"] = "other"
+
+
+_EMPTY = Omission("empty", "empty")
+_Visit = tuple[str, "set[str] | None", "Omission | None"]  # the arguments of `Tree._visit`
 
 
 class Pattern:
@@ -90,7 +102,7 @@ class Tree:
 
     Attributes:
         files: The size of each file and link, by relative path.
-        left_out: The reason for each path that is not sent. The path of a directory ends with a slash.
+        omissions: The reason for each path that is not sent. The path of a directory ends with a slash.
         outside_links: The target of each link that leaves the tree. `check` refuses these.
         unmatched: The `include` patterns that matched nothing.
         commit: The git commit, followed by "-dirty" if `root` has uncommitted changes. Empty outside a repository.
@@ -100,7 +112,7 @@ class Tree:
     def __init__(self, root: str, exclude: Sequence[str] = (), include: Sequence[str] = (), document: str = "") -> None:
         self.root = os.path.realpath(root)
         self.files: dict[str, int] = {}
-        self.left_out: dict[str, str] = {}
+        self.omissions: dict[str, Omission] = {}
         self.outside_links: dict[str, str] = {}
         self.unmatched = list(dict.fromkeys(include))
         self._exclude, self._include = [Pattern(text) for text in exclude], [Pattern(text) for text in include]
@@ -110,13 +122,18 @@ class Tree:
         known = _known_to_git(self.root, "") if repository_of(self.root) else None
         self.is_managed_by_git = known is not None
         self.commit = "" if known is None else _commit(self.root)
-        pending: list[tuple[str, set[str] | None, str]] = [("", known, "")]
+        pending: list[_Visit] = [("", known, None)]
         try:
             while pending and len(self.files) <= WALKED_COUNT:
                 pending += self._visit(*pending.pop())
         except OSError as error:
             raise read_error(self.root, error) from None
         self._add_links()
+
+    @property
+    def left_out(self) -> dict[str, str]:
+        """The text of each omission, by path."""
+        return {path: reason.text for path, reason in self.omissions.items()}
 
     def check(self, max_bytes: int) -> None:
         """Raise `Refusal` if the tree cannot be sent."""
@@ -136,7 +153,7 @@ class Tree:
 
     def ignored_paths(self) -> tuple[str, ...]:
         """Return the ignored paths that a task might miss: those that are not hidden, the shallowest first."""
-        paths = [path for path, reason in self.left_out.items() if reason == IGNORED and "/." not in f"/{path}"]
+        paths = [path for path, reason in self.omissions.items() if reason.kind == "ignored" and "/." not in f"/{path}"]
         return tuple(sorted(paths, key=lambda path: (path.rstrip("/").count("/"), not path.endswith("/"), path)))
 
     def is_included(self, path: str) -> bool:
@@ -145,7 +162,7 @@ class Tree:
             pattern.matches(each, each != path) for each in (path, *_parents([path])) for pattern in self._include
         )
 
-    def _visit(self, prefix: str, known: set[str] | None, inherited: str) -> list[tuple[str, set[str] | None, str]]:
+    def _visit(self, prefix: str, known: set[str] | None, inherited: Omission | None) -> list[_Visit]:
         """Sort the entries of one directory, and return the arguments for visiting its subdirectories.
 
         Args:
@@ -157,49 +174,50 @@ class Tree:
             entries = list(listing)
         if prefix and known is not None and not inherited and any(entry.name == ".git" for entry in entries):
             known = _known_to_git(os.path.join(self.root, prefix), prefix) or known  # a submodule has its own rules
-        below: list[tuple[str, set[str] | None, str]] = []
+        below: list[_Visit] = []
         for entry in entries:
             path, is_link = prefix + entry.name, entry.is_symlink()
             is_directory = os.path.isdir(entry.path) if is_link else entry.is_dir()
             included = [pattern.text for pattern in self._include if pattern.matches(path, is_directory)]
             if included:
                 self.unmatched = [text for text in self.unmatched if text not in included]
-            reason = "" if included else self._reason(entry, path, is_directory) or inherited
+            reason = None if included else self._reason(entry, path, is_directory) or inherited
             is_ordinary = is_directory or is_link or entry.is_file()  # git never lists other kinds, such as a FIFO
             if is_ordinary and not (reason or included) and known is not None and _git_key(path) not in known:
-                reason = "empty" if is_directory and _is_empty(entry.path) else IGNORED
+                reason = _EMPTY if is_directory and _is_empty(entry.path) else Omission(IGNORED, "ignored")
             if f"{path}/" == DOCUMENTS:
-                self.left_out[path] = "a name that ffd reserves"
+                self.omissions[path] = Omission("a name that ffd reserves")
             elif is_directory and not is_link:
                 if not reason or any(pattern.reaches_into(path) for pattern in self._include):
                     below.append((f"{path}/", None if included else known, reason))
                 else:
-                    self.left_out[f"{path}/"] = reason
+                    self.omissions[f"{path}/"] = reason
             elif reason:
-                self.left_out[path] = reason
+                self.omissions[path] = reason
             elif is_link:
                 self._links[path] = os.path.realpath(entry.path)
             elif entry.is_file():
                 self.files[path] = entry.stat().st_size
             else:
-                self.left_out[path] = "not a regular file"
+                self.omissions[path] = Omission("not a regular file")
         if prefix and not entries:
-            self.left_out[prefix] = inherited or "empty"
+            self.omissions[prefix] = inherited or _EMPTY
         return below
 
-    def _reason(self, entry: os.DirEntry[str], path: str, is_directory: bool) -> str:
-        """Return why rule 2 leaves out an entry, or ""."""
+    def _reason(self, entry: os.DirEntry[str], path: str, is_directory: bool) -> Omission | None:
+        """Return why rule 2 leaves out an entry, or None."""
         for pattern in self._exclude:
             if pattern.matches(path, is_directory):
-                return f"matches {pattern.text} in `code.exclude`"
+                return Omission(f"matches {pattern.text} in `code.exclude`", "excluded")
         if _LEFT_OUT.match(entry.name):
-            return next(reason for glob, reason in LEFT_OUT.items() if fnmatch.fnmatchcase(entry.name, glob))
+            glob = next(glob for glob in LEFT_OUT if fnmatch.fnmatchcase(entry.name, glob))
+            return Omission(LEFT_OUT[glob], "env-file" if glob == ".env*" else "other")
         if entry.path.startswith(self._hidden_in_home):
-            return "hidden in your home directory, and may contain secrets"
+            return Omission("hidden in your home directory, and may contain secrets")
         for marker, reason in MARKERS.items() if is_directory else ():
             if os.path.exists(os.path.join(entry.path, marker)):
-                return reason
-        return "the workflow file, which is stored separately" if path == self._document else ""
+                return Omission(reason)
+        return Omission("the workflow file, which is stored separately") if path == self._document else None
 
     def _add_links(self) -> None:
         """Add the links whose targets are sent too."""
@@ -211,7 +229,7 @@ class Tree:
             elif target in sent:
                 self.files[path] = 0
             else:
-                self.left_out[path] = f"a link to {target}, which is not sent"
+                self.omissions[path] = Omission(f"a link to {target}, which is not sent")
 
 
 def check_size(sizes: Mapping[str, int], max_bytes: int) -> None:

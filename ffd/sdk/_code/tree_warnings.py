@@ -59,7 +59,7 @@ def _empty_submodules(tree: Tree) -> list[str]:
         for file in lists
         for path in re.findall(r'^\s*path\s*=\s*"?([^"\n]*[^"\s])', _read(file), re.MULTILINE)
     }
-    return [path for path in paths if tree.left_out.get(f"{path}/") == "empty"]
+    return [path for path in paths if (reason := tree.omissions.get(f"{path}/")) and reason.kind == "empty"]
 
 
 def _read(path: str, size: int = READ_BYTES) -> str:

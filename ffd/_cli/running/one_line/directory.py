@@ -28,7 +28,7 @@ from ffd._cli.running.one_line.quoting import PLACEHOLDER, shell_word
 from ffd._portable.program_files import program_files, read_file
 from ffd.core._text import some
 from ffd.errors import Refusal
-from ffd.sdk._code.tree import IGNORED, Tree, home_directory, is_inside, repository_of
+from ffd.sdk._code.tree import Tree, home_directory, is_inside, repository_of
 from ffd.sdk._code.upload import select_tree
 
 DATA_NAMES = ("data", "dataset", "datasets")
@@ -79,9 +79,9 @@ def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
     copies = env_files(tree, start) if is_own else {}
     empty = [
         os.path.relpath(f"{root}/{path}", start)
-        for path, reason in sorted(tree.left_out.items(), key=lambda entry: (entry[0].count("/"), entry[0]))
+        for path, reason in sorted(tree.omissions.items(), key=lambda entry: (entry[0].count("/"), entry[0]))
         if path.endswith("/") and "." not in path and path.isprintable()  # An empty x.egg-info would hide a package.
-        if reason in (IGNORED, "empty") or "`code.exclude`" in reason
+        if reason.kind in ("ignored", "empty", "excluded")
     ]
     empty = [path for path in empty if path not in links][:EMPTY_DIRECTORIES_COUNT]
     created = dict.fromkeys(filter(None, (*empty, *map(os.path.dirname, links | copies))))
@@ -171,7 +171,7 @@ def _linked_code(job: Job, start: str, shared: list[str]) -> list[str]:
 
 def _missing_paths(job: Job, tree: Tree, start: str, shared: list[str]) -> list[str]:
     """Return the relative paths in the command that exist here, but not in the private directory."""
-    left_out = [os.path.normpath(f"{tree.root}/{path}") for path, reason in tree.left_out.items() if reason != "empty"]
+    left_out = [os.path.normpath(f"{tree.root}/{path}") for path, why in tree.omissions.items() if why.kind != "empty"]
     words = (*job.command, *job.env.values(), *(value for values in job.sweep.values() for value in values))
     missing = []
     for word in dict.fromkeys(word.rpartition("=")[2] for word in words):

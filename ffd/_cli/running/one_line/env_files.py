@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from ffd._cli.running.one_line.quoting import shell_word
-from ffd.sdk._code.tree import LEFT_OUT, Tree
+from ffd.sdk._code.tree import Tree
 
 
 def env_files(tree: Tree, start: str) -> dict[str, str]:
@@ -18,7 +18,7 @@ def env_files(tree: Tree, start: str) -> dict[str, str]:
     Map each file's path as seen from `start`, the command's working directory, to its full path. For example, with the
     `start` /project/src, the result could be `{"../.env": "/project/.env"}`.
     """
-    left_out = [path for path, reason in tree.left_out.items() if reason == LEFT_OUT[".env*"] and path.isprintable()]
+    left_out = [path for path, reason in tree.omissions.items() if reason.kind == "env-file" and path.isprintable()]
     originals = [os.path.join(tree.root, path) for path in sorted(left_out)]
     return {os.path.relpath(path, start): path for path in originals if os.path.isfile(path)}
 
