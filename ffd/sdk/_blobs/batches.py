@@ -50,6 +50,13 @@ Url = dict[str, Any]  # `url` and `headers`, as the daemon sends them
 NO_URL: Url = {"url": ""}
 
 
+class _Problem(NamedTuple):
+    """Why a request to the bucket failed. `status` is the HTTP status, or 0 if there was no valid response."""
+
+    text: str
+    status: int = 0
+
+
 class Upload(NamedTuple):
     """A blob to upload. `read` returns its content, which is from `path` and may have changed since it was hashed."""
 
@@ -181,8 +188,8 @@ class Batches:
             if not problem and hashlib.sha256(data).hexdigest() == digest:
                 self._worked.add("GET")
                 return data
-            if problem in ("", "HTTP status 404"):
-                doubt = problem or "wrong content"
+            if not problem or problem.status == 404:
+                doubt = problem.text if problem else "wrong content"
                 break  # The daemon explains a blob that is damaged or missing.
             failures += 1
             self._note_failure("GET", url, problem, failures)
@@ -193,8 +200,8 @@ class Batches:
             self._pause(url, doubt)
         return data
 
-    def _request(self, method: str, url: Url, body: bytes | None) -> tuple[bytes, str]:
-        """Send a request to the bucket. Return the response's body, and the problem or ""."""
+    def _request(self, method: str, url: Url, body: bytes | None) -> tuple[bytes, _Problem | None]:
+        """Send a request to the bucket. Return the response's body, and the problem if it failed."""
         parts = urlsplit(url["url"])
         address, path = f"{parts.scheme}://{parts.netloc}", f"{parts.path}?{parts.query}"
         delays, until_s = delays_s(), time.monotonic() + BUSY_S
@@ -202,12 +209,12 @@ class Batches:
             try:
                 status, data, _ = self._bucket.request(address, method, path, body, url.get("headers", {}), SILENCE_S)
             except OSError as error:
-                return b"", why_unreachable(error) or "no response"
+                return b"", _Problem(why_unreachable(error) or "no response")
             except (http.client.HTTPException, ValueError):  # These may quote the URL.
-                return b"", "an invalid response"
+                return b"", _Problem("an invalid response")
             is_busy = status == 429 or (status >= 500 and _BUSY.search(data))
             if not is_busy or time.monotonic() >= until_s:
-                return data, "" if status in (200, 201) else f"HTTP status {status}"
+                return data, None if status in (200, 201) else _Problem(f"HTTP status {status}", status)
             time.sleep(next(delays))
 
     @property
@@ -218,16 +225,16 @@ class Batches:
         schemes = ("https://", "http://") if self.allows_plaintext else ("https://",)
         return str(url["url"]).startswith(schemes) and not self._is_paused
 
-    def _note_failure(self, method: str, url: Url, problem: str, failures: int) -> None:
+    def _note_failure(self, method: str, url: Url, problem: _Problem, failures: int) -> None:
         """Wait before a blob's next try, or give up on the bucket for a while."""
-        if problem.startswith("HTTP"):  # The first URL may have expired.
+        if problem.status:  # The first URL may have expired.
             tries_count = TRIES_COUNT if method in self._worked else 2
         else:
             tries_count = TRIES_COUNT if self._worked or self._is_reachable else 1
         if failures < tries_count:
             time.sleep(RETRY_S * (failures - 1) ** 2)
         else:
-            self._pause(url, problem)
+            self._pause(url, problem.text)
 
     def _pause(self, url: Url, problem: str) -> None:
         with self._lock:
