@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.sdk._http.problems import error_of, parse_problem
+from ffd.sdk._http.problems import error_of, is_unknown_to_older_daemon, parse_problem
 from ffd.sdk._http.retry_after import RateLimited
 from ffd.sdk._reporting.report_schedule import Pace
 from ffd.sdk.errors import NotYet
@@ -85,7 +85,7 @@ class JsonTransport:
                 await self._request("POST", "/v1/metrics", f'{text[:-1]},"points":{points}}}', timeout_s)
                 return
             except Refusal as error:
-                if "unknown" not in error.message or "points" not in error.message:  # as an older daemon answers
+                if not is_unknown_to_older_daemon(error, "points"):
                     raise
         await self._request("POST", "/v1/metrics", text, timeout_s)
 

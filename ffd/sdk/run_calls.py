@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 from ffd._portable.subworkflow_files import decode_text, used_files
 from ffd.errors import FfdError, Refusal
+from ffd.sdk._http.problems import is_unknown_to_older_daemon
 from ffd.sdk._results.artifact_download import Artifact, download_artifact, find_artifact, is_one_stored_artifact
 from ffd.sdk._results.metric_rows import metric_rows
 from ffd.sdk._results.run_results import Results, as_artifact, first_file, load, result_value
@@ -112,7 +113,7 @@ async def _submit_with_doubt(calls: Calls, request: Mapping[str, Any], doubt: st
         try:
             return await calls.ask("POST", WORKFLOWS, {**request, "doubt": doubt})
         except Refusal as refusal:
-            if "doubt" not in refusal.message:
+            if not is_unknown_to_older_daemon(refusal, "doubt"):
                 raise
     return await calls.ask("POST", WORKFLOWS, request)
 
