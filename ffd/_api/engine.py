@@ -190,6 +190,10 @@ class Engine(Protocol):
         """Return why the daemon can neither use its store nor refer clients to a leader, or "" if it can."""
         ...
 
+    def blocking_problem(self) -> str:
+        """Return `DaemonPage.degraded` if that problem keeps the daemon from accepting commands, or else ""."""
+        ...
+
     async def identify(self, token: str) -> AttemptId:
         """Return the attempt that a task token belongs to.
 

@@ -32,7 +32,6 @@ from ffd._api.limits import ApiLimits
 from ffd._api.operations.exec_sessions import ExecSession, ExecSessions
 from ffd._api.operations.members import Members
 from ffd._api.operations.project_secrets import ProjectSecrets
-from ffd.core.pages import _PARTLY_DEGRADED
 from ffd.errors import Refusal, Unavailable, only_error
 from ffd.plugins.ports import Capabilities, Principal
 
@@ -364,7 +363,7 @@ class ServerContext:
         status = await self.engine.status()
         if status.role != "leader":
             return f"this daemon is not the leader (its role is {status.role})"
-        return "" if status.degraded.startswith(_PARTLY_DEGRADED) else status.degraded
+        return self.engine.blocking_problem()
 
 
 def _seconds_left(principal: Principal) -> float:

@@ -108,6 +108,16 @@ class LoadedTerm:
         return ""
 
     @property
+    def blocking_problem(self) -> str:
+        """The reason why the daemon can neither accept commands nor start tasks, or "". It is then also `degraded`."""
+        return ""
+
+    @property
+    def runtime_problem(self) -> str:
+        """The reason why the runtime is degraded, or ""."""
+        return ""
+
+    @property
     def outage(self) -> str:
         """The reason why the store does not confirm commits, so that reads must wait, or ""."""
         if self.commits.stepped == self.commits.durable:

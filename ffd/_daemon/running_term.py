@@ -23,7 +23,7 @@ from ffd._daemon.write_path.restores import Restores
 from ffd.core._decision import Decision
 from ffd.core._state.apply import State
 from ffd.core.model import AttemptId
-from ffd.core.pages import _BLOBS_DEGRADED, _LOGS_DEGRADED, _SHIPPING_DEGRADED, RUNTIME_DEGRADED
+from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.reports import RecordsQueued, Recovered
 from ffd.errors import Unavailable
 from ffd.plugins._interfaces import optional
@@ -139,14 +139,21 @@ class RunningTerm(LoadedTerm):
 
     @property
     def degraded(self) -> str:
-        storage_problem = self.controller.degraded or self._lease_guard.degraded or self.launcher.degraded
         others = {  # These leave the daemon ready.
-            RUNTIME_DEGRADED: optional.degraded(self._runtime),
-            _BLOBS_DEGRADED: self.blobs.space.problem,
-            _LOGS_DEGRADED: self.log_directory.problem,
-            _SHIPPING_DEGRADED: self.shipping_problem,
+            RUNTIME_DEGRADED: self.runtime_problem,
+            "blob store full: ": self.blobs.space.problem,
+            "log directory: ": self.log_directory.problem,
+            "log shipping: ": self.shipping_problem,
         }
-        return storage_problem or "; ".join(prefix + problem for prefix, problem in others.items() if problem)
+        return self.blocking_problem or "; ".join(prefix + problem for prefix, problem in others.items() if problem)
+
+    @property
+    def blocking_problem(self) -> str:
+        return self.controller.degraded or self._lease_guard.degraded or self.launcher.degraded
+
+    @property
+    def runtime_problem(self) -> str:
+        return optional.degraded(self._runtime)
 
     @property
     def store_problem(self) -> str:

@@ -888,10 +888,6 @@ class PublicEvent(Page, frozen=True, kw_only=True):
 
 
 RUNTIME_DEGRADED = "runtime: "  # starts `DaemonPage.degraded` if the daemon still accepts commands
-_BLOBS_DEGRADED = "blob store full: "  # likewise
-_LOGS_DEGRADED = "log directory: "
-_SHIPPING_DEGRADED = "log shipping: "
-_PARTLY_DEGRADED = (RUNTIME_DEGRADED, _BLOBS_DEGRADED, _LOGS_DEGRADED, _SHIPPING_DEGRADED)
 
 
 class DaemonPage(Page, frozen=True, kw_only=True):

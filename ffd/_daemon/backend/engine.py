@@ -160,6 +160,11 @@ class DaemonEngine(TaskCalls):
             return self.term.store_problem
         return "" if self.leader else self.obstacle
 
+    def blocking_problem(self) -> str:
+        if self.term is None:
+            return self.obstacle
+        return "no daemon is running; this is the saved state" if self.is_offline else self.term.blocking_problem
+
     def begin_shutdown(self) -> None:
         """Mark the daemon as stopping, and fail the requests of replicas that are waiting at a barrier.
 
@@ -592,7 +597,7 @@ class DaemonEngine(TaskCalls):
             workflow_count=len(term.state.workflows),
             ready_count=term.ready_count(),
             running_count=term.state.allocation_count,
-            degraded="no daemon is running; this is the saved state" if self.is_offline else term.degraded,
+            degraded=self.blocking_problem() or term.degraded,
             cleanup=term.cleanup.summary(),
             warnings=page.warnings + term.cleanup.periods.warnings(),
         )

@@ -38,7 +38,7 @@ from ffd.core._views.gang_roles import watched_ranks
 from ffd.core._views.workflows import item_pages
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import TERMINAL, AttemptId
-from ffd.core.pages import _PARTLY_DEGRADED, RUNTIME_DEGRADED, ActivityPage, AnswerPage, Check, Explain, ItemPage
+from ffd.core.pages import RUNTIME_DEGRADED, ActivityPage, AnswerPage, Check, Explain, ItemPage
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import LogStore
@@ -52,17 +52,17 @@ async def complete(
     term: LoadedTerm, logs: LogStore, page: Explain, workflow: int, task: str, item: int, now_ms: int
 ) -> Explain:
     """Complete the core's explanation of a workflow (`task` is ""), a task (`item` is -1) or an item."""
-    answer, degraded = page.answer, term.degraded
+    answer = page.answer
     assert answer is not None
     if refusal := explain_refusal(term, page, workflow, task, item, now_ms):
         return refusal
-    if degraded and not degraded.startswith(_PARTLY_DEGRADED):
+    if problem := term.blocking_problem:
         return replace(
             page,
-            headline=f"no tasks can start: {degraded}",
+            headline=f"no tasks can start: {problem}",
             reason="storage",
-            checks=(Check(name="storage", verdict="wait", detail=degraded), *page.checks),
-            answer=answer if page.state in TERMINAL else storage_answer(degraded),
+            checks=(Check(name="storage", verdict="wait", detail=problem), *page.checks),
+            answer=answer if page.state in TERMINAL else storage_answer(problem),
         )
     headline = page.headline
     if page.cause and page.cause.kind == "output":
@@ -101,8 +101,8 @@ async def complete(
         else:
             answer = with_details(answer, f"{ref} cannot start yet: {reason}")
         break
-    if degraded.startswith(RUNTIME_DEGRADED):  # some tasks may be unaffected
-        problem = f"the runtime is degraded: {degraded.removeprefix(RUNTIME_DEGRADED)}"
+    if term.runtime_problem and not term.blocking_problem:  # some tasks may be unaffected
+        problem = f"the runtime is degraded: {term.degraded.removeprefix(RUNTIME_DEGRADED)}"
         headline, answer = f"{headline}; {problem}", with_details(answer, problem)
     return replace(page, headline=headline, answer=answer)
 

@@ -422,6 +422,9 @@ class ScriptedEngine:
     async def spec(self, workflow: int) -> dict[str, Any]:
         return {"name": self.pages[workflow].name, "tasks": []}
 
+    def blocking_problem(self) -> str:
+        return self.page.degraded
+
     def outage(self) -> str:
         return ""
 
