@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection
-from typing import Any
+from typing import Any, Literal
 
 from msgspec.structs import replace
 
@@ -386,6 +386,11 @@ def without_others(node: Node) -> Node:
         return node
     permanent = tuple(taint for taint in node.taints if taint not in node.conditions)
     return replace(node, taints=permanent, conditions={})
+
+
+def condition_state(description: str) -> Literal["lost", "cordoned"]:
+    """Return the state that a value of `Node.conditions` starts with. That first word is part of the runtime port."""
+    return "lost" if description.startswith("lost") else "cordoned"
 
 
 def condition_text(node: Node, tolerate: Collection[str] = ()) -> str:

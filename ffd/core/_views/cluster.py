@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 
 from ffd.core._cluster.capacity import Trial
-from ffd.core._cluster.node_capacity import NodeCapacity, condition_text
+from ffd.core._cluster.node_capacity import NodeCapacity, condition_state, condition_text
 from ffd.core._cluster.node_health import (
     NodeMark,
     closed_text,
@@ -147,7 +147,7 @@ def node_state(mark: NodeMark, is_used: bool, node: Node) -> str:
     if mark.cordoned:
         return "draining" if mark.draining and is_used else "cordoned"
     if node.conditions:
-        return "lost" if any(text.startswith("lost") for text in node.conditions.values()) else "cordoned"
+        return "lost" if "lost" in map(condition_state, node.conditions.values()) else "cordoned"
     if mark.quarantine:
         return "quarantined" if mark.quarantine == "closed" else "probation"
     return "ready"

@@ -16,6 +16,7 @@ from decimal import Decimal
 
 from msgspec.structs import replace
 
+from ffd.core._cluster.node_capacity import condition_state
 from ffd.core.model import NOTHING_USED, Node, NodePool, Use
 from ffd.plugins._runtime.kubernetes import gpu_labels
 from ffd.plugins._runtime.kubernetes.client.api import Api
@@ -46,7 +47,7 @@ DEBOUNCE_S = 0.2  # Changes within this interval are reported together.
 DEFAULT_PODS = "110"  # The kubelet's default limit on the pods of a node.
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
-# Descriptions of temporary taints. The core shows a node as lost if a description starts with "lost".
+# Descriptions of temporary taints. The first word of each is the node's state (see `condition_state`).
 CONDITIONS = {
     "node.kubernetes.io/unschedulable": "cordoned in Kubernetes (undo with `kubectl uncordon`)",
     NOT_READY: "lost: Kubernetes reports the node as not ready",
@@ -314,7 +315,7 @@ class Nodes:
         for taint in node.taints:
             if taint not in tolerate:
                 problem = node.conditions.get(taint, f"it has the taint {taint}")
-                kind = "node-lost" if problem.startswith("lost") else "evicted"
+                kind = "node-lost" if condition_state(problem) == "lost" else "evicted"
                 return kind, f"node {name} became unavailable before the pod started: {problem.removeprefix('lost: ')}"
         return None
 
