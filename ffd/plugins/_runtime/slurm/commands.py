@@ -55,6 +55,10 @@ class SlurmError(Exception):
         self.is_temporary = is_temporary
 
 
+class MissingCommand(SlurmError):
+    """A command is not installed."""
+
+
 class JobStatus(NamedTuple):
     """One line of squeue. `start` is the expected start of a pending job, or ""."""
 
@@ -112,7 +116,10 @@ async def run(*argv: str, stdin: str = "", variables: dict[str, str] | None = No
     except TimeoutError:
         raise SlurmError(f"{argv[0]} did not answer within {TIMEOUT_S:.0f} seconds", True) from None
     except OSError as error:
-        raise SlurmError(f"cannot run {argv[0]}: {error.strerror}", not isinstance(error, FileNotFoundError)) from None
+        message = f"cannot run {argv[0]}: {error.strerror}"
+        if isinstance(error, FileNotFoundError):
+            raise MissingCommand(message, False) from None
+        raise SlurmError(message, True) from None
     if process.returncode:
         lines = stderr.strip().splitlines()
         text = "; ".join(line.removeprefix(f"{argv[0]}: ").removeprefix("error: ") for line in lines)

@@ -9,19 +9,18 @@ import asyncio
 import logging
 import math
 import os
-import re
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 
 from ffd.plugins._runtime.slurm import commands
-from ffd.plugins._runtime.slurm.commands import SlurmError
+from ffd.plugins._runtime.slurm.commands import MissingCommand, SlurmError
 from ffd.plugins._runtime.slurm.scripts import status
 from ffd.plugins._runtime.slurm.scripts.history import History
 
 FIRST_POLL_S = 2.0  # after a submission or a stop; the interval then doubles up to `slurm.poll_ms`
 ACCOUNTING_POLLS_COUNT = 20  # how long the accounting database may lag behind the controller
-_NO_ACCOUNTING = re.compile(r"accounting storage is disabled|cannot run sacct: No such file")
+_NO_ACCOUNTING = "accounting storage is disabled"  # from sacct
 
 _log = logging.getLogger(__name__)
 
@@ -125,7 +124,7 @@ class Poller:
 
 
 async def _ask_accounting(cluster: str, jobs: list[Followed]) -> None:
-    problem = "sacct has no record of its end"
+    problem, has_accounting = "sacct has no record of its end", True
     try:
         rows = await status.accounted_rows(cluster, [job.history.id for job in jobs])
     except SlurmError as error:
@@ -133,8 +132,9 @@ async def _ask_accounting(cluster: str, jobs: list[Followed]) -> None:
             raise
         rows = {}
         problem = str(error)
+        has_accounting = not isinstance(error, MissingCommand) and _NO_ACCOUNTING not in problem
     for job in jobs:
         job.history.add_accounted(rows.get(job.history.id, []))
         job.misses_count += 1
-        if job.misses_count >= ACCOUNTING_POLLS_COUNT or _NO_ACCOUNTING.search(problem):
+        if job.misses_count >= ACCOUNTING_POLLS_COUNT or not has_accounting:
             job.history.lost = f"the controller has forgotten it, and {problem}"
