@@ -2307,6 +2307,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "behavior_from_env": "ffd.plugins._support.simulated_task:behavior_from_env",
         "LEARNT": "FROM_HISTORY",
         "TOLD": "FROM_ENVIRONMENT",
+        "Text": "ffd.core.spec:Text",
     },
     "ffd._simulate.files": {
         "BYTES": "DECODE_ERRORS",
