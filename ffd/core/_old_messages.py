@@ -69,3 +69,13 @@ def new_content_before_0_6(warning: str) -> tuple[int, str] | None:
 def is_paused_by_user_before_0_6(paused: str) -> bool:
     """Return whether the text of `SchedulePage.paused` says that a user paused the schedule."""
     return paused.startswith("paused by ")
+
+
+def is_signalled_before_0_6(message: str) -> bool:
+    """Return whether the message of a Slurm worker's `Interrupt` says that Slurm has sent it SIGTERM."""
+    return message == "Slurm preempted or cancelled the allocation"
+
+
+def is_monitor_stopped_before_0_6(message: str) -> bool:
+    """Return whether the message of a Slurm worker's `Failure` stands for the error `MonitorStopped`."""
+    return message == "the process that monitors the command was stopped"

@@ -8,8 +8,9 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterable
 
-NEEDS_ATTENTION = "needs attention"  # with the kind, the key of that warning
-LOST_PROGRESS = "a restart loses progress"  # the key of that warning, and the start of its text
+# Keys in `Item.warnings`. They are stored identifiers, so they must not change.
+NEEDS_ATTENTION = "needs attention"  # followed by the kind
+LOST_PROGRESS = "a restart loses progress"  # also the label with which the warning's text starts
 NO_NVLINK = "no NVLink between nodes"  # likewise
 
 

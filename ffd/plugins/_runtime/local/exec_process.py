@@ -24,8 +24,11 @@ from ffd.plugins.replica_access import Command, Output, TerminalSize, replica_en
 
 READ_BYTES = 1 << 16
 KILL_WAIT_S = 2.0  # How long the end of a session waits for its processes to exit. They are killed in any case.
-MONITOR_STOPPED = "the process that monitors the command was stopped"  # Older Slurm workers send this text too.
 _MONITOR = str(Path(__file__).with_name("exec_monitor.py"))
+
+
+class MonitorStopped(Unavailable):
+    """The process that monitors a command ended without reporting the command's exit."""
 
 
 @asynccontextmanager
@@ -158,4 +161,4 @@ def _error_of(error: str) -> FfdError:
             code="unsupported",
             hint="start the program from a `run` script, without `exec`",
         )
-    return Unavailable(MONITOR_STOPPED)
+    return MonitorStopped("the process that monitors the command was stopped")

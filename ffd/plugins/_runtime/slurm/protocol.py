@@ -19,6 +19,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
+from ffd.core import _old_messages
 from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
@@ -229,6 +230,11 @@ class Interrupt(Message, frozen=True):
     kind: str
     message: str
     reason: Literal["", "nothing-saved"] = ""
+    is_signalled: bool = False  # Slurm has preempted or cancelled the allocation
+
+    def __post_init__(self) -> None:
+        if _old_messages.is_signalled_before_0_6(self.message):
+            msgspec.structs.force_setattr(self, "is_signalled", True)
 
 
 class Data(Message, frozen=True):
@@ -246,6 +252,11 @@ class Failure(Message, frozen=True):
     code: str
     hint: str
     is_refusal: bool
+    is_monitor_stopped: bool = False
+
+    def __post_init__(self) -> None:
+        if _old_messages.is_monitor_stopped_before_0_6(self.message):
+            msgspec.structs.force_setattr(self, "is_monitor_stopped", True)
 
 
 AnyMessage = (

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.plugins._runtime.local.exec_process import MONITOR_STOPPED
+from ffd.plugins._runtime.local.exec_process import MonitorStopped
 from ffd.plugins._runtime.local.runtime import LocalRuntime
 from ffd.plugins._runtime.slurm.protocol import Data, Failure, Link, Open
 from ffd.plugins.replica_access import Connection, Output, Process, TerminalSize
@@ -24,6 +24,8 @@ class RemoteStream:
         except OSError:
             raise Unavailable("the connection to the task's node was lost") from None
         if isinstance(message, Failure):
+            if message.is_monitor_stopped:
+                raise MonitorStopped(message.message)
             raise (Refusal if message.is_refusal else Unavailable)(
                 message.message, code=message.code, hint=message.hint
             )
@@ -52,8 +54,8 @@ class RemoteProcess(RemoteStream):
     async def read(self) -> Output:
         try:
             message = await self.receive()
-        except Unavailable as error:
-            if error.message != MONITOR_STOPPED or not self._version:
+        except MonitorStopped:
+            if not self._version:
                 raise
             raise Refusal(  # The worker starts `exec_monitor` by a path that the new version may not have.
                 f"cannot run a command in this task: its worker runs ffd {self._version}, which has been uninstalled",
@@ -120,4 +122,4 @@ async def _send_output(link: Link, source: Process | Connection) -> None:
 
 
 def _failure(error: FfdError) -> Failure:
-    return Failure(error.message, error.code, error.hint, isinstance(error, Refusal))
+    return Failure(error.message, error.code, error.hint, isinstance(error, Refusal), isinstance(error, MonitorStopped))

@@ -103,6 +103,7 @@ class Worker:
         self._needed_at_s = self._heard_at_s = time.monotonic()
         self._hold_until_s = 0.0
         self._closing = ""  # why the node gets no new tasks
+        self._is_signalled = False  # Slurm has preempted or cancelled the allocation
         self._tasks: set[asyncio.Task[None]] = set()
         self._done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -223,7 +224,7 @@ class Worker:
         self._runtime.configure(settings)
         self._link = link
         if self._closing:
-            link.send(protocol.Closing(self._closing, self._closing == SIGNALLED))
+            link.send(protocol.Closing(self._closing, self._is_signalled))
         reports: list[ReplicaStarted | ReplicaExited] = [*self._exits.values()]
         for key, replica in self._running.items():
             replica.log_bytes = 0
@@ -262,7 +263,7 @@ class Worker:
             is_service = any(role.is_service and key[1] in role.ranks for role in launch.roles)
             self._running[key] = Running(launch.keeps_checkpoint, launch.grace_ms, time.monotonic(), is_service)
             self._running[key].launch = launch
-        is_too_late = self._closing == SIGNALLED or any(self._is_due(self._running[key]) for key in new)
+        is_too_late = self._is_signalled or any(self._is_due(self._running[key]) for key in new)
         if new and is_too_late and not launch.report_only:
             await self._interrupt(Interrupt(launch.attempt, "preempted", "the allocation ended before it started"))
         env = {**start.env, "FFD_ADDRESS": f"unix:{self._node_dir}/api.sock"} if start.is_tunnelled else start.env
@@ -334,7 +335,7 @@ class Worker:
             except OSError as error:  # the daemon can still get them from this process
                 _log.warning("cannot save the exit of a task: %s", error.strerror)
             self._send(Status(reports, self._log_sizes(list(exits))))
-            if self._closing == SIGNALLED and not self._running:
+            if self._is_signalled and not self._running:
                 self._finish()
 
     async def _note_if_unsaved(self, key: Key) -> None:
@@ -347,7 +348,7 @@ class Worker:
             return
         interrupt = replica.interrupt
         ran_s = time.monotonic() - replica.began_at_s
-        if interrupt.kind != "preempted" or interrupt.message == SIGNALLED or not replica.has_started:
+        if interrupt.kind != "preempted" or interrupt.is_signalled or not replica.has_started:
             return
         if 1000 * ran_s < (self._request.size.time_ms - replica.grace_ms - END_MARGIN_MS) / 2:
             return
@@ -398,14 +399,14 @@ class Worker:
         self._finish()
 
     def _on_sigterm(self, has_reached_tasks: bool = True) -> None:
-        if self._closing == SIGNALLED:
+        if self._is_signalled:
             return
-        self._close(SIGNALLED)
+        self._close(SIGNALLED, is_signalled=True)
         attempts: dict[AttemptId, Interrupt] = {}
         for key, replica in self._running.items():
             if has_reached_tasks:
                 self._local.note_signalled(key, "preempted")
-            interrupt = attempts.setdefault(key[0], Interrupt(key[0], "preempted", SIGNALLED))
+            interrupt = attempts.setdefault(key[0], Interrupt(key[0], "preempted", SIGNALLED, is_signalled=True))
             if not replica.is_stopping:
                 replica.interrupt = interrupt
         for interrupt in attempts.values():
@@ -415,10 +416,12 @@ class Worker:
         if not self._running:
             self._finish()
 
-    def _close(self, reason: str) -> None:
-        if self._closing not in (reason, SIGNALLED):
+    def _close(self, reason: str, *, is_signalled: bool = False) -> None:
+        """Tell the daemon that the node takes no new tasks. Only Slurm's signal replaces an earlier reason."""
+        if is_signalled or not self._closing:
             self._closing = reason
-            self._send(protocol.Closing(reason, reason == SIGNALLED))
+            self._is_signalled = is_signalled
+            self._send(protocol.Closing(reason, is_signalled))
 
     def _is_due(self, replica: Running) -> bool:
         """Return whether a replica must be stopped now. Only one with checkpoints gains from its grace period."""
@@ -457,11 +460,11 @@ class Worker:
 def _with_cause(exited: ReplicaExited, interrupt: Interrupt | None) -> ReplicaExited:
     """Give an exit its cause. An interrupted program has not finished, even if its exit code is 0."""
     if interrupt is None and exited.kind == "evicted":  # the supervisor has got Slurm's SIGTERM before this process
-        interrupt = Interrupt(exited.attempt, "preempted", SIGNALLED)
+        interrupt = Interrupt(exited.attempt, "preempted", SIGNALLED, is_signalled=True)
     if interrupt is None:
         return exited
     message = interrupt.message
-    if message == SIGNALLED:  # The task runs again, which surprises a user who has typed `scancel`.
+    if interrupt.is_signalled:  # The task runs again, which surprises a user who has typed `scancel`.
         job = f" (job {os.environ['SLURM_JOB_ID']})" if "SLURM_JOB_ID" in os.environ else ""
         message += f"{job}; to stop the run, use `ffd cancel`"
     return replace(exited, kind=interrupt.kind, message=message, reason=interrupt.reason)
