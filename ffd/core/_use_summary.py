@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 
-class _UseSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class UseSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What an attempt's replicas were measured to use. `pages.UsePage` and `pages.UseValues` describe the fields."""
 
     measured_ms: int
@@ -19,4 +19,4 @@ class _UseSummary(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 # With gang roles, an attempt has a summary for each role that was measured, and that of all replicas under the key "".
-_AttemptUse = _UseSummary | dict[str, _UseSummary]
+AttemptUse = UseSummary | dict[str, UseSummary]

@@ -16,7 +16,7 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
-from ffd.core._use_summary import _AttemptUse
+from ffd.core import _use_summary
 from ffd.core.model import (
     AttemptId,
     Cause,
@@ -552,7 +552,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
     warnings: dict[str, str] | None = None
     teaches: bool = False
     metrics: dict[str, Any] = {}
-    use: _AttemptUse | None = None
+    use: _use_summary.AttemptUse | None = None
     changed_inputs: _ChangedInputs | None = None
 
 

@@ -16,8 +16,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core import _old_messages, _reasons
-from ffd.core._use_summary import _AttemptUse
+from ffd.core import _old_messages, _reasons, _use_summary
 from ffd.core.spec import Request, Resources
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
@@ -487,7 +486,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     recoveries_count: int = 0  # recovery holds since that time
     recovery: Recovery | None = None  # set while the item has a recovery hold
     times: _TimeTotals | None = None  # None until the item first changes state
-    use: _AttemptUse | None = None  # the measured use of the last finished attempt
+    use: _use_summary.AttemptUse | None = None  # the measured use of the last finished attempt
     failure_artifacts: tuple[_FailureArtifact, ...] = ()  # oldest first; no expression or cache entry can read them
     run_left_ms: int = 0  # what a restarted attempt left of the project's maximum run time, or 0
     last_progress: _Progress | None = None  # None until an attempt with progress has ended

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core._use_summary import _AttemptUse
+from ffd.core import _use_summary
 from ffd.core.model import (
     AttemptId,
     Node,
@@ -157,7 +157,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     masks_secrets: bool = False
     edited_files: tuple[str, ...] = ()
     artifact_warnings: dict[str, str] = {}
-    use: _AttemptUse | None = None
+    use: _use_summary.AttemptUse | None = None
     doubts: tuple[_Doubt, ...] = ()
     reason: Literal["", "nothing-saved"] = ""
     lost_input: str | None = None

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-from ffd.core._use_summary import _AttemptUse, _UseSummary
+from ffd.core._use_summary import AttemptUse, UseSummary
 from ffd.core.model import AttemptId
 from ffd.core.pages import UseValues
 from ffd.plugins._interfaces.use_samples import UseSample
@@ -110,11 +110,11 @@ class _Group:
         self.by_rank[rank].add(sample)
         self.overall.add(sample)
 
-    def summary(self) -> _UseSummary:
+    def summary(self) -> UseSummary:
         values = self.overall.values()
         means = [(percent, rank) for rank, each in self.by_rank.items() if (percent := each.gpu_percent) is not None]
         idlest_percent, idlest_rank = min(means) if len(means) > 1 else (None, 0)
-        return _UseSummary(
+        return UseSummary(
             self.overall.covered_ms // len(self.by_rank),
             values.gpu_percent,
             values.gpu_memory_bytes,
@@ -132,7 +132,7 @@ class _Samples:
     def __init__(self) -> None:
         self.latest: dict[int, Received] = {}
         self.groups: dict[str, _Group] = defaultdict(_Group)  # by gang role; "" is the group of all replicas
-        self.cached: _AttemptUse | None = None
+        self.cached: AttemptUse | None = None
 
 
 class MeasuredUse:
@@ -165,7 +165,7 @@ class MeasuredUse:
         by_rank = self._attempts[attempt].latest if attempt in self._attempts else {}
         return {rank: each for rank, each in by_rank.items() if now_ms - each.at_ms <= STALE_MS}
 
-    def summary(self, attempt: AttemptId) -> _AttemptUse | None:
+    def summary(self, attempt: AttemptId) -> AttemptUse | None:
         """Summarize all samples that this leader has received from an attempt, or return None if there are none."""
         use = self._attempts.get(attempt)
         if use is not None and use.cached is None:

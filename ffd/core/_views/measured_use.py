@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ffd.core._use_summary import _AttemptUse, _UseSummary
+from ffd.core._use_summary import AttemptUse, UseSummary
 from ffd.core._workflow.live import LiveTask
 from ffd.core.pages import UsePage, UseValues
 from ffd.core.spec import Resources, Task
@@ -16,14 +16,14 @@ def last_uses(task: LiveTask, number: int) -> dict[str, UsePage]:
     return use_pages(item.use, task.vertex_of(number).spec)
 
 
-def use_pages(use: _AttemptUse, task: Task) -> dict[str, UsePage]:
+def use_pages(use: AttemptUse, task: Task) -> dict[str, UsePage]:
     """Return the use of each measured gang role by its name, and that of all replicas under the key ""."""
     summaries = use if isinstance(use, dict) else {"": use}
     requests = {"": task.resources, **{role.name: role.resources for role in task.gang.roles}}
     return {name: _use_page(summaries[name], request) for name, request in requests.items() if name in summaries}
 
 
-def _use_page(summary: _UseSummary, resources: Resources) -> UsePage:
+def _use_page(summary: UseSummary, resources: Resources) -> UsePage:
     return UsePage(
         overall=values_of(summary),
         measured_ms=summary.measured_ms,
@@ -37,7 +37,7 @@ def _use_page(summary: _UseSummary, resources: Resources) -> UsePage:
     )
 
 
-def values_of(use: _AttemptUse) -> UseValues:
+def values_of(use: AttemptUse) -> UseValues:
     summary = use[""] if isinstance(use, dict) else use
     return UseValues(
         gpu_percent=summary.gpu_percent,
