@@ -60,6 +60,7 @@ def reader(daemon: RealDaemon, content: bytes, script: str, project: str = "defa
     return {"run": script, "inputs": {"f": {"uri": f"ffd://{project}/${{{{ '{digest}' }}}}", "read_only": True}}}
 
 
+@pytest.mark.slow
 def test_readers_share_one_copy_and_a_writer_fails_alone(daemon: RealDaemon) -> None:
     [(kind, message)] = causes(daemon, succeed(daemon, TASKS)).values()
     assert kind == "error" and FAILURE in message
@@ -115,6 +116,7 @@ def test_a_hit_needs_the_projects_own_blob(daemon: RealDaemon) -> None:
     assert [row["state"] for row in failed.tasks] == ["failed", "failed"]
 
 
+@pytest.mark.slow
 def test_the_limit_applies_and_an_unusable_store_gives_a_copy(tmp_path: Path) -> None:
     Path("ffd.toml").write_text("[local]\ninputs_bytes = 5\n")
     small = RealDaemon(tmp_path / "s", "--config", "ffd.toml")
@@ -130,6 +132,7 @@ def test_the_limit_applies_and_an_unusable_store_gives_a_copy(tmp_path: Path) ->
         small.stop()
 
 
+@pytest.mark.slow
 def test_a_python_task_selects_its_read_only_arguments(daemon: RealDaemon, tmp_path: Path) -> None:
     Path("sharing.py").write_text(FLOW)
     module = runpy.run_path(str(tmp_path / "sharing.py"), run_name="sharing")

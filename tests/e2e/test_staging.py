@@ -165,6 +165,7 @@ def test_a_stopped_program_gets_its_grace_period_and_stores_nothing(daemon: Real
 
 
 @pytest.mark.safety
+@pytest.mark.slow
 def test_an_upload_waits_for_the_next_daemon_without_a_rerun(daemon: RealDaemon) -> None:
     os.mkfifo("started")
     os.mkfifo("go")
@@ -179,6 +180,7 @@ def test_an_upload_waits_for_the_next_daemon_without_a_rerun(daemon: RealDaemon)
     assert run.wait(WAIT_S, check=True)["t"].outputs["out"]["sha256"] == hashlib.sha256(b"once\n").hexdigest()
 
 
+@pytest.mark.slow
 def test_why_names_the_phase_of_the_set_up(daemon: RealDaemon) -> None:
     uri = succeed(daemon, {"t": {"run": "printf slow >m", "artifacts": stored("m")}})["t"].outputs["out"]["uri"]
     blob = blob_file(daemon, b"slow")

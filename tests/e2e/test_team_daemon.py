@@ -65,5 +65,6 @@ async def scenario(directory: Path) -> None:
     assert not [path for path in daemon.state.rglob("*") if path.is_file() and SECRET.encode() in path.read_bytes()]
 
 
+@pytest.mark.slow
 def test_secrets_attribution_and_cached_artifacts(tmp_path_factory: Any) -> None:
     anyio.run(scenario, tmp_path_factory.mktemp("team"))

@@ -70,7 +70,7 @@ def write(directory: Path, old: str = "", new: str = "") -> None:
 
 
 @pytest.fixture
-def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], object]]:
+def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, small_heap: None) -> Iterator[Callable[[], object]]:
     """Write the project, and yield a function that imports its workflow as a notebook would."""
     write(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)

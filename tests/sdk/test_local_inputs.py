@@ -117,6 +117,7 @@ def test_the_builder_and_the_compiler_use_one_mark():
     assert local_paths.LOCAL_SCHEME == staging.LOCAL_SCHEME
 
 
+@pytest.mark.slow
 def test_only_values_that_become_inputs_are_uploaded(flow):
     assert paths(flow["main"], data="data") == ["data"]
     assert paths(flow["main"], data="s3://bucket/key") == []
