@@ -41,7 +41,7 @@ _NEW_CONTENT = r"it now has (\d+) bytes and the checksum (\S+)$"
 
 def reason_before_0_6(kind: str, message: str, rank: int) -> Reason:
     """Return the reason of a cause that an older release stored, or that one of its running Slurm workers reports."""
-    is_from_runtime = rank >= 0
+    is_from_runtime = rank >= 0 and kind != "timeout"  # The core blames a timeout on rank 0 if that is the only one.
     for reason, pattern in _CAUSES.get(kind, {}).items():
         if is_from_runtime and reason not in ("start", "nothing-saved"):
             continue  # The core gives the other reasons to whole attempts.

@@ -19,6 +19,9 @@ STORED = [
     ("timeout", "ran longer than 1h", -1, "run-time"),
     ("timeout", "ran longer than 1h, the project's maximum run time", -1, "max-run-time"),
     ("timeout", "no log line, progress or heartbeat for 4s", -1, "idle"),
+    ("timeout", "no log line, progress or heartbeat for 4s", 0, "idle"),  # the task has only one replica
+    ("timeout", "ran longer than 1h", 0, "run-time"),
+    ("timeout", "the pod exceeded its active deadline", 0, ""),
     ("timeout", "no new step for 1m; no new checkpoint within `retry.window` (1h)", -1, "step"),
     ("timeout", "its GPUs were idle for 10m (idle_gpus.stop_after_ms)", -1, "idle-gpus"),
     ("timeout", "the service db was not ready on port 80 within 1m (`timeout.start`)", 1, "start"),
