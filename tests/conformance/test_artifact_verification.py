@@ -44,8 +44,8 @@ class Wrapper:
         (path / "bin" / "sha256sum").write_text(spy)
         (path / "bin" / "sha256sum").chmod(0o755)
 
-    def run(self, script: str, places: dict[str, str], *inputs: Artifact) -> ParsedArtifacts:
-        options = WrapperOptions(inputs, self.records, self.fingerprint)
+    def run(self, script: str, places: dict[str, str], *inputs: Artifact, watches: bool = False) -> ParsedArtifacts:
+        options = WrapperOptions(inputs, self.records, self.fingerprint, watches_inputs=watches)
         command = wrap_with_artifacts(("sh", "-c", script), places, 0, options=options)
         output = self.path / "output"
         output.write_text("")
@@ -88,6 +88,19 @@ def test_reader_and_cache_detect_the_same_changes(tmp_path: Path, change: str, f
     assert checksums.is_intact(artifact.path, artifact.size, artifact.sha256) == is_intact
     assert (wrapper.read(artifact, "touch started") == "") == is_intact == (tmp_path / "started").exists()
     assert checksums.is_intact(artifact.path, artifact.size, artifact.sha256, wrapper.records) == is_intact
+
+
+@pytest.mark.parametrize("shell", SHELLS, ids=os.path.basename)
+@pytest.mark.parametrize("is_literal", [False, True])
+def test_edited_inputs_are_reported_by_their_exact_paths(tmp_path: Path, shell: str, is_literal: bool) -> None:
+    names = ("a  é", "space ", "tab\t", "dot.")
+    for name in names:
+        (tmp_path / name).write_text("a")
+    paths = [str(tmp_path / name) for name in names]
+    inputs = [Artifact("train", "m", path, 1, sha256(b"a").hexdigest(), is_literal=is_literal) for path in paths]
+    script = "\n".join(f"printf b >> '{name}'" for name in names)
+    parsed = Wrapper(tmp_path, shell).run(script, {}, *inputs, watches=True)
+    assert parsed.changed_inputs == dict.fromkeys(paths, (2, sha256(b"ab").hexdigest()))
 
 
 @pytest.mark.parametrize("shell", SHELLS, ids=os.path.basename)

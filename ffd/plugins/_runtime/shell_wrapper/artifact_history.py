@@ -7,17 +7,18 @@ are kept beside the checksum records. Where those cannot be written, the functio
 # Notice that an input has changed while the program ran (see `ffd.core._workflow.artifact_changes`).
 #
 # * `watch` verifies an input like `check`, and prints it to descriptor 3 if it is intact. A directory that the task
-#   only mentions need not be intact.
+#   only mentions need not be intact. A dot ends the line, because `read` would drop a path's trailing spaces.
 # * `report_changes` reads those lines. It ignores the paths in its arguments, which are the task's own artifacts.
 CHANGES = r"""
-watch() { check "$@"; printf '%s\n' "$*" >&3; }
+watch() { check "$@"; printf '%s.\n' "$*" >&3; }
 watch_mentioned() {
   [ ! -f "$4" ] || { watch "$@"; return; }
-  if [ -d "$4" ] && (ffd_lenient=1; matches "$@") >/dev/null; then printf '%s\n' "$*" >&3; fi
+  if [ -d "$4" ] && (ffd_lenient=1; matches "$@") >/dev/null; then printf '%s.\n' "$*" >&3; fi
 }
 report_changes() (
   ffd_lenient=1
   printf '%s\n' "$ffd_inputs" | while read -r name bytes expected input; do
+    input=${input%.}
     for own; do [ "$own" != "$input" ] || continue 2; done
     [ -e "$input" ] || continue
     matches "$name" "$bytes" "$expected" "$input" >/dev/null || tell "$name" +changed "$size:$sum" "$input"
