@@ -60,6 +60,7 @@ class Ledger:
         self._digest_of: dict[int, str] = {}
         self._dags: dict[int, Dag] = {}  # the current graph of each workflow
         self._aborted: dict[int, str] = {}  # the expected outcome of each aborted workflow
+        self._aborted_by: dict[int, str] = {}  # the task whose failure aborted it, which may still be stopping items
         self._round: dict[int, int] = {}
         self._last_attempt: dict[Item, int] = {}  # the last attempt that was admitted
         self._attempt_counts: dict[tuple[Item, int], _AttemptCounts] = {}  # by item and retry round
@@ -188,6 +189,7 @@ class Ledger:
         if self._aborted.get(e.workflow) == "cancelled" and e.verdict != "cancelled":
             yield f"S16 workflow {e.workflow} was cancelled, but its outcome then changed to {e.verdict}"
         self._aborted[e.workflow] = "cancelled --now" if e.skip_finally else e.verdict
+        self._aborted_by[e.workflow] = e.cause.task
 
     def _workflow_ended(self, e: ev.WorkflowEnded) -> Iterator[str]:
         outcome = self._aborted.get(e.workflow, "")
@@ -243,11 +245,12 @@ class Ledger:
         needs = list(dag.tasks[name].needs)
         for copy in dag.enclosing.get(name, ()):
             needs += [n for n in dag.tasks[copy.task].needs if copy.task in dag.computed.lists_from.get(n.task, ())]
-        return any(
-            (need.outcome in ("failed", "done") and self._finished.get((workflow, need.task)) == "failed")
-            or self._runs_after_failure(workflow, need.task)
-            for need in needs
-        )
+        for need in needs:
+            has_failed = self._finished.get((workflow, need.task)) == "failed"
+            is_failing = need.task == self._aborted_by[workflow]
+            if need.outcome in ("failed", "done") and (has_failed or is_failing):
+                return True
+        return any(self._runs_after_failure(workflow, need.task) for need in needs)
 
     def _may_start(self, workflow: int, name: str) -> bool:
         """Return whether a task may start. An aborted workflow may start only `finally` tasks and failure handlers."""

@@ -19,6 +19,11 @@ def test_invariants_hold_without_fault_injection(seed: int) -> None:
 
 
 @pytest.mark.slow
+def test_a_task_after_a_skipped_failure_handler_starts_while_the_failed_task_stops() -> None:
+    assert play(52427784, faults=False) == []
+
+
+@pytest.mark.slow
 def test_same_seed_produces_the_same_commits() -> None:
     first, second, other = commit_digests(7), commit_digests(7), commit_digests(8)
     assert first == second

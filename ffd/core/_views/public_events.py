@@ -361,7 +361,8 @@ FIELDS: Mapping[str, str] = {
     "approvers": "the users (`user:NAME`) and groups (`group:NAME`) that may approve the task, besides administrators",
     "by": "the user who requested the change; empty if it was automatic",
     "cause": "an object with `kind` and, if known, [`reason`](stops.md#reasons), `message`, `rank`, `exit_code`,"
-    " `signal`, `tail` (the last lines of the log), and the `task`, `item`, `attempt` and `node` where it happened",
+    " `signal`, `tail` (the last lines of the log), `lost_input`,"
+    " and the `task`, `item`, `attempt` and `node` where it happened",
     "checkpoint": "the checkpoint value that the task saved",
     "code": "the SHA-256 digest of the code snapshot",
     "doubt": "its stable `kind`, its `text`, and the `task` and `items` that it concerns, which are empty for all",
