@@ -18,7 +18,7 @@ import msgspec
 from ffd.core._packed_env import metric_output_key
 from ffd.core.effects import _ROLE_FIELDS, Launch, Waiting, _RoleLaunch
 from ffd.core.model import AttemptId
-from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
+from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted, _JobSubmitted
 from ffd.core.spec import Gang, Resources, _GangRole
 from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Found, Runtime
@@ -158,7 +158,8 @@ async def a_replica_starts_and_then_exits(world: World) -> None:
         await watched.launch(world.order(attempt, Wish()))
         (exited,) = await watched.exits(attempt)
         assert (exited.rank, exited.exit_code, exited.signal, exited.kind) == (0, 0, 0, ""), exited
-        assert [type(report) for report in watched.reports] == [ReplicaStarted, ReplicaExited]
+        kinds = [type(report) for report in watched.reports if not isinstance(report, _JobSubmitted)]
+        assert kinds == [ReplicaStarted, ReplicaExited], watched.reports
 
 
 async def a_failure_has_its_exit_code(world: World) -> None:
