@@ -129,7 +129,7 @@ class ArtifactError(NamedTuple):
 
 
 class LostInput(NamedTuple):
-    """The path or URI of the input that the following `Failure` is about, or "" if it is no task's artifact."""
+    """The path or URI of the input that the following `Failure` is about, or "" if no task produced it."""
 
     path: str
 

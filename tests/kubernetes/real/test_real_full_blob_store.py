@@ -39,7 +39,8 @@ def check(cli: Cli) -> None:
         return stdout.decode() + stderr
 
     def follow_advice(text: str, options: str = "") -> None:
-        command, destination = re.search(r"ffd\s+(cp\s.*?\s(DEST|rescued))", text, re.DOTALL).groups()
+        pattern = r"ffd\s+(?:--address\s+\S+\s+)?(cp\s.*?\s(DEST|rescued))"
+        command, destination = re.search(pattern, text, re.DOTALL).groups()
         ffd(f"{command} {options}")
         assert [path.stat().st_size for path in Path(destination).rglob("model")] == [MODEL_BYTES]
         assert shutil.disk_usage("blobs").used < 1 << 20
