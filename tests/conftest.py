@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 
 import pytest
 
@@ -30,6 +31,13 @@ LONGEST_FILES = (
 
 # A shell starts background jobs with SIGINT ignored, and children inherit that. Some tests send it, so restore it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_runtest_setup():
+    # Equal parts of tasks share one object. If that is a field's own default, the encoding omits the field, so a
+    # recorded digest of a task would depend on the tests that ran before.
+    if spec := sys.modules.get("ffd.core.spec"):
+        spec._intern.cache_clear()
 
 
 def pytest_configure(config):

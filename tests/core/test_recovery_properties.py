@@ -10,6 +10,7 @@ from support import effort
 
 from ffd.core import events as ev
 from ffd.core._policy import Policy
+from ffd.core._scheduler.retry_placement import suspect_to_avoid
 from ffd.core._views.cluster import queue_pages
 from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Drain, Restart, Resume, SetPriority, SetQuota, Suspend, Uncordon
@@ -53,6 +54,7 @@ class HoldCheckingCluster(Cluster):
 
     def send(self, *inputs):
         before, seen_count = dict(self.state.ready_queue.recovery_holds), len(self.event_log)
+        suspects = {key: self.suspect_of(hold) for key, hold in before.items()}
         answers = super().send(*inputs)
         events = [event for _, event in self.event_log[seen_count:]]
         is_quiet = not any(isinstance(event, MOVES_HOLDS) for event in events)
@@ -62,11 +64,16 @@ class HoldCheckingCluster(Cluster):
         for key, hold in before.items() if is_quiet and list(before) == list(after) else ():
             # When another node returns to service, the gang can afford to give up a node that it suspects.
             avoids_more = not {*after[key].avoided, after[key].suspect} <= {*hold.avoided, hold.suspect, ""}
+            # Another gang's failure can make a held node a suspect.
+            avoids_more |= self.suspect_of(after[key]) not in (None, suspects[key])
             if not avoids_more and key == next(iter(before)):
                 # A gang with unequal roles can give a replacement node to fewer, but larger replicas.
                 is_kept = len(after[key].places) >= len(hold.places) or gpu_millis(after[key]) > gpu_millis(hold)
                 assert is_kept, f"L9 {hold.attempt.label()} lost a node: {events}"
         return answers
+
+    def suspect_of(self, hold):
+        return suspect_to_avoid(self.state, hold.live, hold.task, hold.attempt.item, self.state.now_ms)
 
 
 class History:
@@ -182,7 +189,7 @@ def check_history(seed: int) -> int:
     return len(cluster.of(ev.RecoveryStarted))
 
 
-PAST_FAILURES = (85743156, 23262246, 76888250, 21021887, 21021907)
+PAST_FAILURES = (85743156, 23262246, 76888250, 21021887, 21021907, 63840600)
 
 
 @pytest.mark.scaled
