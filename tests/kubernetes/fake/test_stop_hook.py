@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -21,10 +23,13 @@ pytestmark = [
 ]
 
 TRAIN = """sh -c 'trap "sleep 0.3; echo saving && touch saved; exit" TERM; echo started; while :; do sleep 0.1; done'"""
+EXIT_WAIT_S = 120
 PARENT = ["sh", "-euc", STAY_AS_PARENT, "sh"]
 COMMANDS = {
     "command": ["bash", "-c", f"{TRAIN}; exit"],
     "tee": ["bash", "-c", f"exec > >(tee outer); {TRAIN} | tee inner; exit"],
+    # Bash looks like this while it starts a process.
+    "blocked": ["env", "--block-signal=TERM", "bash", "-c", f"env --default-signal=TERM {TRAIN}; exit"],
     "exit-trap": ["bash", "-c", f"trap 'echo bye' EXIT; {TRAIN}"],
     "script": [*PARENT, "bash", "-c", f"{SHELL_WAITS}{TRAIN} & wait"],
 }
@@ -39,7 +44,11 @@ def test_the_main_process_outlasts_the_save(tmp_path: Path, shell: str, form: st
         main.stdout.readline()
         container = " ".join(f"/proc/{pid}" for pid in (main.pid, *descendants(main.pid)))
         with subprocess.Popen([shell, "-c", before + container + after], cwd=tmp_path):
-            main.wait()
+            try:
+                main.wait(EXIT_WAIT_S)
+            except subprocess.TimeoutExpired:
+                os.killpg(main.pid, signal.SIGKILL)
+                raise
             assert (tmp_path / "saved").exists()
 
 

@@ -43,7 +43,7 @@ for process in /proc/[0-9]*; do
   cgroup "$process" && [ "$found" = "$own" ] && read -r stat <"$process/stat" || continue
   set -- ${{stat##*) }}
   pid=${{process#/proc/}}; start=$((${{20}} * 4194304 + pid))
-  [ "$start" -gt "${{oldest:-$start}}" ] || {{ oldest=$start; main=$pid; caught=$((${{30}} | ${{32}})); }}
+  [ "$start" -gt "${{oldest:-$start}}" ] || {{ oldest=$start; main=$pid; blocked=${{30}}; caught=${{32}}; }}
   [ "${{session:-$4}}" = "$4" ] || continue
   case $stat in "$pid (tee) "*) has_tee=1; continue ;; esac
   pids="$pids $pid"
@@ -52,8 +52,11 @@ for process in /proc/[0-9]*; do
 done
 """
 # A program that handles or ignores SIGTERM may need its workers in order to save. Bash with an EXIT trap only seems to
-# handle it: it catches all fatal signals, even SIGVTALRM (bit 25), and then dies of them.
+# handle it: it catches all fatal signals, even SIGVTALRM (bit 25), and then dies of them. A blocked SIGTERM counts as
+# handled, except in a shell, which blocks it for a moment whenever it starts a process.
 _EXIT_IF_HANDLED = """case "$awaited " in *" $main "*) ;; *) exit 0 ;; esac
+for shell in bash sh; do [ ! "/proc/$main/exe" -ef "$(command -v $shell)" ] || blocked=0; done
+caught=$((caught | blocked))
 [ "/proc/$main/exe" -ef "$(command -v bash)" ] && [ $((caught >> 25 & 1)) = 1 ] || [ $((caught & 16384)) = 0 ] || exit 0
 """
 # The death of a `tee` would break the program's output, so the other processes are then signaled one by one. Numeric
