@@ -84,6 +84,7 @@ class Daemon:
         self.has_clients: Callable[[], bool] = lambda: False  # `make_api` may replace it
         self._task_address = ""
         self._term_runner: TermRunner | None = None  # None on a standby
+        self._has_tried_to_lead = False
         self._deps = parts
         self._make_api = make_api
         self.shipper: LogShipper | None = None
@@ -209,6 +210,8 @@ class Daemon:
             self._deps, lease_guard, poison, self.metrics, self._task_address, self._on_term_start, self._on_term_end
         )
         runner.is_startup = not (self.settled.is_set() or self.engine.obstacle)
+        runner.is_first = not self._has_tried_to_lead
+        self._has_tried_to_lead = True
         self._term_runner = runner
         return runner
 

@@ -48,6 +48,7 @@ class TermRunner:
         self.term: RunningTerm | None = None  # None until recovery has succeeded
         self.failure: Exception | None = None
         self.is_startup = True  # whether an error from the runtime may stop the daemon
+        self.is_first = True  # whether this is the daemon's first attempt to lead
         self._deps = parts
         self._lease_guard = lease_guard
         self._poison = poison
@@ -79,7 +80,7 @@ class TermRunner:
 
         parts = self._deps
         started_at_ms = parts.clock.wall_ms()
-        state, head = await recovery.load(parts, self._lease_guard.lease)
+        state, head = await recovery.load(parts, self._lease_guard.lease, self.is_first)
         self._runtime = runtime = parts.make_runtime()
         restores = Restores(parts, runtime)
         inputs = await recovery.initial_inputs(parts, state, head, runtime, restores, self.is_startup)

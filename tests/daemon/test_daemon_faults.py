@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import weakref
 from collections.abc import Awaitable, Callable
 
 import anyio
 import anyio.lowlevel
 import msgspec
 import pytest
+import structlog
 from support.daemon.world import (
     TTL_MS,
     FaultyStore,
@@ -30,10 +32,11 @@ from ffd.core import _step as core_step
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaStarted
-from ffd.errors import Fenced, PluginError, Refusal, Unavailable
+from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import Batch, Found, Lease
+from ffd.testing._simloop import simulate
 
 
 def raising(error: Exception) -> Callable[[Batch], Awaitable[None]]:
@@ -378,6 +381,33 @@ async def test_daemon_exits_after_repeated_leader_term_failures() -> None:
     with pytest.raises(KeyError, match="unrecognized row"):
         await Daemon(world.deps(store)).run()
     assert world.messages().count("stepped down as leader after an error; reloading the state from the store") == 3
+
+
+@pytest.mark.parametrize("error", [Fenced, Refusal])
+def test_a_daemon_that_leads_again_frees_its_earlier_terms(error: type[Exception]) -> None:
+    async def end_term(batch: Batch) -> None:
+        store.before_commit = None
+        raise error("the commit failed")
+
+    async def main() -> None:
+        earlier = []
+        async with world.daemon(store=store) as daemon:
+            await submit(daemon, lasting("a", "10h"))
+            for _ in range(5):
+                await anyio.sleep(60)
+                earlier.append(weakref.ref(leader_term(daemon).controller))
+                store.before_commit = end_term
+                with contextlib.suppress(FfdError):
+                    await submit(daemon)
+            await anyio.sleep(60)
+            assert leader_term(daemon).state.workflows
+            # A sleeping job may still refer to one earlier term, and the last error to another.
+            assert sum(controller() is not None for controller in earlier) <= 2
+
+    world = World()
+    store = FaultyStore(world.database)
+    world.log = structlog.testing.ReturnLogger()  # A log that keeps exceptions would also keep their terms.
+    simulate(main())
 
 
 @run

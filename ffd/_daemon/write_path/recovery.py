@@ -27,7 +27,7 @@ from ffd.plugins.ports import Head, Lease, Runtime, StoreIdentity
 LOCATIONS_RECORD = "runtime/locations"  # one location per line (see `optional.RemembersLocations`)
 
 
-async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
+async def load(parts: Dependencies, lease: Lease | None, is_first_load: bool = True) -> tuple[State, Head]:
     """Load the daemon's state from the store, and return it with the latest commit.
 
     `lease` is the leader lease. Pass None to load the state for reading only. Raises Fenced, Unavailable or PluginError
@@ -35,7 +35,7 @@ async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
     """
     await parts.failpoints.reach("recovery.load")
     started_ms = parts.clock.monotonic_ms()
-    with exempt_from_gc():
+    with exempt_from_gc(is_first_load):
         loaded = await parts.store.load(lease)
         state = State.load(loaded.rows, parts.settings.limits, parts.settings.scheduling)
     parts.log.info(
@@ -50,17 +50,23 @@ async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
 
 
 @contextmanager
-def exempt_from_gc() -> Iterator[None]:
+def exempt_from_gc(is_first_load: bool = True) -> Iterator[None]:
     """Disable garbage collection in the block, then exclude all existing objects from future collections.
 
     Use this while loading the stored state. Its records have no reference cycles, and repeatedly scanning millions of
     them would stall the event loop.
+
+    Only a daemon's first load excludes objects. A later one would keep the previous leader term and its state forever,
+    so it collects the earlier terms instead.
     """
+    if not is_first_load:
+        gc.collect()
     was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
-        gc.freeze()
+        if is_first_load:
+            gc.freeze()
     finally:
         if was_enabled:
             gc.enable()
