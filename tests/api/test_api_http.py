@@ -225,7 +225,7 @@ async def test_oversized_body_error_names_the_limit(tmp_path: Path) -> None:
 
 
 async def test_engine_errors_map_to_http_statuses(tmp_path: Path) -> None:
-    async with http(tmp_path, limits=ApiLimits(request_ms=20)) as api:
+    async with http(tmp_path) as api:
         engine = api.daemon.engine
         engine.add()
         engine.fail = Unavailable("standing by", hint="grpc://leader:1")
@@ -233,7 +233,12 @@ async def test_engine_errors_map_to_http_statuses(tmp_path: Path) -> None:
         assert (problem["hint"], api.headers["Retry-After"]) == ("grpc://leader:1", "1")
         engine.fail = Refusal("full", code="storage_full")
         await api.expect_error(507, "GET", W)
-        engine.fail, engine.hold = None, anyio.Event()
+
+
+async def test_a_slow_engine_or_upload_times_out(tmp_path: Path) -> None:
+    async with http(tmp_path, limits=ApiLimits(request_ms=20)) as api:
+        api.daemon.engine.add()
+        api.daemon.engine.hold = anyio.Event()
         assert "limits.request_ms" in (await api.expect_error(503, "POST", W + "/1:suspend"))["detail"]
 
         async def never_done() -> AsyncIterator[bytes]:
