@@ -175,6 +175,7 @@ def definitions(tree: ast.Module) -> Iterator[tuple[ast.AST, str]]:
                 yield each, each.name
 
 
+@pytest.mark.slow
 def test_there_is_no_dead_code() -> None:
     """This also finds a conformance check that its suite does not run."""
     used = {name for path in (*ALL_SOURCES, *sources(ROOT / "docs")) for name in references(path)}
@@ -267,6 +268,7 @@ def test_the_core_never_sleeps() -> None:
 # ------------------------------------------------------------------------------------------------------------ imports
 
 
+@pytest.mark.slow
 def test_ffd_itself_imports_no_old_names() -> None:
     uses = []
     for path in ALL_SOURCES:

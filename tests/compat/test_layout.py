@@ -6,6 +6,8 @@ import ast
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 FOLDER_ENTRIES_COUNT = 45
 # The only modules with a plain path, by package. Each must be supported forever, so add one only for public API.
@@ -43,6 +45,7 @@ def test_folders_are_small():
     assert not {package for package, count in submodules.items() if count + 1 > FOLDER_ENTRIES_COUNT}
 
 
+@pytest.mark.slow
 def test_private_modules_share_only_plain_names():
     """A public module needs the underscore to keep a shared name out of its API. A private module does not."""
     imported = [

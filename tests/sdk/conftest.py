@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -45,7 +46,26 @@ def fresh_session(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatc
     close_session()
 
 
+class SysWithNewModules:
+    """A stand-in for `sys` whose `modules` omits those that were loaded when the tests were collected."""
+
+    collected: frozenset[str] = frozenset()
+
+    @property
+    def modules(self):
+        return {name: sys.modules[name] for name in list(sys.modules) if name not in self.collected}
+
+    def __getattr__(self, name):
+        return getattr(sys, name)
+
+
+def pytest_collection_finish():
+    SysWithNewModules.collected = frozenset(sys.modules)
+
+
 @pytest.fixture
 def small_heap(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Build workflows without searching the session's many frozen objects. The test must import its own files."""
+    """Build workflows without searching the session's many objects and modules. The test must import its own files."""
+    gc.freeze()
+    monkeypatch.setattr("ffd.sdk._authoring.imported_text.sys", SysWithNewModules())
     monkeypatch.setattr("ffd.sdk._authoring.operator_hooks._all_objects", gc.get_objects)
