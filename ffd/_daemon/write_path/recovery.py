@@ -32,6 +32,8 @@ async def load(parts: Dependencies, lease: Lease | None, is_first_load: bool = T
 
     `lease` is the leader lease. Pass None to load the state for reading only. Raises Fenced, Unavailable or PluginError
     from the store, or a msgspec error if a stored record cannot be decoded.
+
+    `is_first_load` is false if this daemon has tried to lead before. See `exempt_from_gc`.
     """
     await parts.failpoints.reach("recovery.load")
     started_ms = parts.clock.monotonic_ms()
