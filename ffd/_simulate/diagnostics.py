@@ -75,7 +75,12 @@ class _OneLine(list[str]):
         return super().__getitem__(0)
 
 
+def suggest_similar(word: str, known: Iterable[str]) -> str:
+    """Return a hint that suggests the closest known name, or "" if none is close."""
+    return _text.did_you_mean(word, known, template="`{}`")
+
+
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return a hint that suggests the closest known name, or lists all known names if none is close."""
     names = list(known)
-    return _text.did_you_mean(word, names, template="`{}`") or f"known: {', '.join(names)}"
+    return suggest_similar(word, names) or f"known: {', '.join(names)}"

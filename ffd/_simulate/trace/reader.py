@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ffd._simulate.diagnostics import FaultList, TooManyErrors, did_you_mean
+from ffd._simulate.diagnostics import FaultList, TooManyErrors, did_you_mean, suggest_similar
 from ffd._simulate.trace.cells import LONGEST_S, CellError, normalize_name, parse_int, seconds_ms, timestamp_ms
 from ffd._simulate.trace.formats import TRACE_FORMATS, format_of_header
 from ffd._simulate.trace.native import ALIASES, COLUMNS, FIELD_PATHS, NAME, NATIVE, NUMBERS, PER_ROW, task_of, value_of
@@ -128,8 +128,7 @@ class _Reader:
             if normalized in COLUMNS and normalized in self._header[:at]:
                 self._report(CellError(normalized, f"the column `{normalized}` appears twice"), at)
             elif normalized and normalized not in COLUMNS:
-                hint = did_you_mean(normalized, (*COLUMNS, *ALIASES))
-                if hint.startswith("did you mean"):
+                if hint := suggest_similar(normalized, (*COLUMNS, *ALIASES)):
                     self._report(
                         CellError(normalized, f"unknown column `{name.strip()}`", f"{hint} If not, remove the column"),
                         at,
