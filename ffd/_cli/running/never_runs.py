@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ffd._cli.lifecycle.spawn import TEMPORARY_LIFETIMES
 from ffd._view import terminal
+from ffd.core._old_messages import unfit_before_0_6
 
 if TYPE_CHECKING:
     from ffd.client._client import Client, SubmitResult
@@ -24,7 +24,7 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
 
     Do nothing if the job could fit later, for example after a quota is raised or a cluster gains nodes.
     """
-    unfit = result.unfit or _unfit_before_0_6(result.warnings)
+    unfit = result.unfit or unfit_before_0_6(result.warnings)
     if not unfit:
         return False
     status = await client.status()
@@ -47,18 +47,6 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
     terminal.say(f"error: {problem}, so {result.handle} was cancelled")
     terminal.say(f"hint: {remedy}, {ALTERNATIVES}")
     return True
-
-
-def _unfit_before_0_6(warnings: Sequence[str]) -> str:
-    """Derive `SubmitResult.unfit` from the warnings of a daemon before 0.6.0, which does not send that field.
-
-    These are the texts of those releases: never reword them.
-    """
-    for warning in warnings:
-        reason = warning.partition(" will never run here: ")[2]
-        if reason and " quota " not in reason:
-            return "gpu-task" if "GPU" in reason else "cpu-task"
-    return ""
 
 
 async def _may_find_gpus() -> bool:
