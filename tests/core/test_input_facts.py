@@ -37,6 +37,9 @@ def start(uri: str, tasks: str) -> Cluster:
         *((uri, "reworded", uri, True) for uri in ARTIFACTS),
         *((uri, f"the artifact {uri} has changed since it was registered", "", False) for uri in ARTIFACTS),
         ("/data/m", "/data/m no longer exists", "/data/other", False),
+        ("/data/m", "reworded", "/data/m/part", True),
+        *(("/data/m", "reworded", f"/data/m{separator}v2", False) for separator in " +=,@:._-"),
+        ("/data/m", "reworded", "/mnt/data/m", False),
         # Older releases and other runtimes report only a message.
         ("/data/m", "input artifact m: /data/m no longer exists; use `ffd retry`", None, True),
         ("/data/m", "a plugin cannot find /data/m/part", None, True),

@@ -72,6 +72,15 @@ class UpstreamArtifacts:
                 start = text.find(self._prefix, start + 1)
         return tuple(found.values())
 
+    def containing(self, paths: Iterable[str]) -> tuple[Artifact, ...]:
+        """Return the artifacts that are at one of the paths, or at a directory above it."""
+        return tuple(
+            artifact
+            for path in paths
+            for artifact in self.named_in([path])
+            if f"{path}/".startswith(artifact.path.rstrip("/") + "/")
+        )
+
 
 def input_artifacts(live: LiveWorkflow, task: LiveTask, fields: list[Any]) -> tuple[Artifact, ...]:
     """Return the registered artifacts whose paths appear in the evaluated `fields` of an item of `task`."""
@@ -104,21 +113,24 @@ def upstream_artifact_names(live: LiveWorkflow, task: Task) -> tuple[str, ...]:
 def producers_of_lost_inputs(live: LiveWorkflow, name: str) -> list[str]:
     """Return the tasks whose artifacts were missing or changed when an item of the task `name` tried to start."""
     task = live.tasks[name]
-    inputs: dict[str, None] = {}
+    paths: dict[str, None] = {}
+    old_texts: dict[str, None] = {}
     for item in task.items:
         cause = item.cause
         if cause is None or cause.kind != "input":
             continue
         if cause.lost_input is None:
-            inputs.update(dict.fromkeys(lost_inputs_before_0_6(cause.message)))
+            old_texts.update(dict.fromkeys(lost_inputs_before_0_6(cause.message)))
         elif cause.lost_input:
-            inputs[cause.lost_input] = None
+            paths[cause.lost_input] = None
+    inputs = paths | old_texts
     if not inputs:
         return []
     producers = (*referenced_tasks(live, task.vertex.spec), *(need.task for need in task.vertex.spec.needs))
-    lost = UpstreamArtifacts(live, task, producers).named_in(inputs)
-    if any(STORED_SCHEME in each for each in inputs):
-        lost += UpstreamArtifacts(live, task, producers, with_stored=True).named_in(inputs)
+    files = UpstreamArtifacts(live, task, producers)
+    lost = files.containing(paths) + files.named_in(old_texts)
+    if stored := [each for each in inputs if STORED_SCHEME in each]:
+        lost += UpstreamArtifacts(live, task, producers, with_stored=True).named_in(stored)
     names = [artifact.task for artifact in lost]
     if any(names_bucket(each) for each in inputs):
         names += [producer for producer, uri, _ in copied_artifacts(live, producers) if uri in inputs]
