@@ -193,3 +193,15 @@ def test_why_names_the_phase_of_the_set_up(daemon: RealDaemon) -> None:
     Path("repaired").write_text("slow")
     Path("repaired").replace(blob)
     run.wait(WAIT_S, check=True)
+
+
+@pytest.mark.slow
+def test_get_input_says_how_to_restore_a_lost_stored_artifact(daemon: RealDaemon) -> None:
+    tasks = {
+        "one": {"foreach": ["a", "b"], "run": "printf lost >$FFD_ARTIFACT_out", "artifacts": stored("${{ item }}")},
+        "delete": {"needs": ["one"], "command": ["rm", str(blob_file(daemon, b"lost"))]},
+        "read": {"needs": ["one", "delete"], "call": "reader:main", "files": {"reader.py": SDK_READER}},
+    }
+    run = submit(daemon, tasks)
+    assert run.wait(WAIT_S).state == "failed"
+    assert "`ffd retry RUN/TASK`" in str(run["read"].logs())

@@ -7,6 +7,7 @@ import re
 from contextlib import suppress
 from typing import Any
 
+from ffd.errors import Refusal
 from ffd.sdk.context import read_env
 
 _URI = re.compile(r"ffd://\S+/[0-9a-f]{64}")
@@ -35,8 +36,16 @@ class StoredInput(dict[str, Any]):
         with open(f"{path}.lock", "wb") as lock:
             with suppress(OSError):  # the file system has no locks
                 fcntl.flock(lock, fcntl.LOCK_EX)
-            if not os.path.exists(path):
+            if os.path.exists(path):
+                return path
+            try:
                 download(client, digest, path)
+            except Refusal as error:
+                if error.code != "not_found":
+                    raise
+                # The program may do without the artifact, so ffd does not fail the task for a lost input.
+                hint = "run the task that produced this artifact again, with `ffd retry RUN/TASK`"
+                raise Refusal(error.message, code=error.code, hint=hint, field=error.field) from None
         return path
 
 
