@@ -10,7 +10,7 @@ import pytest
 
 from ffd.core import events as ev
 from ffd.core._cache.misses import MISSES_COUNT, NOTED_ITEMS_COUNT
-from ffd.core._explain.cache_misses import UNCACHEABLE, miss_lines
+from ffd.core._explain.cache_misses import SHOWN_COUNT, UNCACHEABLE, miss_lines
 from ffd.core._state.apply import State
 from ffd.core.model import AttemptId
 from ffd.core.reports import InputsRead
@@ -134,3 +134,12 @@ def test_a_sub_workflow_and_its_item_explain_the_misses_of_their_tasks(
         cluster.run()
     (line,) = miss_lines(State.load(cluster.ledger.rows_of(2)).workflows[2], "t", item)
     assert line.text == f"cache miss for {copies}: the field `run` changed since demo.1"
+
+
+def test_a_workflow_names_the_tasks_whose_reasons_it_leaves_out(cluster: Cluster) -> None:
+    for value in "ab":
+        others = [f"u{number}: {{run: a, cache: true, env: {{V{number}: {value}}}}}" for number in range(SHOWN_COUNT)]
+        run(cluster, f"run: {value}", "\n  ".join(others))
+    lines = miss_lines(State.load(cluster.ledger.rows_of(2)).workflows[2], "", -1)
+    assert len(lines) == SHOWN_COUNT + 1
+    assert lines[-1].text.startswith("cache miss for t: run `ffd why`")

@@ -36,6 +36,8 @@ def miss_lines(live: LiveWorkflow, task: str, item: int) -> list[MissLine]:
         MissLine(f"cache miss for {some(labels)}: {reason}", snapshots)
         for (reason, snapshots), labels in islice(subjects.items(), SHOWN_COUNT)
     ]
+    if others := [label for labels in islice(subjects.values(), SHOWN_COUNT, None) for label in labels]:
+        lines.append(MissLine(f"cache miss for {some(others)}: run `ffd why` on each of them to see its reason"))
     if not lines and task and (reason := _general_reason(live, task, item)):
         return [MissLine(f"cache miss: {reason}")]
     return lines
