@@ -105,7 +105,8 @@ def _location_error(field: str, value: str, text: Text) -> tuple[str, str]:
     """Return the error message and hint for an invalid artifact path or URI, or two empty strings if it looks valid."""
     first = text.parts[0] if isinstance(text, Template) else text
     if not value.strip() or "\n" in value or len(value) > PATH_CHARS:
-        return f"expected a single non-empty line of at most {PATH_CHARS} characters, got {quote(value)}", ""
+        hint = "shorten the value, and write it on one line" if value.strip() else ""
+        return f"expected a single non-empty line of at most {PATH_CHARS} characters, got {quote(value)}", hint
     if field == "uri" and first and not SCHEME.match(first):
         hint = "use `path` for a file that the task writes"
         return f"expected a URI with a scheme, such as s3://bucket/model, got {quote(value)}", hint
