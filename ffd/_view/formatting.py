@@ -18,7 +18,7 @@ from ffd._view import refs, terminal
 from ffd._view.log_excerpt import excerpt_lines
 from ffd._view.metric_copies import distinct_metrics
 from ffd.core._repetitions import trial_variables
-from ffd.core._text import counted
+from ffd.core._text import counted, starts_with_task
 from ffd.core.commands import NodesMarked
 from ffd.core.model import RUNTIME_CAUSES, TERMINAL, Cause
 from ffd.core.pages import (
@@ -123,7 +123,7 @@ def cause_line(cause: Cause, task: TaskPage | None = None, own: bool = False) ->
         own: Whether to omit the name of `task`, because the caller already displays it.
     """
     name = cause.task or (task.name if task else "")
-    if (own and task is not None and name == task.name) or cause.message.startswith(name):
+    if (own and task is not None and name == task.name) or starts_with_task(cause.message, name, cause.rank):
         name = ""
     fanout = task.fanout if task is not None else cause.item > 0
     parts = [f"{name}[{cause.item}]" if fanout and cause.item >= 0 else name]

@@ -13,7 +13,7 @@ from ffd.core import events as ev
 from ffd.core._document.scalars import NEVER_MS
 from ffd.core._reasons import DISPLACEMENTS
 from ffd.core._resources import amount_text
-from ffd.core._text import counted, doubt_text, duration_text, some
+from ffd.core._text import counted, doubt_text, duration_text, some, starts_with_task
 from ffd.core.model import Cause, Quota
 
 
@@ -40,7 +40,7 @@ def cause_text(cause: Cause | None) -> str:
     """
     if cause is None:
         return ""
-    needs_location = cause.task and not cause.message.startswith(cause.task)
+    needs_location = cause.task and not starts_with_task(cause.message, cause.task, cause.rank)
     location = f"{_label(cause.task, cause.item, cause.attempt)} " if needs_location else ""
     rank = f" (rank {cause.rank})" if cause.rank > 0 else ""
     if cause.message.startswith(cause.kind):

@@ -88,6 +88,11 @@ def did_you_mean(word: str, known: Iterable[str], *, template: str = "{}", most:
     return f"did you mean {' or '.join(map(template.format, matches))}?" if matches else ""
 
 
+def starts_with_task(message: str, task: str, rank: int) -> bool:
+    """Return whether a cause's message already names its task. The message about a replica (`rank` >= 0) never does."""
+    return rank < 0 and message.startswith((f"{task} ", f"{task}["))
+
+
 def exit_status_text(exit_code: int, signal_number: int) -> str:
     if signal_number:
         try:

@@ -6,6 +6,8 @@ from typing import get_args
 import msgspec
 import pytest
 
+from ffd._view.formatting import cause_line
+from ffd.core._event_text import cause_text
 from ffd.core._reasons import KnownReason
 from ffd.core._views.public_events import _cause
 from ffd.core._workflow.attention import NOTHING_SAVED
@@ -66,3 +68,10 @@ def test_a_runtime_reports_by_the_reason_that_nothing_was_saved(reason: str) -> 
     cluster.run(1_000)
     cluster.send(ReplicaExited(AttemptId(1, "t", 0, 1), 0, signal=15, kind="preempted", message="over", reason=reason))
     assert (NOTHING_SAVED in cluster.state.workflows[1].tasks["t"].items[0].attention) == bool(reason)
+
+
+@pytest.mark.parametrize("describe", [cause_line, cause_text])
+@pytest.mark.parametrize("task", ["train", "ex", "exit"])
+def test_a_description_names_the_task_once_whatever_its_name(describe, task: str) -> None:
+    assert describe(Cause("error", "exit code 3", rank=0, exit_code=3, task=task, item=1)).startswith(f"{task}[1]")
+    assert describe(Cause("need", f"{task} failed", task=task)).count(task) == 1

@@ -18,7 +18,7 @@ from ffd.core._scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core._scheduler.pending_item import label, time_until_text
 from ffd.core._scheduler.recovery_holds import active_holds
 from ffd.core._state.apply import State
-from ffd.core._text import counted, short_duration, some
+from ffd.core._text import counted, short_duration, some, starts_with_task
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.requeue_plan import can_requeue
 from ffd.core.model import RUNTIME_CAUSES, TERMINAL, AttemptId, Cause
@@ -67,7 +67,7 @@ def _with_cause(
     """Answer with a sentence such as `llm.42 failed: train: exit code 3`. `task` is "" for the whole workflow."""
     message = cause.message or CAUSE_TEXTS[cause.kind]
     source = ""
-    if cause.task not in ("", task) and not message.startswith((f"{cause.task} ", f"{cause.task}[")):
+    if cause.task not in ("", task) and not starts_with_task(message, cause.task, cause.rank):
         is_fanout = cause.task in live.dag.tasks and live.dag.tasks[cause.task].is_fanout and cause.item >= 0
         source = f"{cause.task}[{cause.item}]: " if is_fanout else f"{cause.task}: "
     purpose = displacement_purpose(cause)

@@ -28,7 +28,7 @@ from ffd.core._explain.what_if import parse_changes, suggest_changes, try_change
 from ffd.core._scheduler.demand import scale_up_text
 from ffd.core._scheduler.pending_item import PendingItem, Visibility, label, subject_of, time_until_text
 from ffd.core._state.apply import State
-from ffd.core._text import counted, some
+from ffd.core._text import counted, some, starts_with_task
 from ffd.core._views.copies import copy_state, deciding_task, mapped_copies
 from ffd.core._views.workflows import nodes_of, task_display_state, waits_for
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
@@ -530,7 +530,8 @@ def _cause_suffix(cause: Cause | None) -> str:
         return ""
     message = cause.message or cause.kind
     index = f"[{cause.item}]" if cause.item > 0 else ""
-    where = [] if message.startswith(cause.task) else [cause.task + index]
+    needs_task = cause.task and not starts_with_task(message, cause.task, cause.rank)
+    where = [cause.task + index] if needs_task else []
     where += [f"attempt {cause.attempt}"] if cause.attempt > 1 else []
     where += [f"rank {cause.rank}"] if cause.rank > 0 else []
     return f": {' '.join(where)}: {message}" if where else f": {message}"
