@@ -5,9 +5,11 @@ The container command runs locally, with a Python that has no packages and a tem
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import subprocess
+import threading
 import venv
 from pathlib import Path
 from typing import Any
@@ -19,6 +21,7 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster
 from support.kubernetes.launches import SETTINGS, expanded, make_launch
 
 from ffd.plugins._runtime.kubernetes import pod_client
+from ffd.plugins._runtime.kubernetes.manifest import sdk_volume
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
@@ -120,6 +123,24 @@ async def test_config_map_is_created_once_before_first_pod(world: KubernetesWorl
     assert created == ["configmaps", "pods", "pods"]
     volume = next(entry for entry in next(world.api.pods())["spec"]["volumes"] if entry["name"] == "sdk")
     assert f"{MAPS}/{volume['configMap']['name']}" in world.api.objects
+
+
+@in_cluster
+async def test_first_launches_build_the_archive_once_outside_the_event_loop(world: KubernetesWorld) -> None:
+    """A blocked event loop cannot renew the leader lease."""
+    build, threads = sdk_volume.sdk_archive, []
+
+    def recording_build(files: dict[str, bytes]) -> bytes:
+        threads.append(threading.current_thread())
+        return build(files)
+
+    sdk_map.cache_clear()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sdk_volume, "sdk_archive", recording_build)
+        async with opened(world) as watched:
+            await asyncio.gather(*[watched.launch(world.order(attempt_of(name), Wish())) for name in "abc"])
+    assert len(threads) == 1
+    assert threads[0] is not threading.current_thread()
 
 
 @in_cluster

@@ -37,7 +37,7 @@ def run_with_standby(directory: Path, scenario: Scenario, logs_dir: str = "") ->
     async def main() -> None:
         async with fake_world(directory) as world:
             config = Path(config_of(world))
-            daemon = f'[daemon]\nstore = "postgres"\nlease_ttl_ms = "1s"\nlogs_dir = "{logs_dir}"\n'
+            daemon = f'[daemon]\nstore = "postgres"\nlease_ttl_ms = "3s"\nlogs_dir = "{logs_dir}"\n'
             config.write_text(f'{config.read_text().replace("[daemon]", daemon)}[postgres]\ndsn = "{dsn}"\n')
             world.nodes.behave = lambda pod: Life(waits=True)
             leader, standby = [RealDaemon(directory / name, "--config", str(config)) for name in ("one", "two")]

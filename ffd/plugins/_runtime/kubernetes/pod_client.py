@@ -59,6 +59,8 @@ class Pods:
         self.rule = settings.namespace or home
         self._shared: dict[str, tuple[float, str]] = {}  # Next creation time and last error, by collection path.
         self._shared_locks: dict[str, asyncio.Lock] = {}
+        self._sdk: dict[str, Any] | None = None  # The manifest of the SDK ConfigMap, once it is built.
+        self._sdk_lock = asyncio.Lock()
         self._denied_since_s: dict[str, float | None] = {}  # By the path of each namespace that has accepted a pod.
         self.namespace = "" if TENANT in self.rule else self.rule
         self.path = collection(API, self.namespace, "pods")
@@ -161,10 +163,13 @@ class Pods:
 
     async def provide_sdk(self, namespace: str) -> bool:
         """Create the ConfigMap from which pods mount the SDK. Return False if Kubernetes rejected it."""
+        async with self._sdk_lock:
+            if self._sdk is None:  # Compiling the SDK would block the event loop, which must renew the leader lease.
+                self._sdk = await asyncio.to_thread(sdk_map)
         path = collection(API, namespace, "configmaps")
         await self._ensure_shared(
             path,
-            sdk_map(),
+            self._sdk,
             "cannot create the SDK ConfigMap, so `call` and `import ffd` work only in images that have ffd installed"
             + (", and pods get no sidecar" if self._settings.sidecar_image else ""),
         )
