@@ -16,6 +16,7 @@ from support.core.document_levels import (
 )
 
 from ffd.core._document import compile_document
+from ffd.core._document.artifacts import PATH_CHARS
 from ffd.core._document.raw import RawDocument, RawTask
 from ffd.core.spec import Spec, Task
 
@@ -59,3 +60,9 @@ def test_field_changes_only_its_own_spec_fields(shape: type, field: str) -> None
     changed = compile_part(shape, {**siblings, field: value})
     different = {name for name in plain.__struct_fields__ if getattr(plain, name) != getattr(changed, name)}
     assert different <= expected and bool(different) == bool(expected)
+
+
+def test_hint_for_a_long_artifact_path_does_not_blame_its_expression() -> None:
+    task = {"run": "true", "artifacts": {"model": {"path": "${{ params.n }}" + "x" * PATH_CHARS}}}
+    (fault,) = compile_document({"name": "w", "params": {"n": 1}, "tasks": {"a": task}}).faults
+    assert "shorten the value" in fault.hint
