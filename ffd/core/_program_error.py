@@ -75,6 +75,7 @@ class _Line:
         reach: How far from the end an exception can be, and still explain the failure.
         distance: How far from the end the line is.
         frames: The lines of an exception's traceback.
+        is_handled_error: The line counts as output only because an uncaught exception follows it.
     """
 
     def __init__(self, raw: str) -> None:
@@ -87,6 +88,7 @@ class _Line:
         self.reach = 0
         self.distance = 0
         self.frames: list[_Line] = []
+        self.is_handled_error = False
 
 
 def excerpt(log: bytes, limit_bytes: int) -> str:
@@ -99,9 +101,10 @@ def excerpt(log: bytes, limit_bytes: int) -> str:
     last = lines[-LAST_LINES_COUNT:]
     ending = "\n".join([line.raw for line in last]).encode()
     with_frames = last[INNERMOST_LINES_COUNT:] if len(lines) > len(last) else last
-    if not found or (found[0] in with_frames and len(ending) <= limit_bytes):
+    printed = _printed_before_symptom(lines, found)
+    if not found or ((printed or found)[0] in with_frames and len(ending) <= limit_bytes):
         return ending[max(0, len(ending) - limit_bytes) :].decode(errors="ignore")
-    return _render(lines, _by_importance(lines, found), limit_bytes)
+    return _render(lines, [*_by_importance(lines, found), *printed], limit_bytes)
 
 
 def error_line(tail: str) -> str:
@@ -168,7 +171,25 @@ def _message(text: str) -> str:
 
 def explains(tail: str, other: str) -> bool:
     """Return whether one replica's excerpt has an error of its own, while the other's has only symptoms."""
-    return bool(_SYMPTOM.search(other)) and not _has_own_error(other) and _has_own_error(tail)
+    return has_only_symptoms(other) and _has_own_error(tail)
+
+
+def has_only_symptoms(tail: str) -> bool:
+    """Return whether an excerpt says that another process has failed, and has no error of its own."""
+    return bool(_SYMPTOM.search(tail)) and not _has_own_error(tail)
+
+
+def own_exception(tail: str) -> tuple[str, bool]:
+    """Return an excerpt's exception that is no symptom, or "", and whether the program may have handled it.
+
+    Unlike `error_line`, this finds an exception that one process printed before another ended with a symptom.
+    """
+    lines = _parse(tail, UNCAUGHT_DISTANCE)
+    errors = _exceptions(lines, "error")
+    if errors:
+        return _message(_first_failure(errors).text.removeprefix(_NATIVE)), False
+    handled = [line.text for line in lines if line.is_handled_error]
+    return (_message(handled[-1]), True) if handled else ("", False)
 
 
 def _has_own_error(tail: str) -> bool:
@@ -212,6 +233,7 @@ def _parse(text: str, reach: int = LAST_LINES_COUNT) -> list[_Line]:
         if line.kind in ("error", "symptom"):  # PyTorch prefixes only uncaught exceptions, so the others were handled.
             has_uncaught = has_uncaught or "[rank" in line.process
             if has_uncaught and "[rank" not in line.process and not line.text.startswith(_NATIVE):
+                line.is_handled_error = line.kind == "error"
                 line.kind = "output"
         line.distance = distance
         if line.kind == "output" and line.text.strip() not in ("", GAP):
@@ -227,6 +249,15 @@ def _exceptions(lines: list[_Line], kind: str) -> list[_Line]:
         if line.kind == kind and line.distance < reach:
             found.append(line)
     return found[::-1]
+
+
+def _printed_before_symptom(lines: list[_Line], found: list[_Line]) -> list[_Line]:
+    """Return the last handled exception near the end, and its innermost frames, if `found` has only symptoms."""
+    if found and found[0].kind == "symptom":
+        for line in reversed(lines):
+            if line.is_handled_error and line.distance < RELATED_DISTANCE:
+                return [line, *line.frames[-INNERMOST_LINES_COUNT:]]
+    return []
 
 
 def _first_failure(found: list[_Line]) -> _Line:

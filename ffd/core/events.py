@@ -19,6 +19,7 @@ import msgspec
 from ffd.core import _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress
+from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core.model import (
     AttemptId,
     Cause,
@@ -492,6 +493,7 @@ class ReplicaEnded(Event, frozen=True, gc=False):
     Attributes:
         root_cause: The replica's failure, if it replaces the cause for which the attempt is stopping.
         failed_at_ms: When the replica failed, if its failure is the attempt's cause so far. Otherwise 0.
+        peer_evidence: The new value of `Attempt.peer_evidence`, if this exit changes it.
     """
 
     attempt: AttemptId
@@ -499,6 +501,7 @@ class ReplicaEnded(Event, frozen=True, gc=False):
     exit_code: int  # 128+n for signal n; -1 if the status is unknown or the replica never ran
     root_cause: Cause | None = None
     failed_at_ms: int = 0
+    peer_evidence: PeerEvidence | None = None
 
 
 class PreemptionCaused(Event, frozen=True, gc=False):

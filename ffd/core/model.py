@@ -19,6 +19,7 @@ import msgspec
 from ffd.core import _old_messages, _reasons, _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
+from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core.spec import Request, Resources
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
@@ -113,7 +114,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         lost_input: For the kind `input`, the path or URI of the input that was missing or had changed, or "" if no
             task's artifact can be at fault. It is None for other kinds, and if the runtime did not report it.
         tail_rank: The replica whose log `tail` is from, or None if that is `rank`. It is set if this replica's program
-            failed while `rank` had not started.
+            failed while `rank` had not started, or if its exception explains a lost peer or a hang.
     """
 
     kind: CauseKind
@@ -394,6 +395,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     hung_at_ms: int = 0  # when the program ceased to work, if it is stopped for that
     changed_inputs: _ChangedInputs | None = None  # those of the replicas that have succeeded
     reads: _Reads | None = None  # those of a gang's replicas that have ended
+    peer_evidence: PeerEvidence | None = None  # what can explain `stop_cause`, if that is only a symptom
 
     @property
     def _is_multi_node(self) -> bool:

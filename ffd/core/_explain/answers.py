@@ -14,7 +14,7 @@ from ffd.core._explain.queued_answer import BASES, NEEDS_ACTION
 from ffd.core._explain.recovery import hold_of, own_hold_notes, own_hold_text, stall_notes
 from ffd.core._explain.sentences import LINE_COLUMNS, clauses, sentence, shell_ref
 from ffd.core._explain.shortfall import basis_of
-from ffd.core._program_error import error_line
+from ffd.core._program_error import error_line, own_exception
 from ffd.core._scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core._scheduler.pending_item import label, time_until_text
 from ffd.core._scheduler.recovery_holds import active_holds
@@ -92,7 +92,10 @@ def _with_cause(
 def _error_texts(cause: Cause) -> list[str]:
     """Return the program's error without the exit code, and then its truncated forms, longest first."""
     code, _, error = cause.message.partition(": ")
-    if cause.tail_rank is not None and (line := error_line(cause.tail)):
+    has_run = cause.kind == "timeout" or cause.exit_code > 0 or cause.signal > 0
+    if cause.tail_rank is not None and has_run:
+        error = f"rank {cause.tail_rank} reported {own_exception(cause.tail)[0]}"
+    elif cause.tail_rank is not None and (line := error_line(cause.tail)):
         error = f"rank {cause.rank} was late; rank {cause.tail_rank}: {line}"
     elif not error or cause.kind not in ("error", "gpu-error") or not code.startswith(("exit code", "killed by")):
         return []
@@ -127,7 +130,7 @@ def log_action(live: LiveWorkflow, task: str, item: int, cause: Cause) -> list[s
         return []
     ref = _ref(live, name, cause.item if cause.item >= 0 else item)
     ref += f"#{cause.attempt}" if cause.attempt > 1 else ""
-    ref += f":{cause._log_rank}" if cause.rank >= 0 and live.dag.tasks[name].gang.replicas > 1 else ""
+    ref += f":{cause._log_rank}" if cause._log_rank >= 0 and live.dag.tasks[name].gang.replicas > 1 else ""
     return [f"read the full log: ffd logs {shell_ref(ref)}"]
 
 

@@ -27,6 +27,7 @@ from ffd.core._handlers.cache_lookup import note_reads
 from ffd.core._handlers.checkpoints.lost_progress import with_lost_progress
 from ffd.core._handlers.doubts import raise_for_item
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
+from ffd.core._handlers.peer_errors import new_evidence, with_evidence
 from ffd.core._handlers.quarantine import review_hardware
 from ffd.core._handlers.result_doubts import crash_doubts, discarded_output_doubts, exit_doubts
 from ffd.core._handlers.role_exits import failure_of, has_succeeded, ignored_outputs_warning
@@ -323,7 +324,9 @@ def _replica_ended(
             outputs = {}
             warnings = {}
         failed_at_ms = _failure_time_ms(spec, attempt, cause, root_cause, report.at_ms)
-        work.emit(ev.ReplicaEnded(report.attempt, report.rank, _exit_status(report), root_cause, failed_at_ms))
+        status = _exit_status(report)
+        evidence = new_evidence(spec.gang, attempt, report.rank, status, cause, report.at_ms)
+        work.emit(ev.ReplicaEnded(report.attempt, report.rank, status, root_cause, failed_at_ms, evidence))
 
         if len(attempt.exited) < replica_count:
             _stop_gang_if_decided(work, report.attempt, item, attempt, report.rank, cause, spec)
@@ -332,6 +335,7 @@ def _replica_ended(
             return
 
     outcome, attempt_cause = _outcome(root_cause or attempt.stop_cause, cause, replica_count)
+    attempt_cause = with_evidence(attempt_cause, attempt.peer_evidence)
     outcome, attempt_cause = worker_outcome(task, report.attempt.item, outcome, attempt_cause)
     all_metric_values = attempt.metric_values or metric_values  # A gang has collected its values in the attempt.
     if outcome == "succeeded" and all_metric_values:

@@ -423,6 +423,8 @@ class State(TenantState):
         running = self._live_attempt(e.attempt)
         assert running.exited is not NO_EXITS, e.attempt.label()
         running.exited[e.rank] = e.exit_code
+        if e.peer_evidence is not None:
+            running.peer_evidence = e.peer_evidence
         if e.root_cause is not None:
             running.stop_cause = e.root_cause
         if e.root_cause is not None or e.failed_at_ms:
