@@ -60,7 +60,7 @@ def run_tests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     def run(source: str, *options: str) -> Result:
         Path("test_it.py").write_text(HEADER + source)
         command = [sys.executable, "-m", "pytest", "-p", "xdist.plugin", f"--basetemp={tmp_path / 'tmp'}", *options]
-        return Runner(tmp_path / "reports").run([Stage("tests", command, ["."])])["tests"]
+        return Runner(tmp_path / "reports", tmp_path / "progress").run([Stage("tests", command, ["."])])["tests"]
 
     return run
 
@@ -135,7 +135,7 @@ def test_every_stage_runs_and_only_successful_builds_are_used(tmp_path: Path) ->
         shell("built", "true", in_background=True, provides={"BUILT": "1"}),
         shell("user", '[ "$BROKEN,$MISSING,$BUILT" = ,,1 ]', after=["missing", "built"]),
     ]
-    results = Runner(tmp_path).run(stages)
+    results = Runner(tmp_path, tmp_path).run(stages)
     assert [result.status for result in results.values()] == ["FAILED", "skipped", "passed", "passed"]
     assert list_failures(results) == ["FAILED broken: the command exited with code 1"]
     assert "missing: no compiler" in summarize(results, [])
@@ -145,7 +145,9 @@ def test_every_stage_runs_and_only_successful_builds_are_used(tmp_path: Path) ->
 def test_more_than_three_flaky_tests_fail_the_run(tmp_path: Path, count: int, fails: bool) -> None:
     """One of them is in a nested plan, as `./dev test` is in CI."""
     nested = shell("test", """echo '{"pytest": {"flaky": {"test": "report"}}}' >"$FFD_STAGE_RESULTS" """)
-    results = Runner(tmp_path).run([nested]) | {str(index): Result(flaky={"test": "report"}) for index in range(count)}
+    results = Runner(tmp_path, tmp_path).run([nested]) | {
+        str(index): Result(flaky={"test": "report"}) for index in range(count)
+    }
     assert bool(list_failures(results)) == fails
 
 

@@ -3,60 +3,117 @@
 from __future__ import annotations
 
 import argparse
+import hashlib
 import os
 import sys
+import tempfile
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
 from tools.stages import plans
+from tools.stages.progress import StageProgress
 from tools.stages.results import list_failures, summarize
-from tools.stages.runner import NESTED_RESULTS, Runner, Stage
-from tools.steps import USER_CACHE
+from tools.stages.runner import NESTED_PROGRESS, NESTED_RESULTS, Runner, Stage
+from tools.steps import REPOSITORY, USER_CACHE
 
 REPORTS = USER_CACHE / "ffd-tests/flaky"
+PROGRESS = USER_CACHE / "ffd-tests/progress"
 
 
-def main() -> int:
-    stages, earlier_reports = choose_stages(), sorted(REPORTS.glob("*.txt"))
+def main(argv: Sequence[str]) -> int:
+    arguments, stages = parse_arguments(argv)
+    if arguments.plan == "test":  # It is continued only as a stage of CI.
+        with tempfile.TemporaryDirectory(prefix="ffd-progress-") as directory:
+            return run_remaining(stages, Path(os.environ.pop(NESTED_PROGRESS, directory)))
+
+    selection = hashlib.sha256(repr([str(REPOSITORY), *sorted(arguments.paths)]).encode()).hexdigest()[:12]
+    directory = PROGRESS / f"{arguments.plan}-{selection}"
+    progress = {stage.name: StageProgress(directory / stage.name) for stage in stages}
+    if arguments.status:
+        print_progress(progress)
+        return 0
+
+    # The whole of `test-full` takes hours, so only --restart discards an unfinished run.
+    continues_by_default = arguments.plan == "full" and not arguments.paths
+    is_unfinished = not all(stage.result() for stage in progress.values())
+    if arguments.failed or (continues_by_default and is_unfinished and not arguments.restart):
+        print_progress(progress)
+    else:
+        for name in arguments.names or progress:
+            progress[name].clear()
+    try:
+        code = run_remaining(plans.select(stages, arguments.names or list(progress)), directory)
+    except KeyboardInterrupt:
+        print_progress(progress)
+        code = 130
+    if code:
+        print(f"To run only what has not passed, repeat the command{'' if continues_by_default else ' with --failed'}.")
+    return code
+
+
+def run_remaining(stages: Sequence[Stage], directory: Path) -> int:
+    """Run what the progress in `directory` lacks, and the builds that this needs. Return the exit code."""
+    earlier_reports = sorted(REPORTS.glob("*.txt"))
     nested, start_s = os.environ.pop(NESTED_RESULTS, None), time.monotonic()
-    results = Runner(REPORTS).run(stages)
+    progress = {stage.name: StageProgress(directory / stage.name) for stage in stages}
+    done = {name: result for name, stage in progress.items() if (result := stage.result())}
+    is_continued = bool(done) or any(stage.passed_tests() for stage in progress.values())
+    remaining = plans.select(stages, [name for name in progress if name not in done])
+    results = Runner(REPORTS, directory).run(remaining)
     has_failed = bool(list_failures(results))
     if nested:
         Path(nested).write_bytes(msgspec.json.encode(results))
         return int(has_failed)
-    print(summarize(results, earlier_reports))
+    if is_continued:
+        print_progress(progress)
+    print(summarize(done | results, earlier_reports))
     passed_count = sum(result.passed_count for result in results.values())
     minutes = (time.monotonic() - start_s) / 60
-    print(f"{'FAILED' if has_failed else 'OK'}: {passed_count} tests passed in {minutes:.1f} minutes")
+    others = ", besides those of earlier runs" if is_continued else ""
+    print(f"{'FAILED' if has_failed else 'OK'}: {passed_count} tests passed in {minutes:.1f} minutes{others}")
     return int(has_failed)
 
 
-def choose_stages() -> list[Stage]:
+def print_progress(progress: dict[str, StageProgress]) -> None:
+    print("\n== Progress")
+    for name, stage in progress.items():
+        print(f"{name:12}{stage.describe()}", flush=True)
+
+
+def parse_arguments(argv: Sequence[str]) -> tuple[argparse.Namespace, list[Stage]]:
+    """Return the arguments, and all stages of the plan that they name."""
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.set_defaults(names=[], paths=[])
     commands = parser.add_subparsers(dest="plan", required=True)
-    commands.add_parser("test").set_defaults(names=[])
+    commands.add_parser("test")
     ci = commands.add_parser("ci", prog=".ci/run")
-    full = commands.add_parser("full", prog="./dev test-full")
+    full = commands.add_parser("full", prog="./dev test-full", epilog="Without paths, an unfinished run is continued.")
     only = "run only this stage and those that it waits for: "
     ci.add_argument("names", nargs="*", metavar="STAGE", help=only + ", ".join(stage.name for stage in plans.CI))
     full.add_argument("paths", nargs="*", metavar="PATH", help="run only the tests in this file or directory")
     names = ", ".join(stage.name for stage in plans.full([]))
     full.add_argument("--stage", dest="names", action="append", default=[], metavar="STAGE", help=only + names)
-    arguments = parser.parse_args()
-    paths = vars(arguments).get("paths", [])
-    if missing := [path for path in paths if not Path(path.partition("::")[0]).exists()]:
+    for command in (ci, full):
+        modes = command.add_mutually_exclusive_group()
+        modes.add_argument("--failed", action="store_true", help="run only what failed or was not reached last time")
+        modes.add_argument("--status", action="store_true", help="show what is left and what passed, and run nothing")
+        if command is full:
+            modes.add_argument("--restart", action="store_true", help="discard the progress, and draw new seeds")
+    arguments = parser.parse_args(argv)
+    if missing := [path for path in arguments.paths if not Path(path.partition("::")[0]).exists()]:
         full.error(f"{missing[0]} does not exist; give a path relative to the repository")
-    stages = {"test": plans.TEST, "ci": plans.CI, "full": plans.full(paths)}[arguments.plan]
+    stages = {"test": plans.TEST, "ci": plans.CI, "full": plans.full(arguments.paths)}[arguments.plan]
     known = [stage.name for stage in stages]
     if unknown := [name for name in arguments.names if name not in known]:
         commands.choices[arguments.plan].error(f"unknown stage '{unknown[0]}'; choose from {', '.join(known)}")
-    return plans.select(stages, arguments.names or known)
+    return arguments, stages
 
 
 if __name__ == "__main__":
     try:
-        sys.exit(main())
+        sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:
         sys.exit(130)

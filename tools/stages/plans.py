@@ -59,7 +59,7 @@ CI = [
     background("downloads", f"{INSTALL} kubernetes kubelet helm python39 pytorch", after=["packages"]),
     WHEEL,
     replace(IMAGE, after=["packages"]),
-    Stage("test", ["./dev", "test"]),
+    Stage("test", ["./dev", "test"], is_gate=True),
     pytest("slow", SLOW, without(*CORE), after=["packages"]),
     pytest("uncompiled", SLOW, UNCOMPILED, may_be_empty=True),
     pytest("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE, after=["wheel"]),

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tools.stages.results import Failure, Result
+from tools.stages.results import FINAL_CHECK_FAILED, Failure, Result
 
 LOG_PATTERNS = ("*.log", "*/*.log", "*/*/*.log")
 LOGS_COUNT, LOG_BYTES = 5, 20_000
@@ -104,7 +104,7 @@ class Recorder:
         status, session.exitstatus = session.exitstatus, pytest.ExitCode.OK
         yield
         if session.exitstatus:
-            self.result.errors.append("a final check failed, such as the one for leftover processes")
+            self.result.errors.append(FINAL_CHECK_FAILED)
         if session.shouldfail or session.shouldstop:
             self.result.errors.append("pytest stopped before the last test")
         session.exitstatus = session.exitstatus or status

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 MAX_FLAKY = 3
 SLOWEST_COUNT = 20
+FINAL_CHECK_FAILED = "a final check failed, such as the one for leftover processes"
 UNEXPLAINED = Path(__file__).resolve().parents[2] / "tests/flaky.toml"
 
 
@@ -22,6 +23,7 @@ class Failure(Struct):
 class Result(Struct):
     """The result of one stage. The dictionaries are keyed by test ID."""
 
+    commit: str = ""
     elapsed_s: float = 0
     passed_count: int = 0
     durations_s: dict[str, float] = {}
@@ -59,7 +61,7 @@ def summarize(results: dict[str, Result], earlier_reports: list[Path]) -> str:
     earlier = {path: path.read_text() for path in earlier_reports if path.exists()}
     sections = {
         "Reports from earlier runs": list(earlier.values()),
-        "Reports from this run": [path.read_text() for _, path in flaky],
+        "Reports from this run": [path.read_text() for _, path in flaky if path.exists() and path not in earlier],
         "Slowest tests": [f"{s:7.1f} s  {test}" for s, test in sorted(durations, reverse=True)[:SLOWEST_COUNT]],
         "Stages": [
             f"{result.elapsed_s:7.0f} s  {result.status:8}{stage}"

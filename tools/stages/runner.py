@@ -1,4 +1,4 @@
-"""Run every stage of a plan, even after a failure, and rerun the tests that may have failed by chance.
+"""Run the stages of a plan, record their progress, and rerun the tests that may have failed by chance.
 
     Stage("image", ..., in_background=True, provides={"FFD_IMAGE": ...})
     Stage("slow", ...)
@@ -6,7 +6,7 @@
 
 Stages start in order. Here, `image` and `slow` run together. `servers` starts when both have ended, and gets
 $FFD_IMAGE if the build succeeded. A background stage that exits with EX_UNAVAILABLE is skipped, and its output is the
-reason.
+reason. The run goes on after a failure, unless the failed stage is a gate.
 """
 
 from __future__ import annotations
@@ -24,10 +24,12 @@ from pathlib import Path
 import msgspec
 from pytest import ExitCode
 
-from tools.stages.results import MAX_FLAKY, Failure, Result, list_failures
+from tools.stages.progress import StageProgress
+from tools.stages.results import FINAL_CHECK_FAILED, MAX_FLAKY, Failure, Result, list_failures
 
 RERUNS = 2
 NESTED_RESULTS = "FFD_STAGE_RESULTS"  # A stage that runs a plan of its own writes the results to this file.
+NESTED_PROGRESS = "FFD_STAGE_PROGRESS"  # It keeps that plan's progress in this directory.
 
 
 @dataclass(frozen=True)
@@ -37,20 +39,22 @@ class Stage:
     tests: Sequence[str] | None = None  # If the command runs pytest, the paths to append. A rerun replaces them.
     may_be_empty: bool = False  # whether pytest may select no test
     in_background: bool = False
+    is_gate: bool = False  # whether a failure keeps all further stages from starting
     after: Sequence[str] = ()  # earlier stages that must end first, whatever their result
     provides: Mapping[str, str] = field(default_factory=dict)  # variables for later stages, if this one passes
 
 
 class Runner:
-    def __init__(self, reports: Path) -> None:
+    def __init__(self, reports: Path, progress: Path) -> None:
         self._reports = reports
+        self._progress = progress
         self._env = dict(os.environ)
         self._started: dict[str, Future[dict[str, Result]]] = {}
         self._is_stopped = False
 
     def run(self, stages: Sequence[Stage]) -> dict[str, Result]:
         """Run the stages, and return their results by name."""
-        with ThreadPoolExecutor(len(stages)) as threads:
+        with ThreadPoolExecutor(len(stages) or 1) as threads:
             try:
                 for stage in stages:
                     self._started[stage.name] = threads.submit(self._run_stage, stage)
@@ -67,29 +71,45 @@ class Runner:
             return {}
         print(f"== {stage.name}: {shlex.join([*stage.command, *(stage.tests or ())])}\n", end="", flush=True)
         start_s = time.monotonic()
-        results = self._execute(stage)
+        progress = StageProgress(self._progress / stage.name)
+        progress.set_result(None)
+        commit, passed_earlier = progress.commit, progress.passed_tests()
+        results = self._execute(replace(stage, may_be_empty=stage.may_be_empty or bool(passed_earlier)), progress)
         result = results[stage.name]
         candidates = [test for test, failure in result.failures.items() if failure.may_rerun]
         if len(candidates) <= MAX_FLAKY:  # Otherwise, the run fails whatever the reruns show.
             for test in candidates:
                 if all(not self._is_stopped and self._passes_alone(stage, test) for _ in range(RERUNS)):
-                    result.flaky[test] = self._keep_report(stage, test, result.failures.pop(test))
+                    result.flaky[test] = self._keep_report(stage, test, result.failures.pop(test), commit)
+                    progress.add_passed(test, commit)
+        result.commit, result.elapsed_s = commit, time.monotonic() - start_s
+
         if result.status == "passed":
             self._env |= stage.provides
-        result.elapsed_s = time.monotonic() - start_s
+        if result.status != "FAILED":
+            progress.set_result(result)
+        elif FINAL_CHECK_FAILED in result.errors and not self._is_stopped:
+            progress.replace_passed(passed_earlier)  # Any test of this session can be the cause.
         lines = [f"\n== {stage.name}: {result.status} in {result.elapsed_s:.0f} s", *list_failures(results)]
         print("\n".join([*lines, *(f"FLAKY {test}: see {path}" for test, path in result.flaky.items())]), flush=True)
+        if stage.is_gate and result.status == "FAILED":
+            print(f"== {stage.name} failed, so no further stage starts", flush=True)
+            self._is_stopped = True
         return results
 
-    def _execute(self, stage: Stage) -> dict[str, Result]:
+    def _execute(self, stage: Stage, progress: StageProgress | None = None) -> dict[str, Result]:
         """Run a stage's command once. Return its result, and those of its own stages if it runs a plan."""
         with tempfile.TemporaryDirectory(prefix="ffd-stage-") as directory:
             record, nested, log = (Path(directory, name) for name in ("record", "nested", "log"))
             if stage.tests is None:
-                env = self._env | {NESTED_RESULTS: str(nested)}
+                env = self._env | {NESTED_RESULTS: str(nested), NESTED_PROGRESS: str(self._progress / stage.name)}
             else:
-                options = shlex.join(["-p", "tools.stages.recorder", f"--record={record}"])
-                env = self._env | {"PYTEST_ADDOPTS": f"{self._env.get('PYTEST_ADDOPTS', '')} {options}"}
+                env = dict(self._env)
+                options = ["-p", "tools.stages.recorder", f"--record={record}"]
+                if progress:
+                    options += ["-p", "tools.stages.remaining_tests", f"--progress={progress.directory}"]
+                    env.setdefault("FFD_TEST_SEED", str(progress.seed()))
+                env["PYTEST_ADDOPTS"] = f"{env.get('PYTEST_ADDOPTS', '')} {shlex.join(options)}"
             with log.open("w") as file:  # not a pipe, which a leftover process would keep open
                 streams = {"stdout": file, "stderr": file} if stage.in_background else {}
                 command = [*stage.command, *(stage.tests or ())]
@@ -114,12 +134,9 @@ class Runner:
         result = self._execute(replace(stage, tests=["-n", "0", test]))[stage.name]
         return result.status == "passed" and result.passed_count == 1
 
-    def _keep_report(self, stage: Stage, test: str, failure: Failure) -> str:
+    def _keep_report(self, stage: Stage, test: str, failure: Failure, commit: str) -> str:
         self._reports.mkdir(parents=True, exist_ok=True)
         now = time.strftime("%Y-%m-%dT%H%M%S")
-        commit = subprocess.run(
-            ["env", "git", "describe", "--always", "--dirty"], capture_output=True, text=True
-        ).stdout
         with tempfile.NamedTemporaryFile("w", dir=self._reports, prefix=f"{now}-", suffix=".txt", delete=False) as file:
             file.write(f"FLAKY {test}\n{now}, stage {stage.name}, commit {commit}\n{failure.traceback}{failure.logs}\n")
         return file.name
