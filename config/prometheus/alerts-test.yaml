@@ -26,6 +26,17 @@ tests:
               summary: A store, the log disk or the runtime is failing, or a replica is stuck. `ffd daemon status` shows the cause.
   - interval: 1m
     input_series:
+      - {series: 'ffd_daemon_problem{kind="start"}', values: 0+0x60 1+0x60}
+    alert_rule_test:
+      - {alertname: FfdDaemonProblem, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdDaemonProblem
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: critical, kind: start}
+            exp_annotations:
+              summary: The daemon has a problem of the kind start. `ffd daemon status` describes it.
+  - interval: 1m
+    input_series:
       - {series: 'ffd_closed_nodes', values: 1+0x60 3+0x60}
       - {series: 'ffd_nodes', values: 10+0x121}
     alert_rule_test:

@@ -25,6 +25,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A store, the log disk or the runtime is failing, or a replica is stuck. `ffd daemon status` shows the cause.
+      # This fires once for each kind, so a new problem is noticed while FfdDegraded is already firing.
+      - alert: FfdDaemonProblem
+        expr: 'ffd_daemon_problem == 1'
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The daemon has a problem of the kind {{ $labels.kind }}. `ffd daemon status` describes it.
       - alert: FfdManyClosedNodes
         expr: 'ffd_closed_nodes / ffd_nodes > 0.2'
         for: 15m

@@ -37,6 +37,7 @@ from ffd._daemon.write_path.run_numbers import RunNumbers
 from ffd.core._state.apply import State
 from ffd.core.model import AttemptId
 from ffd.plugins._interfaces import optional
+from ffd.plugins._interfaces.degradation import Degradation, Kind
 from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins.ports import Batch, Runtime, WorkflowHistory
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
@@ -107,16 +108,18 @@ class LoadedTerm:
 
     @property
     def degraded(self) -> str:
-        return ""
+        return "; ".join(self.problems().values())
+
+    def problems(self) -> dict[Kind, str]:
+        """Describe one problem of each kind that the daemon has. A `blocking_problem` comes first."""
+        return {}
+
+    def runtime_problems(self) -> Sequence[Degradation]:
+        return ()
 
     @property
     def blocking_problem(self) -> str:
         """The reason why the daemon can neither accept commands nor start tasks, or "". It is then also `degraded`."""
-        return ""
-
-    @property
-    def runtime_problem(self) -> str:
-        """The reason why the runtime is degraded, or ""."""
         return ""
 
     @property

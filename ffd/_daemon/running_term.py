@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -27,6 +28,7 @@ from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.reports import RecordsQueued, Recovered
 from ffd.errors import Unavailable
 from ffd.plugins._interfaces import optional
+from ffd.plugins._interfaces.degradation import Degradation, Kind, by_kind
 from ffd.plugins._interfaces.use_samples import SupportsUseSamples
 from ffd.plugins.ports import Batch, Runtime
 
@@ -137,23 +139,24 @@ class RunningTerm(LoadedTerm):
             )
             await self.export.load()
 
-    @property
-    def degraded(self) -> str:
-        others = {  # These leave the daemon ready.
-            RUNTIME_DEGRADED: self.runtime_problem,
-            "blob store full: ": self.blobs.space.problem,
-            "log directory: ": self.log_directory.problem,
-            "log shipping: ": self.shipping_problem,
-        }
-        return self.blocking_problem or "; ".join(prefix + problem for prefix, problem in others.items() if problem)
+    def problems(self) -> dict[Kind, str]:
+        rows: list[tuple[Kind, str, str]] = [
+            ("store", "", self.controller.degraded or self._lease_guard.degraded),
+            ("state-disk", "", self.launcher.degraded),
+            # The others leave the daemon ready.
+            *((kind, RUNTIME_DEGRADED, text) for kind, text in by_kind(self.runtime_problems()).items()),
+            ("blob-store", "blob store full: ", self.blobs.space.problem),
+            ("log-directory", "log directory: ", self.log_directory.problem),
+            ("log-shipping", "log shipping: ", self.shipping_problem),
+        ]
+        return {kind: prefix + text for kind, prefix, text in rows if text}
+
+    def runtime_problems(self) -> Sequence[Degradation]:
+        return optional.degradations(self._runtime)
 
     @property
     def blocking_problem(self) -> str:
         return self.controller.degraded or self._lease_guard.degraded or self.launcher.degraded
-
-    @property
-    def runtime_problem(self) -> str:
-        return optional.degraded(self._runtime)
 
     @property
     def store_problem(self) -> str:

@@ -70,11 +70,12 @@ class Site:
     async def until(self, query):
         await eventually_async(lambda: asyncio.to_thread(self.prometheus.query, query), what=query, timeout_s=90)
 
-    async def fires(self, alert):
-        await self.until(f'count(count by (release) (ALERTS{{alertname="{alert}",alertstate="firing"}})) == 2')
+    async def fires(self, alert, kind=".*"):
+        firing = f'ALERTS{{alertname="{alert}",alertstate="firing",kind=~"{kind}"}}'
+        await self.until(f"count(count by (release) ({firing})) == 2")
 
-    async def resolves(self, alert):
-        await self.until(f'absent(ALERTS{{alertname="{alert}"}})')
+    async def resolves(self, alert, kind=".*"):
+        await self.until(f'absent(ALERTS{{alertname="{alert}",kind=~"{kind}"}})')
 
     @contextlib.contextmanager
     def only(self, *alerts):
@@ -114,6 +115,15 @@ async def busy_and_then_limited(site):
         await site.resolves("FfdIdleGpus")
 
 
+@contextlib.contextmanager
+def full_log_disk(site):
+    filler = site.world.directory / "shared-logs" / "filler"
+    with pytest.raises(OSError, match="No space"):
+        filler.write_bytes(bytes(8 << 20))
+    yield
+    filler.unlink()
+
+
 async def faults(site):
     with site.only("FfdStartsStalled"):
         await site.submit("stalled", Life(fault="ContainerCreating"), gang=3)
@@ -122,23 +132,26 @@ async def faults(site):
         await site.ffd("cancel", "stalled.1")
         await site.resolves("FfdStartsStalled")
 
-    with site.only("FfdStopStuck", "FfdDegraded"):
+    with site.only("FfdStopStuck", "FfdDegraded", "FfdDaemonProblem"):
         await site.submit("stuck", Life(waits=True, is_unkillable=True))
         await site.until('ffd_allocated_gpus{phase="running"} == 8')
         await site.ffd("cancel", "stuck.1")
         await site.fires("FfdStopStuck")
         await site.until('ffd_allocated_gpus{phase="stopping"} == 8')
         await site.fires("FfdDegraded")
+        await site.fires("FfdDaemonProblem", "stuck-replica")
+        with full_log_disk(site):
+            await site.fires("FfdDaemonProblem", "log-directory")
+            assert re.search("cannot be killed.*log directory", await site.ffd("daemon", "status"))
+        await site.resolves("FfdDaemonProblem", "log-directory")
         await site.world.nodes.finish(list(site.world.nodes.started)[-1])
         await site.resolves("FfdDegraded")
         await site.resolves("FfdStopStuck")
 
-    with site.only("FfdDegraded"):
-        filler = site.world.directory / "shared-logs" / "filler"
-        with pytest.raises(OSError, match="No space"):
-            filler.write_bytes(bytes(8 << 20))
-        await site.fires("FfdDegraded")
-        filler.unlink()
+    with site.only("FfdDegraded", "FfdDaemonProblem"):
+        with full_log_disk(site):
+            await site.fires("FfdDegraded")
+            await site.fires("FfdDaemonProblem", "log-directory")
         await site.resolves("FfdDegraded")
 
     with site.only("FfdDaemonDown"):

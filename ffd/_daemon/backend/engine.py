@@ -471,7 +471,7 @@ class DaemonEngine(TaskCalls):
         term = self.require_leader()
         now_ms = self._deps.clock.wall_ms()
         return await term.reads.cluster(
-            lambda state: overview.overview_page(state, is_visible, term.trends.points(), term.degraded, now_ms)
+            lambda state: overview.overview_page(state, is_visible, term.trends.points(), term.problems(), now_ms)
         )
 
     async def racks(self, is_visible: Callable[[str], bool]) -> list[RackPage]:
@@ -550,7 +550,7 @@ class DaemonEngine(TaskCalls):
             workflow_count=len(term.state.workflows),
             ready_count=term.ready_count(),
             running_count=term.state.allocation_count,
-            degraded=self.blocking_problem() or term.degraded,
+            degraded=term.degraded or self.blocking_problem(),
             cleanup=term.cleanup.summary(),
             warnings=page.warnings + term.cleanup.periods.warnings(),
         )

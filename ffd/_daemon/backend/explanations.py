@@ -39,9 +39,10 @@ from ffd.core._views.gang_roles import watched_ranks
 from ffd.core._views.workflows import item_pages
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import TERMINAL, AttemptId
-from ffd.core.pages import RUNTIME_DEGRADED, ActivityPage, AnswerPage, Check, Explain, ItemPage
+from ffd.core.pages import ActivityPage, AnswerPage, Check, Explain, ItemPage
 from ffd.errors import FfdError, Refusal
 from ffd.plugins._interfaces import optional
+from ffd.plugins._interfaces.degradation import CAPACITY_KINDS, summarize
 from ffd.plugins.ports import LogStore
 
 ACTIVITY_WAIT_S = 2.0  # a slow log store must not hold up the rest of a response
@@ -103,10 +104,21 @@ async def complete(
         else:
             answer = with_details(answer, f"{ref} cannot start yet: {reason}")
         break
-    if term.runtime_problem and not term.blocking_problem:  # some tasks may be unaffected
-        problem = f"the runtime is degraded: {term.degraded.removeprefix(RUNTIME_DEGRADED)}"
+    if page.state not in TERMINAL and (problems := _runtime_problems_of(term, workflow)):
+        problem = f"the runtime is degraded: {problems}"
         headline, answer = f"{headline}; {problem}", with_details(answer, problem)
     return replace(page, headline=headline, answer=answer)
+
+
+def _runtime_problems_of(term: LoadedTerm, workflow: int) -> str:
+    """Describe the runtime's problems that can affect a workflow, or return "" if there are none."""
+    live = term.state.workflows.get(workflow)
+    problems = term.runtime_problems()
+    if live is None or not problems:
+        return ""
+    lacks_nodes = any(problem.kind in CAPACITY_KINDS for problem in problems)  # Counting a large fan-out takes time.
+    is_pending = lacks_nodes and any("ready" in task.counts() for task in live.tasks.values())
+    return summarize(problem for problem in problems if problem.affects(workflow, is_pending))
 
 
 async def with_cache_misses(

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import get_args
 
 from ffd._daemon.running_term import RunningTerm
 from ffd._daemon.telemetry import Metrics
 from ffd._daemon.write_path.cleanup import STEPS
 from ffd.core._cluster.node_capacity import NodeCapacity
+from ffd.plugins._interfaces.degradation import Kind
 
 
 def register_gauges(
@@ -54,6 +56,14 @@ def register_gauges(
         "Time since the oldest workflow that retention has yet to remove expired",
         lambda term: term.cleanup.overdue_ms() // 1000,
     )
+
+    def has_problem(kind: Kind) -> bool:
+        if term := leader_term():
+            return kind in term.problems()
+        return kind == "takeover" and bool(obstacle())
+
+    kinds = {kind: partial(has_problem, kind) for kind in get_args(Kind)}
+    metrics.gauges("ffd_daemon_problem", "1 while a problem of this kind degrades the daemon", "kind", kinds)
 
     def is_failing(step: str) -> bool:
         return (term := leader_term()) is not None and term.cleanup.is_failing(step)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
+from typing import Any
 
 from ffd.core._cluster.node_capacity import condition_text
 from ffd.core._cluster.node_health import closed_text, quarantined_gpus_text
@@ -30,11 +31,15 @@ def main_resource(state: State) -> str:
 
 
 def overview_page(
-    state: State, is_visible: Callable[[str], bool], trends: Sequence[TrendPoint], degraded: str, now_ms: int = 0
+    state: State,
+    is_visible: Callable[[str], bool],
+    trends: Sequence[TrendPoint],
+    degraded: str | Mapping[Any, str],
+    now_ms: int = 0,
 ) -> OverviewPage:
     """Summarize the cluster for a caller who may read the projects that `is_visible` accepts.
 
-    `degraded` is the daemon's own problem, if it has one.
+    `degraded` has the daemon's own problems by kind, or is the text of its only one.
     """
     from ffd.core._views.pending import pending_groups  # It loads the scheduler, which `ffd ls` does not need.
 
@@ -44,14 +49,13 @@ def overview_page(
     now_ms = max(now_ms, state.now_ms)  # The state's clock does not advance on a quiet cluster.
     phases = summarize_phases(state, now_ms)
     alerts = [
+        *_daemon_alerts(degraded),
         *_stuck_alerts(pending),
         *_delay_alerts(state, phases, is_visible, now_ms),
         *trend_alerts(trends),
         *_node_alerts(state),
         *_departure_alerts(state, now_ms),
     ]
-    if degraded:
-        alerts.insert(0, Alert(key="daemon", severity="error", text=f"the daemon is degraded: {degraded}"))
     return OverviewPage(
         resource=resource,
         total_millis=state.tenancy.capacity.get(resource, 0),
@@ -114,6 +118,17 @@ def _workflow_count(tenant: Tenant) -> int:
 
 
 # ------------------------------------------------------------------------------------------------------------- alerts
+
+
+def _daemon_alerts(degraded: str | Mapping[Any, str]) -> list[Alert]:
+    """Return an alert for each of the daemon's problems. The first has the key `daemon`, which clients may look for."""
+    problems = {"": degraded} if isinstance(degraded, str) else degraded
+    alerts: list[Alert] = []
+    for kind, text in problems.items():
+        if text:
+            key = f"daemon/{kind}" if alerts else "daemon"
+            alerts.append(Alert(key=key, severity="error", text=f"the daemon is degraded: {text}"))
+    return alerts
 
 
 def _stuck_alerts(pending: Sequence[PendingGroup]) -> Iterator[Alert]:

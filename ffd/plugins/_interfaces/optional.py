@@ -19,6 +19,7 @@ from ffd.core.reports import _BatchPoolsReported
 from ffd.core.spec import Volume
 from ffd.errors import Refusal, WrongSettings
 from ffd.plugins import checksums, ports, replica_access
+from ffd.plugins._interfaces.degradation import Degradation, ListsDegradations
 from ffd.plugins._interfaces.search import SupportsHistoryTables
 from ffd.plugins.ports import Capabilities, CopiedStore, Finding, LogStore, Runtime, Store, TellDemand
 
@@ -192,6 +193,14 @@ async def checks_of(
 def degraded(runtime: Runtime | None) -> str:
     """Return the runtime's current problem with its backend, or "" if it reports none."""
     return runtime.degraded() if supports(runtime, ports.SupportsDegraded) else ""
+
+
+def degradations(runtime: Runtime | None) -> Sequence[Degradation]:
+    """Return the runtime's current problems. A plugin that only has `degraded` has at most one."""
+    if supports(runtime, ListsDegradations) and (problems := runtime.degradations()):
+        return problems
+    text = degraded(runtime)
+    return [Degradation("runtime", text)] if text else []
 
 
 def store_setter_of(runtime: Runtime) -> Callable[[ports.StoreIdentity], None] | None:

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
+from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins._runtime.kubernetes.client.api import MAX_CONCURRENT_REQUESTS, Refused
@@ -36,7 +37,8 @@ class Retries:
             raise
         except (PluginError, Refused, Unavailable) as error:
             retryable = as_retryable(error)
-            self.health.failed(operation, kind, retryable.message)
+            attempt = operation if isinstance(operation, AttemptId) else None
+            self.health.failed(operation, kind, retryable.message, attempt)
             raise retryable from None
         self.health.clear(operation)
 

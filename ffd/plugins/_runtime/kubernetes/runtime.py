@@ -29,6 +29,7 @@ from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaStarted
 from ffd.core.spec import Volume
 from ffd.errors import PluginError, Unavailable
+from ffd.plugins._interfaces.degradation import Degradation
 from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins._interfaces.optional import ClaimPath
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, as_retryable
@@ -504,6 +505,9 @@ class KubernetesRuntime(PodStreams):
 
     def degraded(self) -> str:
         return self._retries.health.summary()
+
+    def degradations(self) -> Sequence[Degradation]:
+        return self._retries.health.problems()
 
     def is_unobserved(self, attempt: AttemptId) -> bool:
         gang = [replica for replica in self._attempts.get(attempt, {}).values() if not replica.is_over]

@@ -39,6 +39,7 @@ from ffd.core.effects import Artifact, Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
+from ffd.plugins._interfaces.degradation import Degradation, summarize
 from ffd.plugins._interfaces.task_files import FileRequest, Sender
 from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime import exit_report
@@ -674,7 +675,10 @@ class LocalRuntime:
         return self._stuck.withhold(nodes)
 
     def degraded(self) -> str:
-        return self._stuck.summary()
+        return summarize(self.degradations())
+
+    def degradations(self) -> Sequence[Degradation]:
+        return self._stuck.degradations()
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         """Stop reporting the exits of these attempts' replicas, by archiving their record (status) files.

@@ -24,6 +24,7 @@ from ffd._host.atomic_file import replace_file
 from ffd.core._cluster.node_health import gpus_text
 from ffd.core.model import Node
 from ffd.core.reports import AnyReport, InventoryReported
+from ffd.plugins._interfaces.degradation import Degradation
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.local.exits import Exits
 from ffd.plugins._runtime.local.records import Records
@@ -116,12 +117,14 @@ class StuckReplicas:
     def _path(self, replica: Replica) -> str:
         return self._records.path(replica.key) + SUFFIX
 
-    def summary(self) -> str:
-        """Describe the oldest stuck replica, or return "" if there is none."""
+    def degradations(self) -> list[Degradation]:
+        """Describe the stuck replicas, oldest first."""
+        problems = []
         for replica, holdings in self._holdings.items():
             node = holdings[0].node if holdings else "this machine"
-            return f"{stuck_text(replica.key[1])} on {node}, and keeps its resources until it exits"
-        return ""
+            text = f"{stuck_text(replica.key[1])} on {node}, and keeps its resources until it exits"
+            problems.append(Degradation("stuck-replica", text))
+        return problems
 
     def withhold(self, nodes: tuple[Node, ...]) -> tuple[Node, ...]:
         """Return the nodes without the resources of the stuck replicas."""

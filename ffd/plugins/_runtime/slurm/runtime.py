@@ -29,6 +29,7 @@ from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaExited, _BatchPoolsReported
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins import checksums
+from ffd.plugins._interfaces.degradation import Degradation, summarize
 from ffd.plugins._interfaces.task_files import FileRequest, Sender
 from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime.local.file_copy import LocalFiles
@@ -263,12 +264,21 @@ class SlurmRuntime:
         return self._pools
 
     def degraded(self) -> str:
+        return summarize(self.degradations())
+
+    def degradations(self) -> Sequence[Degradation]:
         if self._parts is None:
-            return ""
+            return []
         allocations = self._parts.allocations
-        problem = allocations.problem or self._scripts.problem
-        stuck = next((worker.stuck for worker in self._workers.values() if worker.stuck and worker.is_alive), "")
-        return "; ".join(filter(None, (problem, stuck, *allocations.health.failures(only_paused=True))))
+        problems = [
+            Degradation("node-requests", allocations.problem),
+            *(Degradation("stuck-replica", worker.stuck) for worker in self._workers.values() if worker.is_alive),
+            *(Degradation("paused-pool", text) for text in allocations.health.failures(only_paused=True)),
+        ]
+        if text := self._scripts.problem:
+            workflows = {attempt.workflow for attempt in self._scripts.jobs}
+            problems += [Degradation("sbatch-tasks", text, workflow) for workflow in workflows]
+        return [problem for problem in problems if problem.text]
 
     async def inventory(self) -> tuple[Node, ...]:
         """Return the nodes. Those of a new job appear together, so that an elastic gang starts on all of them."""

@@ -15,7 +15,24 @@ import time
 from collections import Counter
 from collections.abc import Hashable
 
+from ffd.core.model import AttemptId
+from ffd.plugins._interfaces.degradation import Degradation, Kind, summarize
+
 FIRST_RETRY_S, MAX_RETRY_S = 0.1, 10.0
+# How the daemon classifies each `kind` of operation, by its first words. Any other has the kind "runtime".
+DAEMON_KINDS: dict[str, Kind] = {
+    "watch": "watch",
+    "start pods": "start",
+    "free quota": "start",
+    "stop pods": "stop",
+    "read pod logs": "pod-logs",
+    "remove finished pods": "pod-cleanup",
+    "request nodes": "node-requests",
+    "label the leader's pod": "leader-label",
+    "share pod names": "foreign-pods",
+    "node outage": "node-outage",
+    "stuck pod": "stuck-replica",
+}
 
 _log = logging.getLogger(__name__)
 
@@ -33,29 +50,34 @@ class Health:
         self.failing_watches: set[Hashable] = set()
         self.watch_resumed_at_s = -math.inf
         self._failure_counts: Counter[Hashable] = Counter()
-        self._problems: dict[Hashable, str] = {}  # In order of first occurrence.
+        self._problems: dict[Hashable, Degradation] = {}  # In order of first occurrence.
         self._logged_kinds: set[str] = set()
 
+    def problems(self) -> list[Degradation]:
+        return list(self._problems.values())
+
     def summary(self) -> str:
-        """Describe the oldest problem, or return "" if there is none."""
-        oldest, others = next(iter(self._problems.values()), ""), len(self._problems) - 1
-        return f"{oldest} (and {others} more)" if others > 0 else oldest
+        """Describe the oldest problem of each kind, or return "" if there is none."""
+        return summarize(self._problems.values())
 
     def is_failing(self, operation: Hashable) -> bool:
         return operation in self._failure_counts
 
-    def failed(self, operation: Hashable, kind: str, reason: str) -> None:
+    def failed(self, operation: Hashable, kind: str, reason: str, attempt: AttemptId | None = None) -> None:
         """Record a failure. `kind`, such as "delete pods", completes the phrase "cannot ...".
 
-        Each kind of problem is logged once per outage, however many operations it affects.
+        Each kind of problem is logged once per outage, however many operations it affects. Give the `attempt` if the
+        operation concerns no other.
         """
         self._failure_counts[operation] += 1
         if self._failure_counts[operation] > 1:
-            self.report(operation, f"cannot {kind}: {reason}", kind)
+            self.report(operation, f"cannot {kind}: {reason}", kind, attempt)
 
-    def report(self, operation: Hashable, problem: str, kind: str) -> None:
+    def report(self, operation: Hashable, problem: str, kind: str, attempt: AttemptId | None = None) -> None:
         """Report a problem immediately, until `clear` is called."""
-        self._problems[operation] = problem
+        matches = [each for words, each in DAEMON_KINDS.items() if kind.startswith(words)]
+        workflow = attempt.workflow if attempt else None
+        self._problems[operation] = Degradation(matches[0] if matches else "runtime", problem, workflow)
         if kind not in self._logged_kinds:
             self._logged_kinds.add(kind)
             _log.warning("the Kubernetes runtime is degraded: %s", problem)
@@ -66,7 +88,7 @@ class Health:
             self.watch_resumed_at_s = time.monotonic()
         self._failure_counts.pop(operation, None)
         self.failing_watches.discard(operation)
-        if self._problems.pop(operation, "") and not self._problems:
+        if self._problems.pop(operation, None) and not self._problems:
             self._logged_kinds.clear()
             _log.warning("the Kubernetes runtime is no longer degraded")
 

@@ -320,7 +320,7 @@ class LogCollector:
             if isinstance(error, Refused) and error.status in (400, 404):
                 return "over" if error.status == 404 or had_exited else "in a while"
             _update_position(log, reader)
-            self._api.health.failed(log, "read pod logs", error.message)
+            self._api.health.failed(log, "read pod logs", error.message, attempt=log.key[0])
             await self._api.health.back_off(log)
             return "at once"
         _update_position(log, reader)
