@@ -233,6 +233,8 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ),
     ev.NodeUncordoned: lambda e: f"{e.node} uncordoned{_by(e.by)}",
     ev.NodeFailed: lambda e: f"{e.node} failed: {e.kind}",
+    ev.NodeProblemStarted: lambda e: f"{e.node} has a problem: {e.problem.evidence}",
+    ev.NodeProblemEnded: lambda e: f"a problem of {e.node} has ended: {e.problem.evidence}",
     ev.NodeQuarantined: lambda e: f"{_hardware(e)} quarantined: {e.why}",
     ev.NodeOnProbation: lambda e: f"{_hardware(e)} left quarantine and is on probation",
     ev.NodeProven: lambda e: f"{_hardware(e)} passed probation",

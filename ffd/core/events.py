@@ -19,6 +19,7 @@ import msgspec
 from ffd.core import _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core.model import (
     AttemptId,
@@ -854,6 +855,20 @@ class NodeFailed(Event, frozen=True, gc=False):
     evidence: AttemptId
 
 
+class NodeProblemStarted(Event, frozen=True, gc=False):
+    """The runtime reported a new problem of a node. The event is only history: the inventory holds the problem."""
+
+    node: str
+    problem: NodeProblem
+
+
+class NodeProblemEnded(Event, frozen=True, gc=False):
+    """The runtime no longer reports a node's problem, or the node has left the cluster."""
+
+    node: str
+    problem: NodeProblem
+
+
 class NodeQuarantined(Event, frozen=True, gc=False):
     """A node failed too often or failed during probation, so it accepts no new work until `until_at_ms`."""
 
@@ -1067,6 +1082,8 @@ AnyEvent = (
     | NodeQuarantined
     | NodeOnProbation
     | NodeProven
+    | NodeProblemStarted
+    | NodeProblemEnded
     | TenantChanged
     | TenantMoved
     | TenantRemoved

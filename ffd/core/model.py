@@ -19,6 +19,7 @@ import msgspec
 from ffd.core import _old_messages, _reasons, _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core.spec import Request, Resources
 
@@ -199,6 +200,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
         gpu_numbers: The number of each GPU in nvidia-smi, by GPU index. Empty if each number equals the index.
         lost_gpus: The indices of the GPUs that get no new work, because they are faulty or held by a stuck replica.
         gpu_problem: A description of the unusable GPUs, or of why the node's GPUs are not known yet.
+        problems: What is wrong with the node. The core derives `lost_gpus` and `gpu_problem` from them.
     """
 
     name: str
@@ -230,6 +232,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     lost_gpus: tuple[int, ...] = ()
     gpu_problem: str = ""
     is_standalone: bool = False  # it is the daemon's own machine, which no other node can join
+    problems: tuple[NodeProblem, ...] = ()
 
 
 class NodePool(msgspec.Struct, frozen=True):

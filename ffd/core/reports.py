@@ -142,6 +142,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
         changed_inputs: The new size and checksum, by path, of each changed input in `artifact_warnings`.
         reads: The files that the replica read, if it had a `Launch.recording`.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
+        is_stuck: Whether the runtime has given the replica up although a process of it is left.
     """
 
     attempt: AttemptId
@@ -167,6 +168,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     changed_inputs: _ChangedInputs | None = None
     uncaught: tuple[str, str] | None = None
     reads: _Reads | None = None
+    is_stuck: bool = False
 
 
 class LaunchFailed(Report, frozen=True, gc=False):

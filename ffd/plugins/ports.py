@@ -23,6 +23,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._storage_format import FORMAT
 from ffd.core.effects import Artifact, Launch, Waiting
 from ffd.core.events import AnyEvent
@@ -62,6 +63,7 @@ __all__ = [
     "LogStore",
     "LogWriter",
     "Node",
+    "NodeProblem",
     "Offer",
     "Page",
     "Permission",
@@ -605,8 +607,8 @@ class Runtime(Protocol):
         Send each replica a stop notice and SIGTERM, followed by SIGKILL after the grace period. Report `ReplicaExited`
         for every rank through `watch`, including ranks that do not exist.
 
-        If a replica outlives its grace period by two minutes, report an inventory that withholds its resources, and
-        then its exit without a status or `kind`. Offer the resources again once it has gone.
+        If a replica outlives its grace period by two minutes, report an inventory with a `NodeProblem` for it, and
+        then its exit with `is_stuck`, but no status or `kind`. Offer the resources again once it has gone.
 
         Args:
             attempt: The attempt to stop.

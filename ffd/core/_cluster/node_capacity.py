@@ -20,6 +20,7 @@ from typing import Any, Literal
 
 from msgspec.structs import replace
 
+from ffd.core._cluster.node_problems import withholds_slices
 from ffd.core._document.gpu_names import matches_any, memory_text
 from ffd.core.model import NOTHING_USED, Node, Place
 from ffd.core.spec import WHOLE_MILLIS, Resources
@@ -126,6 +127,8 @@ class NodeCapacity:
 
     def free_slices_count(self, profile: str) -> int:
         """Return how many MIG slices of a profile are available for allocation."""
+        if self.node.problems and withholds_slices(self.node):
+            return 0
         return len(self.mig.get(profile, ())) - self.node.others.mig.get(profile, 0) - self.lost_slices.count(profile)
 
     @property
@@ -384,8 +387,8 @@ def extended_amounts(node: Node, ask: Resources) -> list[tuple[str, int]]:
 def without_others(node: Node) -> Node:
     """Return the node as if it were healthy and ran no workloads outside ffd, to check whether a task can ever fit."""
     node = node if node.others == NOTHING_USED else replace(node, others=NOTHING_USED)
-    if node.filled_gpus or node.lost_gpus:
-        node = replace(node, filled_gpus=(), lost_gpus=())
+    if node.filled_gpus or node.lost_gpus or node.problems:
+        node = replace(node, filled_gpus=(), lost_gpus=(), problems=())
     if not node.conditions:
         return node
     permanent = tuple(taint for taint in node.taints if taint not in node.conditions)

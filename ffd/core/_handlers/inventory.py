@@ -4,13 +4,42 @@ from __future__ import annotations
 
 from ffd.core import events as ev
 from ffd.core import reports
+from ffd.core._cluster import node_problems
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.model import Node
 
 FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
 
 
 def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
+    """Record the reported nodes, and the start and the end of their problems."""
+    nodes = [_as_stored(work, node) if node_problems.has_problems(node) else node for node in report.nodes]
+    _record(work, tuple(nodes))
+
+
+def override_problems(work: StepContext, names: tuple[str, ...]) -> frozenset[str]:
+    """Override the problems of these nodes that an operator may override. Return the names of the changed nodes."""
+    changed: dict[str, Node] = {}
+    for name in names:
+        known = work.state.capacity.nodes.get(name)
+        if known is not None and (node := node_problems.overridden(known.node)) != known.node:
+            changed[name] = node
+    if changed:
+        _record(work, tuple([changed.get(each.name, each) for each in work.state.nodes]))
+    return frozenset(changed)
+
+
+def _as_stored(work: StepContext, reported: Node) -> Node:
+    return node_problems.continued(reported, _known_problems(work, reported.name), work.now_ms)
+
+
+def _known_problems(work: StepContext, name: str) -> tuple[NodeProblem, ...]:
+    known = work.state.capacity.nodes.get(name)
+    return () if known is None else known.node.problems
+
+
+def _record(work: StepContext, nodes: tuple[Node, ...]) -> None:
     """Record changes to the list of cluster nodes.
 
     Usually, the emitted event contains only the changed nodes. From time to time it contains the full list instead, so
@@ -18,17 +47,33 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
     recorded.
     """
     state = work.state
-    nodes = report.nodes
     if nodes == state.nodes:
         return
 
     changed, removed = _difference(state.nodes, nodes)
+    for node in changed:
+        _record_problems(work, node.name, node.problems)
+    for name in removed:
+        _record_problems(work, name, ())
+
     changes_since_full_list = state.updated_count + len(changed) + len(removed)
     needs_migration = not state.has_node_rows  # Storage format 1 had no row per node.
     if changes_since_full_list >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or needs_migration:
         work.emit(ev.NodesChanged(nodes))
     else:
         work.emit(ev.NodesUpdated(changed, removed))
+
+
+def _record_problems(work: StepContext, name: str, problems: tuple[NodeProblem, ...]) -> None:
+    """Add the differences between a node's known problems and `problems` to the history."""
+    before = {node_problems.identity(problem): problem for problem in _known_problems(work, name)}
+    now = {node_problems.identity(problem): problem for problem in problems}
+    for identity, problem in before.items():
+        if identity not in now:
+            work.emit(ev.NodeProblemEnded(name, problem))
+    for identity, problem in now.items():
+        if identity not in before:
+            work.emit(ev.NodeProblemStarted(name, problem))
 
 
 def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[Node, ...], tuple[str, ...]]:

@@ -13,6 +13,7 @@ from ffd.core import events as ev
 from ffd.core._cluster.node_capacity import condition_text
 from ffd.core._cluster.node_health import UNMARKED, PlannedDrain, quarantine_timer
 from ffd.core._handlers.drain import drain_now
+from ffd.core._handlers.inventory import override_problems
 from ffd.core._handlers.preconditions import key_scope, refuse_reuse
 from ffd.core._handlers.quarantine import review_node, set_node_timer
 from ffd.core._handlers.step_context import StepContext
@@ -44,8 +45,9 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
     names = _select_or_respond(work, command)
     if names is None:
         return
+    overridden = override_problems(work, names)
     for name in names:
-        if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes:
+        if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes or name in overridden:
             work.emit(ev.NodeUncordoned(name, command.by))
     _respond_done(work, command, names)
 

@@ -609,6 +609,8 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.NodeCordoned: State._node_cordoned,
     ev.NodeUncordoned: State._node_uncordoned,
     ev.NodeFailed: State._node_failed,
+    ev.NodeProblemStarted: lambda state, event, at_ms: None,  # the inventory holds the problems
+    ev.NodeProblemEnded: lambda state, event, at_ms: None,
     ev.NodeQuarantined: State._node_quarantined,
     ev.NodeOnProbation: State._node_on_probation,
     ev.NodeProven: State._node_proven,

@@ -304,6 +304,14 @@ FORMS: Mapping[type, Form | None] = {
     ),
     ev.NodeUncordoned: _form("node.uncordoned", "An operator returned the node to service.", "node", "by"),
     ev.NodeFailed: _form("node.failed", "An attempt ended because of a problem with this node.", "node", kind="kind"),
+    ev.NodeProblemStarted: _form(
+        "node.problem_started", "The node has a new problem, such as a lost GPU.", "node", kind="problem.kind",
+        reason="problem.evidence", gpus=lambda event: list(event.problem.gpus) or None,
+    ),
+    ev.NodeProblemEnded: _form(
+        "node.problem_ended", "The node's problem has ended, or the node has left the cluster.", "node",
+        kind="problem.kind", reason="problem.evidence", since_at_ms="problem.since_at_ms",
+    ),
     ev.NodeQuarantined: _form(
         "node.quarantined", "The node, or only its listed `gpus`, failed too often and gets no work for a while.",
         "node", "until_at_ms", reason="why", gpus=_gpus,
@@ -444,6 +452,7 @@ FIELDS: Mapping[str, str] = {
     "tasks": "the tasks that a retry runs again from the beginning, or that new sub-workflow copies add",
     "tenant": "path of the tenant; empty for the root",
     "ttl_ms": "how long the workflow is kept after its end",
+    "since_at_ms": "When the problem began.",
     "until_at_ms": "the time at which the quarantine ends",
     "used_gpu_hours": "the GPU-hours that the tenant has used in the period",
     "without": "the nodes that the task avoids from now on",

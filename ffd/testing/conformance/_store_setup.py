@@ -14,6 +14,7 @@ import msgspec
 from ffd.core import events as ev
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, FirstStep
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.model import (
     REMOVED,
     AttemptId,
@@ -231,6 +232,8 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.NodeFailed("n1", "gpu-error", _ATTEMPT),
     ev.NodeQuarantined("n1", 1_700_000_000_000, "3 failures"),
     ev.NodeOnProbation("n1"),
+    ev.NodeProblemStarted("n1", NodeProblem("gpu-lost", "GPU 3 is lost", (3,), "GPU-3", since_at_ms=5)),
+    ev.NodeProblemEnded("n1", NodeProblem("gpu-withdrawn", "1 of 8 GPUs is withdrawn", gpu_count=1, since_at_ms=5)),
     ev.NodeProven("n1", _ATTEMPT),
     ev.TenantChanged("research/llm", 2_500, False, "me"),
     ev.TenantMoved("research/llm", "", "me"),
