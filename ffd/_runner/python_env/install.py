@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from ffd._portable.shell_files import load_shell
 from ffd._runner.python_env import pylock
 from ffd._runner.python_env.lock_secrets import expanded
 from ffd._runner.python_env.pylock import Package
@@ -23,21 +24,7 @@ OPTION_VARIABLES = {
     "--extra-index-url": ("UV_EXTRA_INDEX_URL", " "),
     "--find-links": ("UV_FIND_LINKS", ","),
 }
-# uv installs no pip, so `pip` is the machine's. This command makes it describe the task's environment.
-PIP_SCRIPT = """#!/bin/sh
-bin=${0%/*} IFS=:
-for directory in $PATH; do
-  pip=$directory/${0##*/}
-  [ -x "$pip" ] && ! [ "$pip" -ef "$0" ] || continue
-  case $1 in
-    list | freeze | show | check | inspect) exec "$pip" --python "$bin/python" "$@" ;;
-    install | uninstall) echo "ffd: $pip does not change the task's environment; list packages in \\`python\\`" >&2 ;;
-  esac
-  exec "$pip" "$@"
-done
-echo "ffd: the task's environment has no pip; add it to the task's requirements" >&2
-exit 127
-"""
+PIP_SCRIPT = load_shell(__file__, "pip.sh")
 
 
 def install(uv: Uv, header: Mapping[str, Any], lock: str, root: str, python: str, arguments: Sequence[str]) -> None:

@@ -15,6 +15,7 @@ from collections.abc import Sequence
 
 import anyio
 
+from ffd._portable.shell_files import load_shell
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes import helper_pods
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
@@ -28,33 +29,7 @@ CLEANER = "ffd/claim-cleaner"
 MOUNT = "/ffd/claim"
 RUN_NAMES = "run"
 CHECKPOINT_NAMES = "*.[0-9]*.checkpoint *.[0-9]*.checkpoint.[0-9]* *.[0-9]*.checkpoint-kept"
-# The arguments are the claim's path, the patterns of the names to delete, and the runs' IDs. The termination message
-# lists the runs that have no files left. Empty directories do not count: the kubelet creates them as root, so they
-# cannot be deleted from a volume with the sticky bit. Only directories are made writable, because files may have other
-# hard links.
-SCRIPT = """root=$1
-patterns=$2
-shift 2
-cd "$root" || exit
-for id; do
-  is_done=1
-  if [ ! -L "$id" ] && [ -d "$id" ]; then
-    if cd "./$id" && ls >/dev/null; then
-      for name in $patterns; do
-        [ -d "$name" ] && [ ! -L "$name" ] || continue
-        rm -rf "./$name" && continue
-        find "./$name" -type d ! -perm -700 -exec chmod u+rwx {} ';'
-        rm -rf "./$name" && continue
-        left=$(find "./$name" ! -type d) && [ -z "$left" ] || is_done=
-      done
-    else
-      is_done=
-    fi
-    cd "$root" || exit
-    rmdir "./$id" 2>/dev/null
-  fi
-  [ -z "$is_done" ] || echo "$id" >>/dev/termination-log
-done"""
+SCRIPT = load_shell(__file__, "claim_cleaner.sh").strip()
 
 
 async def delete_run_files(

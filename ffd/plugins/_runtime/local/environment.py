@@ -9,28 +9,11 @@ from hashlib import sha256
 
 from ffd._host.atomic_file import replace_file
 from ffd._host.variables import inheritable
+from ffd._portable.shell_files import load_shell
 from ffd.core._packed_env import INHERITS_ENV_IN_SHELL
 
 APPTAINER_PREFIXES = ("APPTAINER_", "SINGULARITY_")
-SRUN = f"""
-case {INHERITS_ENV_IN_SHELL}:${{1:--}} in
-  1:-*) advice='remove its options to run the command in place, or use `gang` for several processes' ;;
-  1:*) exec "$@" ;;
-  *) advice='set `inherit_env: true` to run `srun COMMAND` in place, or use `gang` for several processes' ;;
-esac
-advice="$advice"'; a job script runs unchanged with `sbatch: [SCRIPT]` or `ffd run --sbatch -- SCRIPT`'
-set -f
-IFS=:
-for directory in $PATH; do
-  case $directory in */ffd-srun-*) continue ;; esac
-  if [ -x "$directory/srun" ]; then
-    echo "ffd: warning: srun starts a separate Slurm job, without this task's GPUs and CPUs; $advice" >&2
-    exec "$directory/srun" "$@"
-  fi
-done
-echo "ffd: Slurm's srun was not found; $advice" >&2
-exit 127
-"""
+SRUN = load_shell(__file__, "srun.sh", INHERITS_ENV=INHERITS_ENV_IN_SHELL)
 
 
 def whole_environment(credential_variables: Collection[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
@@ -53,7 +36,7 @@ def apptainer_settings(environ: Mapping[str, str]) -> dict[str, str]:
 
 def install_srun(root: str, shell: str) -> str:
     """Return a directory with ffd's `srun`, for the start of a task's PATH. Only bash passes exported functions on."""
-    script = f"#!{shell}{SRUN}".encode()
+    script = f"#!{shell}\n{SRUN}".encode()
     directory = f"{root}/ffd-srun-{sha256(script).hexdigest()[:12]}"
     if not os.path.exists(f"{directory}/srun"):
         os.makedirs(directory, mode=0o700, exist_ok=True)

@@ -20,6 +20,7 @@ from itertools import groupby
 import msgspec
 
 from ffd._portable.report_lines import UNKNOWN
+from ffd._portable.shell_files import load_shell
 from ffd.core._packed_env import artifact_variable
 from ffd.core._workflow.artifact_changes import may_be_directory
 from ffd.core.effects import Artifact, Launch, split_variables
@@ -33,17 +34,7 @@ MAX_CHECKED_INPUTS = 1_000  # Input artifacts verified per attempt. They are pas
 _MAX_NOTES = 10  # Changed inputs that are named in the log.
 RECORDS_DIR = ".ffd"  # The directory at the top of a volume in which pods keep ffd's records.
 
-# Runs the program, and continues only if it succeeds. Otherwise the shell ends as the program did, as if it had used
-# `exec`. It outlasts the signals that go to the whole process group, because the program may handle them. A shell sees
-# the signal N as the exit code 128 + N, and raises it again unless that is more likely to be a script's own exit code.
-_RUN_AND_GO_ON = """
-trap ffd_passes=1 HUP INT QUIT TERM USR1 USR2 ALRM
-"$@"
-ffd_code=$?
-trap - HUP INT QUIT TERM USR1 USR2 ALRM
-case $ffd_passes.$ffd_code in 1.129 | 1.13? | 1.14[0-3] | 1.15[239]) ulimit -c 0; kill -$((ffd_code - 128)) $$ ;; esac
-[ "$ffd_code" = 0 ] || exit "$ffd_code"
-"""
+_RUN_AND_GO_ON = load_shell(__file__, "run_and_go_on.sh")
 
 
 class WrapperOptions(msgspec.Struct, frozen=True):

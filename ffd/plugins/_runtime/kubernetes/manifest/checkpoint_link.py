@@ -13,24 +13,12 @@ import shlex
 import msgspec
 
 from ffd._portable.checkpoint_dir import can_link, is_inside
+from ffd._portable.shell_files import load_shell
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.shell_wrapper.artifacts import declared_places
 
 SHELLS = ("sh", "bash", "/bin/sh", "/bin/bash")
-# `link PATH` leaves a directory of the image alone unless it is empty. `seed PATH CONTENT` writes one of the task's
-# `files` unless the program has saved its own. The other replicas of a gang may do the same at the same time.
-FUNCTIONS = r"""
-link() {
-  { rmdir "$1" || :; [ ! -e "$1" ] && mkdir -p "${1%/*}" && ln -s "$FFD_CHECKPOINT_DIR" "$1"; } 2>/dev/null ||
-    echo "ffd: cannot replace $1 by a link, so only the files in \$FFD_CHECKPOINT_DIR outlive this attempt" >&2
-}
-seed() {
-  if [ -e "$1" ] && [ -h "$3" ]; then return; fi
-  mkdir -p "${1%/*}"; printf %s "$2" >"$1.ffd-$FFD_RANK"
-  if [ -h "$3" ]; then mv -n "$1.ffd-$FFD_RANK" "$1" || [ -e "$1" ]; else mv "$1.ffd-$FFD_RANK" "$1"; fi
-  rm -f "$1.ffd-$FFD_RANK"
-}
-""".lstrip()
+FUNCTIONS = load_shell(__file__, "checkpoint_link.sh")
 
 
 def path_to_link(launch: Launch) -> str:

@@ -24,44 +24,13 @@ from collections.abc import Sequence
 from hashlib import sha256
 
 from ffd._portable.checkpoint_dir import is_inside
+from ffd._portable.shell_files import load_shell
 from ffd.core._workflow.path_claims import volume_of
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.shell_wrapper.artifacts import RECORDS_DIR, directory_patterns
 
-# `share PATH CONTENT COPY HINT [ITEM PATTERN KEPT ATTEMPT]` writes a file on a volume. ATTEMPT is `forgotten_count`, a
-# dot and the attempt's number, and KEPT is that count if the attempt may resume from the file. Other pods may be
-# writing the same content at the same time, so `put` is atomic, and the file is written before its copy but read after
-# it. The dot after a file's content protects final newlines.
-SHARE = r"""
-put() (
-  temp=$1.$FFD_WORKFLOW.$FFD_TASK.$FFD_ITEM.$FFD_RANK
-  mkdir -p "${1%/*}" && printf %s "$2" >"$temp" && mv -f "$temp" "$1"
-)
-may_replace() {
-  [ -f "$1" ] && [ ! -h "$1" ] && [ -n "$3" ] || return 1
-  case $given in "$me") return 1 ;; "$5".*) return 0 ;; esac
-  [ "$written" = - ] && [ -n "$6" ] && [ -O "$1" ] && case $present in $6.) ;; *) false ;; esac
-}
-share() (
-  me=${5-}.${8-}
-  present=-
-  if [ -e "$1" ] || [ -h "$1" ]; then
-    written=$(cat "$3" 2>/dev/null && echo .) || written=-
-    given=$(cat "$3.attempt" 2>/dev/null) || given=-
-    present=$(cat "$1" && echo .)
-    if [ "$present" != "$2." ] && [ "$present" != "$written" ]; then
-      [ "${given%.*}" != "${5-}.${7-}" ] || return 0
-      backup=${3%/*/*}/replaced/$me/${1#./}
-      may_replace "$@" && mkdir -p "${backup%/*}" && { [ -e "$backup" ] || cp -p "$1" "$backup"; } ||
-        { echo "files: $PWD/${1#./} already exists with different content; $4" >&2; exit 1; }
-      echo "ffd: $PWD/${1#./} was changed during an earlier attempt, or predates an upgrade; moved it to $backup" >&2
-    fi
-  fi
-  [ "$present" = "$2." ] || { put "$1" "$2"; [ -z "$3" ] || put "$3" "$2" 2>/dev/null || :; }
-  [ -z "$3" ] || put "$3.attempt" "$me" 2>/dev/null || :
-)
-""".strip()
+SHARE = load_shell(__file__, "inline_files.sh").strip()
 _PATTERN_CHARS = 1_000  # of the beginning and of the end of a file
 _PATTERN_PARTS = 5
 FOREIGN_HINT = "ffd did not write it, so delete or rename it, or use a different name in `files`"

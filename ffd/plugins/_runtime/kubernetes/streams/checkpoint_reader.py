@@ -10,6 +10,7 @@ import posixpath
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
+from ffd._portable.shell_files import load_shell
 from ffd.core.effects import Launch
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
@@ -23,12 +24,7 @@ from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._runtime.launch import Unstartable
 
 READER = "ffd/checkpoint-reader"
-# Waits while a command of `exec_shell` runs. The brackets keep the pattern from matching this script.
-UNTIL_IDLE = """idle=0
-while [ $idle -lt 60 ]; do
-  sleep 2
-  if grep -qs 'FFD_EXEC_I[D]' /proc/[0-9]*/cmdline; then idle=0; else idle=$((idle + 1)); fi
-done"""
+UNTIL_IDLE = load_shell(__file__, "until_idle.sh").strip()
 
 
 @asynccontextmanager
