@@ -1,6 +1,6 @@
 """Compare a stored artifact with what the same task and item left at its path in an earlier run.
 
-The rules are those of `EARLIER_RUNS` in `ffd.plugins._runtime.shell_wrapper.artifact_history`. The record has three
+The rules are those of the shell wrapper's `ffd/plugins/_runtime/shell_wrapper/earlier_runs.sh`. The record has three
 lines: the work's digest and the artifact's checksum, the path, and the files that the task wrote, as JSON.
 """
 

@@ -1,7 +1,7 @@
 """Notice that a stored artifact still has files from an attempt that did not succeed.
 
 This matters only if the artifact's path outlives the attempt. The method is that of the shell wrapper, which
-`ffd.plugins._runtime.shell_wrapper.artifact_history` describes. The record has three lines: the attempt that wrote it,
+`ffd/plugins/_runtime/shell_wrapper/leftovers.sh` describes. The record has three lines: the attempt that wrote it,
 the path, and the files that were there before, as JSON.
 """
 
