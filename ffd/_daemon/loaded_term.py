@@ -12,6 +12,7 @@ from ffd._daemon.execution.attention import AttentionMonitor
 from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd._daemon.execution.idle_gpus import IdleGpus
 from ffd._daemon.execution.launch_secrets import LaunchSecrets
+from ffd._daemon.execution.speed import SpeedMonitor
 from ffd._daemon.execution.submitted_files import SubmittedFiles
 from ffd._daemon.execution.submitter_env import SubmitterEnvs
 from ffd._daemon.log_directory import LogDirectory
@@ -100,7 +101,8 @@ class LoadedTerm:
         self.runtime_calls = RuntimeCalls(runtime, self.use_recorder, self.check_lease)
         self.trends = Trends(state, self.ready_count, parts.clock, parts.past_trends)
         self.idle_gpus = IdleGpus(parts, state, self.ephemeral)
-        self.attention = AttentionMonitor(parts, state, self.ephemeral, self.inbox)
+        self.speed = SpeedMonitor(parts, state, self.ephemeral, self.inbox, self.reads.histories)
+        self.attention = AttentionMonitor(parts, state, self.ephemeral, self.inbox, self.speed)
         self.measured_ledger = MeasuredLedger(parts, state, self.records)
         self.ephemeral.use.listeners += [self.idle_gpus.observe, self.measured_ledger.observe]
         self.ephemeral.use.end_listeners.append(self.idle_gpus.end)

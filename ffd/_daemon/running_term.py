@@ -183,6 +183,7 @@ class RunningTerm(LoadedTerm):
             ("controller", self.controller.commit_all),
             *self.executor.jobs(),
             ("attention", self.attention.run),
+            ("speed", self.speed.run),
             ("usage sums", self.measured_ledger.run),
             ("blob collector", self.blob_collector.run),
             ("blob space", self.blobs.space.run),

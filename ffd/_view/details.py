@@ -17,7 +17,7 @@ from ffd._view.expiry import expiry_text
 from ffd._view.time_split import time_facts
 from ffd._view.user_label import user_label
 from ffd.core._explain.activity import last_log_text, last_progress_text, silence_text, stack_action
-from ffd.core._text import some
+from ffd.core._text import some, step_time_text
 from ffd.core.pages import GangRolePage, ItemPage, TaskPage, WorkflowPage
 
 Facts = list[tuple[str, str]]
@@ -65,6 +65,7 @@ def describe_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
             ("Took", formatting.run_time(page, now_ms)),
             *time_facts(page.time, is_sum=page.item_count > 1),
             ("Progress", "" if page.fanout or not items else formatting.progress(items[0].progress)),
+            ("Speed", "" if page.fanout or not items else speed_text(items[0])),
             *([] if page.fanout or not items else _activity(items[0], f"{page.workflow}/{page.name}", now_ms)),
             ("Kept checkpoints", terminal.size(page.kept_checkpoints_bytes) if page.kept_checkpoints_bytes else ""),
             ("Items", formatting.counts(page.counts) if page.fanout else ""),
@@ -116,12 +117,21 @@ def describe_item(page: ItemPage, now_ms: int) -> Facts:
             ("Took", formatting.ran(page, now_ms)),
             *time_facts(page.time),
             ("Progress", formatting.progress(page.progress)),
+            ("Speed", speed_text(page)),
             *_activity(page, f"{page.workflow}/{page.task}[{page.item}]", now_ms),
             ("Outputs", pairs(formatting.outputs(page))),
             ("Cached from", formatting.reused(page)),
             ("Warning", page.warning),
         ]
     )
+
+
+def speed_text(page: ItemPage) -> str:
+    """Format a running item's speed, e.g. `23s per step now, 1.02s at the attempt's start`, or return ""."""
+    if not page.step_s:
+        return ""
+    now = f"{step_time_text(page.step_s)} per step now"
+    return f"{now}, {step_time_text(page.start_step_s)} at the attempt's start" if page.start_step_s else now
 
 
 def _activity(page: ItemPage, ref: str, now_ms: int) -> Facts:

@@ -81,6 +81,11 @@ def short_duration(ms: int) -> str:
     return f"{minutes}m{seconds:02d}s" if minutes else f"{seconds}s"
 
 
+def step_time_text(seconds: float) -> str:
+    """Format the duration of a training step with three significant digits, e.g. `0.0125s` or `23s`."""
+    return f"{float(f'{seconds:.3g}'):f}".rstrip("0").rstrip(".") + "s"
+
+
 def did_you_mean(word: str, known: Iterable[str], *, template: str = "{}", most: int = 1) -> str:
     """Suggest up to `most` known names that resemble `word`, e.g. "did you mean train?".
 

@@ -359,6 +359,8 @@ class ItemPage(Page, frozen=True, kw_only=True):
         is_checkpoint_released: The item is for a checkpoint that ffd no longer keeps at the path in `values`.
         task_prefix: If the item is a copy of a sub-workflow, the start of its tasks' names, such as `trial_0__`.
         gpu_numbers: The GPUs of the active attempt, as nvidia-smi numbers them. Empty if unknown or on several nodes.
+        step_s: The current seconds per training step of a running attempt, or 0 if unknown.
+        start_step_s: Its seconds per step when it began, or 0 if unknown.
     """
 
     workflow: str
@@ -388,6 +390,8 @@ class ItemPage(Page, frozen=True, kw_only=True):
     is_checkpoint_released: bool = False
     task_prefix: str = ""
     gpu_numbers: tuple[int, ...] = ()
+    step_s: float = 0.0
+    start_step_s: float = 0.0
 
 
 class NodePage(Page, frozen=True, kw_only=True):

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 TASKS_SHOWN = 50
 ITEMS_SHOWN = 50
 EVENTS_SHOWN = 10
+SPEEDS_SHOWN = 10
 # Bookkeeping events that are not shown to users.
 INTERNAL = (
     "KeyRemembered",
@@ -89,6 +90,8 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
         events, links = await _last_events(client, target.workflow), await find_links(client, str(page.id), tasks)
         files = await fetch_run_files(client, str(page.id))
         parts = {"workflow": page, "tasks": tasks, "events": events, "trackers": links, "files": files}
+        if form == "text":
+            parts["speeds"] = await _speeds(client, page, tasks)
         if form != "name" and (ranked := await _rank_sweep(client, page, tasks)):
             parts["ranking"] = ranked.lines if form == "text" else ranked.ranking
         return parts
@@ -102,6 +105,13 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
         lambda: _text(parts),
         refs.format_ref(handle, target.task, parts["item"].item if "item" in parts else -1),
     )
+
+
+async def _speeds(client: Client, page: WorkflowPage, tasks: list[TaskPage]) -> details.Facts:
+    """Fetch the speeds of the first running tasks, except for fan-outs."""
+    running = [task for task in tasks if task.state == "running" and not task.fanout][:SPEEDS_SHOWN]
+    items = [item for task in running for item in await client.items(str(page.id), task.name, limit=1)]
+    return [("Speed", f"{item.task}: {details.speed_text(item)}") for item in items if item.step_s]
 
 
 class _RankedSweep(NamedTuple):
@@ -151,6 +161,7 @@ def _text(parts: dict[str, Any]) -> str:
     if parts.get("description"):
         links = [("Description", parts["description"]), *links]
     if "workflow" in parts:
+        links = [*parts.get("speeds", []), *links]
         if parts["files"] and (location := files_text(parts["files"])):
             links = [("Files", location), *links]
         return _workflow_text(parts["workflow"], parts["tasks"], parts["events"], links, parts.get("ranking", []))

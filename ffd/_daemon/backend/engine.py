@@ -330,6 +330,7 @@ class DaemonEngine(TaskCalls):
         if pages and pages[0].task_prefix:  # The copies of a sub-workflow have no attempts of their own.
             return pages
         pages = with_use(self.require_leader(), workflow, pages, now_ms(), by_rank=history)
+        pages = await self.require_leader().speed.with_speeds(workflow, pages)
         if not history or not pages:
             return pages
         pages = await deferred.explanations.with_activities(self.require_leader(), self._deps.logs, workflow, pages)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.ephemeral import Ephemeral
-from ffd._daemon.execution.metric_watch import MetricWatch
+from ffd._daemon.execution.speed import SpeedMonitor
 from ffd._daemon.write_path.inbox import Inbox
 from ffd.core._packed_env import metrics_fields
 from ffd.core._state.apply import State
@@ -28,9 +28,11 @@ CHECK_MS = 60_000
 
 
 class AttentionMonitor:
-    def __init__(self, deps: Dependencies, state: State, ephemeral: Ephemeral, inbox: Inbox) -> None:
+    def __init__(
+        self, deps: Dependencies, state: State, ephemeral: Ephemeral, inbox: Inbox, speed: SpeedMonitor
+    ) -> None:
         self._clock = deps.clock
-        self._metrics_count = deps.settings.limits.metrics_count
+        self._speed = speed
         self._state = state
         self._ephemeral = ephemeral
         self._inbox = inbox
@@ -59,12 +61,12 @@ class AttentionMonitor:
         current = self._state.current(attempt)
         if current is None:
             return
-        live, _, item, _ = current
-        liveness = self._ephemeral.liveness(attempt)
-        if liveness.metric_watch is None:
-            liveness.metric_watch = MetricWatch(self._metrics_count)
-        watch = liveness.metric_watch
-        watch.add(rank, batch)
+        live, task, item, _ = current
+        watch = self._ephemeral.metric_watch(attempt)
+        watch.add(rank, batch if batch.at_ms else replace(batch, at_ms=self._clock.wall_ms()))
+        # In a work queue, the same step number stands for other work in each attempt.
+        if attempt.attempt > 1 and item.worker is None and not _counts_lines(task.vertex.spec):
+            self._speed.check_soon(attempt)
         await self.observe_step(attempt, watch.first_step)
         known = item._attention_of("nan")
         name = watch.diverged_metric()

@@ -138,6 +138,7 @@ class Ephemeral:
         self.use = MeasuredUse()
         self.pacing = ReportPacing(metrics_count + 1)  # as many as `SeriesFiles` stores
         self._barriers_count = barriers_count
+        self._metrics_count = metrics_count
         self._workflows: dict[int, dict[AttemptId, AttemptLiveness]] = {}
 
     def __len__(self) -> int:
@@ -149,6 +150,12 @@ class Ephemeral:
         if liveness is None:
             liveness = attempts[attempt] = AttemptLiveness()
         return liveness
+
+    def metric_watch(self, attempt: AttemptId) -> MetricWatch:
+        liveness = self.liveness(attempt)
+        if liveness.metric_watch is None:
+            liveness.metric_watch = MetricWatch(self._metrics_count)
+        return liveness.metric_watch
 
     def record_activity(self, attempt: AttemptId, at_ms: int) -> None:
         self.liveness(attempt).active_at_ms = at_ms

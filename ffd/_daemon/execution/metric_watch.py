@@ -1,4 +1,4 @@
-"""Follow the points of one attempt, to find its first step and the metrics that stay NaN.
+"""Follow the points of one attempt, to find its first step, its speed and the metrics that stay NaN.
 
     grad_norm    1.2 NaN 1.1 NaN NaN 0.9       fine: mixed precision overflows now and then
     grad_norm    1.2 NaN NaN NaN NaN NaN       stays NaN
@@ -15,6 +15,7 @@ import re
 from dataclasses import dataclass
 
 from ffd._daemon.execution.metric_sources import MetricSources
+from ffd._daemon.execution.step_times import StepTimes
 from ffd.core._workflow.attention import STEP_NOT_COMPARABLE, STEP_UNKNOWN
 from ffd.protocol.series_shapes import PointBatch
 
@@ -28,6 +29,7 @@ class Metric:
     is_always_defined: bool
     batch: tuple[str, int] = ("", 0)  # the writer and number of the latest batch
     step: int = 0  # of the latest point
+    steps_count: int = 0
     was_finite: bool = False
     nan_count: int = 0  # NaN points since the last finite one
     nan_step: int = 0  # the step of the first of them
@@ -38,6 +40,8 @@ class Metric:
 
         Infinity counts as neither a NaN nor a recovery, because `best_loss` often starts with it.
         """
+        if step != self.step:
+            self.steps_count += 1
         self.step = step
         if value == "nan":
             if not self.nan_count:
@@ -61,16 +65,32 @@ class MetricWatch:
     """The first training step of one attempt, and the NaN history of up to `names_count` of its metrics.
 
     If several processes report the same metric, only one on the lowest rank counts, as in the metric's chart.
+
+    Attributes:
+        times: The step times of the most frequent metric. Others may count epochs or evaluations.
+        is_restored: `times` includes the points that an earlier leader has stored.
     """
 
     def __init__(self, names_count: int) -> None:
         self.metrics: dict[str, Metric] = {}
         self.first_step = STEP_UNKNOWN
-        self._sources = MetricSources(names_count, self.metrics.__delitem__)
+        self.times = StepTimes()
+        self.is_restored = False
+        self._sources = MetricSources(names_count, self._discard)
+
+    def _discard(self, name: str) -> None:
+        del self.metrics[name]
+        if name == self.times.metric:
+            self._follow("")
+
+    def _follow(self, name: str) -> None:
+        self.times = StepTimes(name)
+        self.is_restored = False
 
     def add(self, rank: int, batch: PointBatch) -> None:
         if self.first_step == STEP_UNKNOWN:
             self.first_step = next(filter(None, batch.steps), STEP_UNKNOWN)
+        added = []
         for name, column in batch.values.items():
             if not self._sources.accepts(name, (rank, batch.process)):
                 continue
@@ -80,12 +100,27 @@ class MetricWatch:
             if batch.writer and metric.batch == (batch.writer, batch.number):
                 continue  # The task has repeated its request.
             metric.batch = (batch.writer, batch.number)
+            added.append(name)
             for step, value in zip(batch.steps, column, strict=False):
                 if value is None:
                     continue
                 if step < metric.step:  # It counts the steps of each epoch.
                     self.first_step = STEP_NOT_COMPARABLE
                 metric.add(step, value)
+        if added:
+            self._add_times(batch, added)
+
+    def _add_times(self, batch: PointBatch, names: list[str]) -> None:
+        """Time the steps of a batch, in which the metrics `names` count."""
+        counts = {name: self.metrics[name].steps_count for name in names if name in self.metrics}
+        most_frequent = max(counts, key=counts.__getitem__)
+        followed = self.metrics.get(self.times.metric)
+        followed_count = max(followed.steps_count if followed else 0, self.times.steps_count)
+        if not self.times.metric or counts[most_frequent] > 2 * followed_count:
+            self._follow(most_frequent)
+        if self.times.metric in counts:
+            rows = zip(batch.steps, batch.offsets_ms, batch.values[self.times.metric], strict=False)
+            self.times.extend((step, batch.at_ms + offset_ms) for step, offset_ms, value in rows if value is not None)
 
     def diverged_metric(self) -> str | None:
         return next((name for name, metric in self.metrics.items() if metric.stays_nan), None)

@@ -47,7 +47,8 @@ declare namespace Api {
     values?: Record<string, any>; attempts?: Array<AttemptPage>; warning?: string; reused_from?: string;
     activity?: ActivityPage | null; time?: TimePage | null; use?: UsePage | null;
     failure_artifacts?: Array<FailureArtifactPage>; roles?: Array<GangRolePage>; job_id?: string;
-    is_checkpoint_released?: boolean; task_prefix?: string; gpu_numbers?: Array<number>; }
+    is_checkpoint_released?: boolean; task_prefix?: string; gpu_numbers?: Array<number>; step_s?: number;
+    start_step_s?: number; }
   interface JsonSeries { workflow: string; task: string; item: number; name: string; steps: Array<number>;
     values: Array<number | string>; times_ms: Array<number>; variables?: Record<string, any>; gaps?: Array<number>;
     point_count?: number; offset?: number; reused_from?: string; }

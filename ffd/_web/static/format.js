@@ -104,6 +104,13 @@ export function duration(ms = 0) {
   return text.replace(/ 0.$/, "");
 }
 
+/** Format a running item's seconds per step, or return "". @param {Api.ItemPage} item */
+export function speed({ step_s = 0, start_step_s = 0 }) {
+  if (!step_s) return "";
+  const [now, start] = [step_s, start_step_s].map((seconds) => `${Number(seconds.toPrecision(3))}s`);
+  return start_step_s ? `${now} per step now, ${start} at the attempt's start` : `${now} per step now`;
+}
+
 /**
  * Format the time that something has taken, without the wait for its first attempt.
  * @param {{first_attempt_at_ms?: number | null, started_at_ms?: number, ended_at_ms?: number}} page

@@ -139,6 +139,7 @@ function details({ run, task, item }, program, trackers) {
         + (task.fanout && !item ? " (sum of all items)" : "")],
       ["Failed attempts", Object.entries(time?.failures ?? {}).map(([cause, count]) => `${count} ${cause}`).join(", ")],
       ["Next retry", item?.state === "backoff" && format.timestamp(item.retry_at_ms)],
+      ["Speed", item && format.speed(item)],
       ["Last log line", format.ago(item?.activity?.logged_at_ms)],
       ["Work queue", format.doneValues(task)],
       ["Kept checkpoints", Boolean(task.kept_checkpoints_bytes) && format.size(task.kept_checkpoints_bytes)],

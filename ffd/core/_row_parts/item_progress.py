@@ -35,6 +35,8 @@ class Attention(msgspec.Struct, frozen=True, array_like=True, gc=False):
     text: str
     metric: str = ""  # the metric that is NaN
     hung_at_step: int | None = None  # set only for a hang; -1 if the step is unknown
+    earlier_attempt: int = 0  # for a slow restart, the attempt that was faster
+    earlier_step_s: float = 0.0  # its seconds per step
 
 
 class FirstStep(msgspec.Struct, frozen=True, array_like=True, gc=False):

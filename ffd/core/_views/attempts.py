@@ -34,6 +34,8 @@ class Histories:
         self._code = self._commit = ""  # the workflow's current code snapshot
         self._params: dict[str, Any] = {}  # its current params
         self._last_params: dict[int, dict[str, Any]] = {}  # those of each item's latest attempt
+        self._revision = 0  # how often a restart or retry has brought a definition
+        self._revisions: dict[tuple[int, int], int] = {}  # by item index and attempt number
 
     def note(self, at_ms: int, events: Iterable[ev.AnyEvent]) -> None:
         """Update the histories with the next events from the log, which all have the timestamp `at_ms`."""
@@ -43,6 +45,7 @@ class Histories:
                     self._code, self._commit = event.code, event.code_commit
                 if not isinstance(event, ev.WorkflowReopened) or event.mended:
                     self._params = event.params
+                    self._revision += 1
             attempt = getattr(event, "attempt", None)
             if attempt is None or attempt.task != self.task or attempt.item not in self.items:
                 continue
@@ -61,6 +64,7 @@ class Histories:
                     params=None if self._params == self._last_params.get(attempt.item, {}) else self._params,
                 )
                 self._last_params[attempt.item] = self._params
+                self._revisions[attempt.item, attempt.attempt] = self._revision
             elif page is not None and isinstance(event, ev.ReplicaMoved):
                 nodes = self._nodes[attempt]
                 nodes[event.rank] = event.place.node
@@ -75,6 +79,20 @@ class Histories:
                 attempts[attempt.attempt] = replace(
                     page, state=event.outcome, ended_at_ms=at_ms, cause=event.cause, progress=event.metrics, use=use
                 )
+
+    def is_same_work(self, item: int, earlier: int, later: int) -> bool:
+        """Return whether two attempts are known to have the same definition, code and gang size."""
+        attempts = self._attempts.get(item, {})
+        if earlier not in attempts or later not in attempts:
+            return False
+        first, second = attempts[earlier], attempts[later]
+        has_same_definition = self._revisions[item, earlier] == self._revisions[item, later]
+        return has_same_definition and first.code == second.code and first.replicas == second.replicas
+
+    def new_nodes(self, item: int, earlier: int, later: int) -> list[str]:
+        """Return the nodes of the later attempt that the earlier one did not have."""
+        known = set(self._attempts[item][earlier].nodes)
+        return [node for node in self._attempts[item][later].nodes if node not in known]
 
     def added_to(self, page: ItemPage) -> ItemPage:
         """Return a task instance's API response (`page`) with its attempts added, oldest first.

@@ -440,7 +440,7 @@ FIELDS: Mapping[str, str] = {
     "quota": "`nominal`, `borrow_max` and `lend_max`; GPUs and CPUs can be fractional, and sizes are in bytes",
     "rank": "index of the replica in its gang, starting at 0",
     "reason": "a human-readable reason; in `item.needs_attention`, one of `no_progress`, `nan`, `repeated_steps`,"
-    " `no_step`, `failed_reader`, `no_match` and `unprotected`",
+    " `slow_restart`, `no_step`, `failed_reader`, `no_match` and `unprotected`",
     "removed_tasks": "the tasks of the sub-workflow copies that the retry discards",
     "resource": "name of the resource",
     "retry_at_ms": "the earliest time at which the item can run again",

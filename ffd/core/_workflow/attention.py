@@ -6,6 +6,8 @@
     nan              when a metric stays NaN (`execution.metric_watch`)      when that metric has a number again
     repeated_steps   when an attempt begins at its predecessor's first       when an attempt begins at another step
                      step, although that one had saved a checkpoint
+    slow_restart     when an attempt runs the same steps over 20% slower     when the speed returns, or the
+                     than an earlier one (`execution.speed`)                 definition or gang size changes
     no_step          when `timeout.step` passes before the first step        with the first step
     failed_reader    when an item that reads a checkpoint fails, or          when an item ends well, and none is failed
                      gives no score

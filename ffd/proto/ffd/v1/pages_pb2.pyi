@@ -353,7 +353,7 @@ class TimePage(_message.Message):
     def __init__(self, running_ms: _Optional[int] = ..., starting_ms: _Optional[int] = ..., waiting_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., unconfirmed_ms: _Optional[int] = ..., failures: _Optional[_Mapping[str, int]] = ..., is_partial: bool = ..., repeated_ms: _Optional[int] = ..., avoidable_ms: _Optional[int] = ...) -> None: ...
 
 class ItemPage(_message.Message):
-    __slots__ = ("workflow", "task", "item", "state", "attempt", "user_failures", "infra_failures", "nodes", "since_at_ms", "retry_at_ms", "outputs_json", "progress_json", "cause", "ran_ms", "values_json", "attempts", "warning", "reused_from", "activity", "time", "use", "failure_artifacts", "roles", "job_id", "is_checkpoint_released", "task_prefix", "gpu_numbers")
+    __slots__ = ("workflow", "task", "item", "state", "attempt", "user_failures", "infra_failures", "nodes", "since_at_ms", "retry_at_ms", "outputs_json", "progress_json", "cause", "ran_ms", "values_json", "attempts", "warning", "reused_from", "activity", "time", "use", "failure_artifacts", "roles", "job_id", "is_checkpoint_released", "task_prefix", "gpu_numbers", "step_s", "start_step_s")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     ITEM_FIELD_NUMBER: _ClassVar[int]
@@ -381,6 +381,8 @@ class ItemPage(_message.Message):
     IS_CHECKPOINT_RELEASED_FIELD_NUMBER: _ClassVar[int]
     TASK_PREFIX_FIELD_NUMBER: _ClassVar[int]
     GPU_NUMBERS_FIELD_NUMBER: _ClassVar[int]
+    STEP_S_FIELD_NUMBER: _ClassVar[int]
+    START_STEP_S_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     task: str
     item: int
@@ -408,7 +410,9 @@ class ItemPage(_message.Message):
     is_checkpoint_released: bool
     task_prefix: str
     gpu_numbers: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., activity: _Optional[_Union[ActivityPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., failure_artifacts: _Optional[_Iterable[_Union[FailureArtifactPage, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[GangRolePage, _Mapping]]] = ..., job_id: _Optional[str] = ..., is_checkpoint_released: bool = ..., task_prefix: _Optional[str] = ..., gpu_numbers: _Optional[_Iterable[int]] = ...) -> None: ...
+    step_s: float
+    start_step_s: float
+    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., activity: _Optional[_Union[ActivityPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ..., use: _Optional[_Union[UsePage, _Mapping]] = ..., failure_artifacts: _Optional[_Iterable[_Union[FailureArtifactPage, _Mapping]]] = ..., roles: _Optional[_Iterable[_Union[GangRolePage, _Mapping]]] = ..., job_id: _Optional[str] = ..., is_checkpoint_released: bool = ..., task_prefix: _Optional[str] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., step_s: _Optional[float] = ..., start_step_s: _Optional[float] = ...) -> None: ...
 
 class FailureArtifactPage(_message.Message):
     __slots__ = ("name", "attempt", "rank", "uri", "size", "sha256")
