@@ -113,6 +113,10 @@ class Pods:
         _log.warning("%s (apply config/kubernetes/tenant to set it up): %s", message, error.message)
         return Refused(403, "Forbidden", f"{message}; ask the ffd operator to set up the namespace", "fail task")
 
+    async def read(self, pod: Pod) -> Pod:
+        """Return a pod's current version, which a watch may not have delivered yet."""
+        return await self._api.call("GET", path_of(pod), Pod)
+
     async def delete(self, pod: Pod, grace_s: int) -> None:
         """Delete a pod, allowing `grace_s` seconds between SIGTERM and SIGKILL.
 

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Any, cast
 
-from ffd.core.model import INFRASTRUCTURE_CAUSES
+from ffd.core.model import INFRASTRUCTURE_CAUSES, Place
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import Key
@@ -28,6 +28,7 @@ class Replica:
         is_start_reported: Whether the replica's start has been reported.
         is_over: Whether the replica has ended.
         is_stuck: Whether it counts as ended although its pod could not be killed (see `stuck_pods`).
+        is_held: Whether its pod is kept because it may still be running (see `held_pods`).
         stop_deadline: The timer after which its deleted pod counts as stuck.
         is_forgotten: Whether the exit has been committed and the pod is being removed.
         is_removed: Whether the pod object no longer exists.
@@ -60,6 +61,7 @@ class Replica:
     is_reported: asyncio.Event = field(default_factory=asyncio.Event)
     has_secret: bool = False
     is_stuck: bool = False
+    is_held: bool = False
     stop_deadline: asyncio.TimerHandle | None = None
 
     @property
@@ -67,6 +69,14 @@ class Replica:
         """Whether the pod can run only on `node`, and is not scheduled there yet. Kueue may choose another node."""
         spec, is_stopped = self.pod.spec, self.is_over or self.pod.metadata.deletion_timestamp
         return bool(self.node) and not (spec.node_name or is_stopped or _HOSTNAME in spec.node_selector)
+
+    def end_unconfirmed(self, outcome: PodOutcome) -> None:
+        """Count the replica as ended, although its node has not reported an exit."""
+        self.is_over = True
+        self.outcome = outcome
+        self.cancel_timers()
+        self.cancel_stop_deadline()
+        self.has_left_pending.set()
 
     def cancel_timers(self) -> None:
         for timer in (self.patience, self.pending):
@@ -107,4 +117,6 @@ class Replica:
             doubts=outputs.doubts,
             lost_input=outputs.lost_input,
             changed_inputs=outputs.changed_inputs,
+            is_stuck=self.is_stuck and outcome.has_run,
+            place=Place(self.pod.spec.node_name) if self.is_stuck else None,
         )

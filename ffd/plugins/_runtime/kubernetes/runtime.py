@@ -48,6 +48,7 @@ from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import Cluster, gang_name
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
 from ffd.plugins._runtime.kubernetes.leader_label import LeaderLabel
+from ffd.plugins._runtime.kubernetes.lifecycle.held_pods import HeldPods
 from ffd.plugins._runtime.kubernetes.lifecycle.node_failures import NodeFailures
 from ffd.plugins._runtime.kubernetes.lifecycle.ownership import Ownership
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_builder import PodBuilder
@@ -113,7 +114,7 @@ class KubernetesRuntime(PodStreams):
         self._api: Api | None = None
         self._retries = Retries(Health(), self._spawn)
         self._ownership, self._marks = Ownership(), MarkMap(self._settings.name)
-        self._node_failures = NodeFailures(self._replicas, lambda replica: self._spawn(self._finalize_lost(replica)))
+        self._node_failures = NodeFailures(self._replicas, lambda replica, reason: self._stuck.lose(replica, reason))
         self._attempts: dict[AttemptId, dict[int, Replica]] = {}
         self._attempts_by_pod_uid: dict[str, AttemptId] = {}
         self._create_errors: dict[AttemptId, str] = {}  # The reason why an attempt's pods could not be created yet.
@@ -191,7 +192,8 @@ class KubernetesRuntime(PodStreams):
                 self._exits = PodExits(
                     self._logs, self._store, self._tail_bytes, self._stopper, tracker, self._pending_reason
                 )
-                self._stuck = StuckPods(settings, pods, self._nodes, self._exits, self._retries, self._spawn)
+                self._held = HeldPods(self._nodes, api.health, settings, self._replicas, self._report)
+                self._stuck = StuckPods(settings, pods, self._held, self._exits, self._retries, self._spawn)
                 pod_watches = (Reflector(api, pods.path, Pod, self._on_pod, query), *earlier)
                 self._reflectors: list[Reflector[Any]] = [*pod_watches, self._nodes.reflector, *self._gangs.reflectors]
                 self._start_watches()
@@ -225,6 +227,8 @@ class KubernetesRuntime(PodStreams):
             with contextlib.suppress(TimeoutError):  # In a large cluster, the other workloads' pods may arrive later.
                 await asyncio.wait_for(self._nodes.wait_for_details(), FOREIGN_PODS_TIMEOUT_S)
             self._ownership.check_start(bool(self._attempts))
+            self._held.review()
+            self._spawn(self._held.run())
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
             self._node_failures.on_synced(self._nodes)
@@ -266,8 +270,8 @@ class KubernetesRuntime(PodStreams):
             self._drop(replica)
             return
         replica.is_removed = not exists
-        if replica.is_stuck:
-            self._stuck.release_if_ended(replica, pod)
+        if replica.is_held:
+            self._held.on_pod(replica, pod)
         if replica.is_over:
             return
         replica.pod = pod
@@ -279,7 +283,7 @@ class KubernetesRuntime(PodStreams):
             else classify_removed_pod(replica.outcome, replica.is_delete_requested)
         )
         self._stuck.update_deadline(replica, self._is_adopting)
-        if not replica.is_stuck:
+        if not replica.is_over:
             self._advance(replica)
 
     def _drop(self, replica: Replica) -> None:
@@ -343,10 +347,6 @@ class KubernetesRuntime(PodStreams):
         if refusal is not None and not self._gangs.is_held(replica.pod):
             self._stopper.fail_launch(replica, *refusal)
 
-    async def _finalize_lost(self, replica: Replica) -> None:
-        await self._retries.until_done(lambda: self._pods.delete(replica.pod, 1), "stop pods")
-        await self._exits.finalize_lost(replica)
-
     def _resend_status(self, replica: Replica) -> None:
         """Report again that a replica has started or exited.
 
@@ -375,6 +375,7 @@ class KubernetesRuntime(PodStreams):
                 await self._launch_attempt(order, credentials)
         except Unavailable as error:
             if isinstance(error, NoQuota):
+                self._held.on_quota_refusal(order.attempt)
                 self._creator.quota_line.watch_deadline(order, error.message)
                 if order.attempt not in self._create_errors:
                     _log.warning("cannot create a pod yet, will retry: %s", error.message)

@@ -11,6 +11,7 @@ import copy
 import io
 import random
 import re
+import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
@@ -26,6 +27,7 @@ from ffd.plugins._runtime.kubernetes.client.kubeconfig import Access
 T = TypeVar("T")
 
 REQUEST_TIMEOUT_S = 30.0
+SLOW_REQUEST_S = 5.0
 CONNECT_S = 10.0
 # Keep-alive time. Connecting costs more than a request, and the server closes idle connections after 90 seconds.
 IDLE_S = 75.0
@@ -137,11 +139,17 @@ class Api:
     async def _request(self, method: str, path: str, data: bytes | None, content_type: str) -> tuple[int, bytes, float]:
         options = await self._options(("Content-Type", content_type))
         body = None if data is None else io.BytesIO(data)  # aiohttp warns of more than 1 MiB in bytes, as for the SDK.
+        sent_at_s = time.monotonic()
+        is_throttled = False
         try:
             async with self._http.request(method, self._access.server + path, data=body, **options) as response:
+                is_throttled = response.status == 429
                 return response.status, await response.read(), _retry_after_s(response.headers.get("Retry-After", ""))
         except (aiohttp.ClientError, TimeoutError) as error:
             raise await self._connection_error(error) from None
+        finally:
+            if is_throttled or time.monotonic() - sent_at_s > SLOW_REQUEST_S:
+                self.health.slow_at_s = time.monotonic()
 
     async def _options(self, *headers: tuple[str, str]) -> dict[str, Any]:
         """Return the arguments that apply the current credentials and connection settings to a request."""

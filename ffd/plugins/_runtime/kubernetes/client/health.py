@@ -44,11 +44,13 @@ class Health:
         failing_watches: The watches whose latest request failed. While there are any, the API server may be
             restarting, so its permission errors cannot be trusted.
         watch_resumed_at_s: The monotonic time at which a watch last recovered from repeated failures.
+        slow_at_s: The monotonic time at which the API server last throttled a request, or was slow to answer one.
     """
 
     def __init__(self) -> None:
         self.failing_watches: set[Hashable] = set()
         self.watch_resumed_at_s = -math.inf
+        self.slow_at_s = -math.inf
         self._failure_counts: Counter[Hashable] = Counter()
         self._problems: dict[Hashable, Degradation] = {}  # In order of first occurrence.
         self._logged_kinds: set[str] = set()

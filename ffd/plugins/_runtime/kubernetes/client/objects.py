@@ -97,6 +97,14 @@ class PodClaim(KubeStruct, frozen=True, gc=False):
     name: str = ""
 
 
+class ClaimSource(KubeStruct, frozen=True, gc=False):
+    claim_name: str = ""
+
+
+class PodVolume(KubeStruct, frozen=True, gc=False):
+    persistent_volume_claim: ClaimSource | None = None
+
+
 class PodSpec(KubeStruct, frozen=True, gc=False):
     node_name: str = ""
     node_selector: dict[str, str] = {}
@@ -106,6 +114,7 @@ class PodSpec(KubeStruct, frozen=True, gc=False):
     init_containers: tuple[ContainerName, ...] = ()
     ephemeral_containers: tuple[ContainerName, ...] = ()
     resource_claims: tuple[PodClaim, ...] = ()
+    volumes: tuple[PodVolume, ...] = ()
 
 
 class Pod(KubeStruct, frozen=True, gc=False):
@@ -171,9 +180,15 @@ class NodeSpec(KubeStruct, frozen=True, gc=False):
     taints: tuple[Taint, ...] = ()
 
 
+class NodeInfo(KubeStruct, frozen=True, gc=False):
+    boot_id: str = msgspec.field(default="", name="bootID")
+
+
 class NodeStatus(KubeStruct, frozen=True, gc=False):
     allocatable: dict[str, str] = {}
     conditions: tuple[Condition, ...] = ()
+    capacity: dict[str, str] = {}
+    node_info: NodeInfo = NodeInfo()
 
 
 class KubeNode(KubeStruct, frozen=True, gc=False):

@@ -78,6 +78,7 @@ class Group(NamedTuple):
     memory_bytes: int
     profile: str
     roots: dict[DeviceId, str]
+    tainted_count: int = 0
 
 
 @dataclass(slots=True)
@@ -179,7 +180,7 @@ class Catalog:
                 name = settings.gpu_resource
             memory_bytes = 0 if is_nic else min(each.amount(kind.memory_capacity) for each in alike)
             roots = {each.id: each.text(PCIE_ROOT) for each in alike if not _is_tainted(each.device)}
-            found.groups.setdefault(name, Group(kind, product, memory_bytes, profile, roots))
+            found.groups.setdefault(name, Group(kind, product, memory_bytes, profile, roots, len(alike) - len(roots)))
 
     def translate(
         self, node: KubeNode, devices: NodeDevices, others: Use, allocated: Container[DeviceId]

@@ -17,6 +17,8 @@ from decimal import Decimal
 from msgspec.structs import replace
 
 from ffd.core._cluster.node_capacity import condition_state
+from ffd.core._cluster.node_problems import with_problems
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.model import NOTHING_USED, Node, NodePool, Use
 from ffd.plugins._runtime.kubernetes import gpu_labels
 from ffd.plugins._runtime.kubernetes.client.api import Api
@@ -39,6 +41,7 @@ from ffd.plugins._runtime.kubernetes.devices.node_devices import Catalog, NodeDe
 from ffd.plugins._runtime.kubernetes.inventory import node_labels
 from ffd.plugins._runtime.kubernetes.inventory.node_loss import NodeLoss
 from ffd.plugins._runtime.kubernetes.inventory.volume_topology import VolumeTopology
+from ffd.plugins._runtime.kubernetes.inventory.withdrawn_gpus import withdrawn_gpus
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import MIG, OWNER, PLACEHOLDER
 from ffd.plugins._runtime.kubernetes.manifest.task_resources import derived_labels, template_amounts
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PoolSettings
@@ -47,7 +50,7 @@ DEBOUNCE_S = 0.2  # Changes within this interval are reported together.
 DEFAULT_PODS = "110"  # The kubelet's default limit on the pods of a node.
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
-STUCK = "ffd/stuck"  # The label of a pod that cannot be killed, and the taint of its node in ffd's inventory.
+STUCK = "ffd/stuck"  # The label of a pod that cannot be killed, and ffd's own taint for a node with held pods.
 # Descriptions of temporary taints. The first word of each is the node's state (see `condition_state`).
 CONDITIONS = {
     "node.kubernetes.io/unschedulable": "cordoned in Kubernetes (undo with `kubectl uncordon`)",
@@ -230,7 +233,7 @@ class Nodes:
         self._kube_nodes: dict[str, KubeNode] = {}
         self._inventory: dict[str, Node] = {}  # An entry is replaced only when the node changes.
         self._foreign_usage: dict[str, dict[str, Use]] = {}  # Usage of other workloads, by node and then by pod.
-        self._stuck_reasons: dict[str, str] = {}  # Why a node is closed because of stuck pods, or "".
+        self._held_pods: dict[str, dict[str, NodeProblem]] = {}  # By node, and then by the problem's key.
         self._stale: set[str] = set()
         self._was_read = False  # The first reader gets the initial nodes, which need no report.
         self._has_unreported_change = False
@@ -296,6 +299,12 @@ class Nodes:
     def exists(self, name: str) -> bool:
         return name in self._kube_nodes
 
+    def is_ready(self, name: str) -> bool:
+        return name in self._kube_nodes and is_ready(self._kube_nodes[name])
+
+    def boot_id(self, name: str) -> str:
+        return self._kube_nodes[name].status.node_info.boot_id if name in self._kube_nodes else ""
+
     def is_unreachable(self, name: str) -> bool:
         conditions = self._kube_nodes[name].status.conditions if name in self._kube_nodes else ()
         return any(condition.type == "Ready" and condition.status == "Unknown" for condition in conditions)
@@ -321,11 +330,21 @@ class Nodes:
                 return kind, f"node {name} became unavailable before the pod started: {problem.removeprefix('lost: ')}"
         return None
 
-    def set_stuck(self, name: str, reason: str) -> None:
-        """Close a node that has stuck pods, or reopen it if `reason` is "". Report the change at once."""
-        self._stuck_reasons[name] = reason
-        self._stale.add(name)
-        if self._refresh():
+    def add_problem(self, name: str, problem: NodeProblem) -> None:
+        """Close a node because of a held pod. The problem replaces any other with the same key."""
+        self._held_pods.setdefault(name, {})[problem.key] = problem
+        self._mark_stale(name)
+
+    def remove_problem(self, name: str, key: str) -> None:
+        del self._held_pods[name][key]
+        if not self._held_pods[name]:
+            del self._held_pods[name]
+        self._mark_stale(name)
+
+    def report_changes(self) -> None:
+        """Report the pending changes now."""
+        if self._refresh() or self._has_unreported_change:
+            self._has_unreported_change = False
             self._on_change()
 
     def close(self) -> None:
@@ -366,9 +385,7 @@ class Nodes:
 
     def _flush_changes(self) -> None:
         self._debounce_timer = None
-        if self._refresh() or self._has_unreported_change:
-            self._has_unreported_change = False
-            self._on_change()
+        self.report_changes()
 
     def _refresh(self) -> bool:
         """Recompute the inventory entries of the nodes that received updates. Return whether any entry changed."""
@@ -387,8 +404,12 @@ class Nodes:
         name = kube_node.metadata.name
         others = sum_uses(self._foreign_usage.get(name, {}).values())
         node = node_of(*self.devices.translate(kube_node, others), self._settings)
-        if reason := self._stuck_reasons.get(name):
-            conditions = node.conditions | {STUCK: f"cordoned: {reason}"}
+        problems = withdrawn_gpus(kube_node, self.devices.devices_of(kube_node), self.devices.catalog.resources)
+        if held := [problem for _, problem in sorted(self._held_pods.get(name, {}).items())]:
+            conditions = node.conditions | {STUCK: f"cordoned: {held[0].evidence}"}
             node = replace(node, taints=(*node.taints, STUCK), conditions=conditions)
+            problems += [replace(problem, gpu_count=node.gpu_count) for problem in held]
+        if problems:
+            node = with_problems(node, problems)
         labels = node.labels | kube_node.metadata.labels  # The translation may have changed the GPU labels.
         return replace(node, labels=labels, unreachable_claims=self.volumes.unreachable_from(name, labels))

@@ -14,11 +14,13 @@ from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
 
 from ffd.plugins._runtime.kubernetes.client.api import Api
-from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Meta
+from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Meta, Pod
 from ffd.plugins._runtime.kubernetes.client.reflector import Reflector
 from ffd.plugins._runtime.kubernetes.manifest.task_resources import claim_key
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._support.tenant_policy import TENANT
+
+SHARED_MODES = frozenset({"ReadWriteMany", "ReadOnlyMany"})
 
 
 class Requirement(KubeStruct, frozen=True, gc=False):
@@ -43,6 +45,7 @@ class VolumeAffinity(KubeStruct, frozen=True, gc=False):
 class VolumeSpec(KubeStruct, frozen=True, gc=False):
     claim_ref: Meta = Meta()
     node_affinity: VolumeAffinity = VolumeAffinity()
+    access_modes: tuple[str, ...] = ()
 
 
 class VolumeStatus(KubeStruct, frozen=True, gc=False):
@@ -96,6 +99,7 @@ class VolumeTopology:
         rules = filter(None, (*settings.claims, settings.run_claim, settings.checkpoint_claim))
         self._patterns = [f"{namespace}/{rule}".replace(TENANT, "*") for rule in rules]
         self._volumes: dict[str, tuple[str, NodeSelector]] = {}  # The claim and node affinity, by volume name.
+        self._is_shared: dict[tuple[str, str], bool] = {}  # By the namespace and name of each claim with a volume.
         self.is_needed = bool(self._patterns)
         self.reflector = Reflector(api, "/api/v1/persistentvolumes", PersistentVolume, self._on_volume)
 
@@ -103,12 +107,27 @@ class VolumeTopology:
         """Return the sorted claims that a node with this name and these labels cannot mount."""
         return tuple(sorted(claim for claim, nodes in self._volumes.values() if not selects(nodes, name, labels)))
 
+    def exclusive_claims(self, pod: Pod) -> set[tuple[str, str]]:
+        """Return the namespace and name of each of a pod's claims that only one node at a time can mount.
+
+        If its volume is unknown, a claim counts unless it is one of the two that ffd requires to be shared.
+        """
+        own = (self._settings.run_claim, self._settings.checkpoint_claim)
+        sources = filter(None, (volume.persistent_volume_claim for volume in pod.spec.volumes))
+        claims = {(pod.metadata.namespace, source.claim_name) for source in sources}
+        return {claim for claim in claims if not self._is_shared.get(claim, claim[1] in own)}
+
     def _on_volume(self, volume: PersistentVolume, exists: bool) -> None:
         name, claim, nodes = volume.metadata.name, volume.spec.claim_ref, volume.spec.node_affinity.required
         before = self._volumes.pop(name, None)
         is_usable = any(fnmatchcase(f"{claim.namespace}/{claim.name}", pattern) for pattern in self._patterns)
         # A released volume still names its deleted claim, and a new claim may have taken that name.
-        if exists and is_usable and nodes is not None and volume.status.phase not in ("Released", "Failed"):
+        is_bound = exists and volume.status.phase not in ("Released", "Failed")
+        if is_bound and is_usable and nodes is not None:
             self._volumes[name] = claim_key(self._settings, claim.namespace, claim.name), nodes
+        if is_bound:
+            self._is_shared[claim.namespace, claim.name] = not SHARED_MODES.isdisjoint(volume.spec.access_modes)
+        elif not exists:
+            self._is_shared.pop((claim.namespace, claim.name), None)
         if self._volumes.get(name) != before:
             self._on_change()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
-from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome
 from ffd.plugins._runtime.kubernetes.replica import Replica
 
 
@@ -14,12 +13,12 @@ class NodeFailures:
 
     Args:
         replicas: Returns the replicas that have not ended.
-        finalize: Deletes a lost replica's pod, which stops it if the node comes back, and reports its end.
+        lose: Ends a replica as lost, for the given reason.
     """
 
-    def __init__(self, replicas: Callable[[], Iterator[Replica]], finalize: Callable[[Replica], None]) -> None:
+    def __init__(self, replicas: Callable[[], Iterator[Replica]], lose: Callable[[Replica, str], None]) -> None:
         self._replicas = replicas
-        self._finalize = finalize
+        self._lose = lose
 
     def on_lost(self, node: str, reason: str) -> None:
         for replica in self._replicas():
@@ -39,10 +38,3 @@ class NodeFailures:
                 self._lose(replica, f"node {node} is no longer in the cluster")
             elif replica.pod.metadata.deletion_timestamp and nodes.is_unreachable(node):
                 self._lose(replica, f"node {node} is not responding")
-
-    def _lose(self, replica: Replica, reason: str) -> None:
-        replica.is_over, replica.verdict = True, None
-        replica.outcome = PodOutcome("ended", has_run=replica.outcome.has_run, kind="node-lost", message=reason)
-        replica.cancel_timers()
-        replica.has_left_pending.set()
-        self._finalize(replica)

@@ -47,15 +47,16 @@ class PodCleaner:
 
     async def forget(self, attempt: AttemptId) -> None:
         """Remove the pods whose end has been reported, unless an earlier call has begun to. Retry in the background."""
-        # A stuck pod stays. The gang backend's objects do not wait for it, because they hold the whole gang's quota.
-        gang = [replica for replica in self.tracker.replicas_of(attempt).values() if not replica.is_stuck]
-        replicas = [replica for replica in gang if replica.final_report is not None and not replica.is_forgotten]
-        if not replicas:
+        # A held pod stays. The gang backend's objects do not wait for it, because they hold the whole gang's quota.
+        gang = list(self.tracker.replicas_of(attempt).values())
+        reported = [replica for replica in gang if replica.final_report is not None and not replica.is_forgotten]
+        if not reported:
             return
+        replicas = [replica for replica in reported if not replica.is_held]
         for replica in replicas:
             replica.is_forgotten = True
         cleanup = _Cleanup(to_delete=set(replicas), to_dissolve=None, to_release=set(replicas))
-        if all(replica.is_forgotten for replica in gang):
+        if all(replica.is_forgotten or replica.is_held for replica in gang):
             cleanup.to_dissolve = next((each for each in gang if TOMBSTONE not in each.pod.metadata.annotations), None)
         await self.retries.now_or_later(partial(self._continue, cleanup), "remove finished pods")
 
