@@ -69,6 +69,7 @@ UNREFERENCED = {
     "s3_config",
 }
 CATCH_ALL = {
+    "_runner/flight_recorder/dumps.py",  # a damaged pickle can raise anything
     "_daemon/error_boundary.py",  # the error handler for the daemon's top-level tasks
     "plugins/_blobs/signing_key.py",  # botocore's errors have no common base class
     "sdk/_authoring/pickle_files.py",  # pickle runs the code of the user's classes

@@ -175,7 +175,7 @@ class ProgramProcesses:
         if not self.is_stopping():
             self._needs_stop_file_at_s = time.monotonic() + stop_file_wait_s
             self._shutdown_ends_at_s = time.monotonic() + SHUTDOWN_WAIT_S
-            self._stopping = [process for process in without_data_loaders(self._find()) if not is_spared(process.pid)]
+            self._stopping = [process for process in without_data_loaders(self.find()) if not is_spared(process.pid)]
 
     def note_exit(self, code: int) -> None:
         """Call `note_sigterm` if the exit `code` shows that SIGTERM ended the program's main process.
@@ -220,10 +220,10 @@ class ProgramProcesses:
         if self._main is None:
             with suppress(OSError):
                 os.kill(self._pid, signal.SIGKILL)
-        for process in (*self._find(), *self._stopping):
+        for process in (*self.find(), *self._stopping):
             process.send(signal.SIGKILL)
 
-    def _find(self) -> list[ProcessStat]:
+    def find(self) -> list[ProcessStat]:
         """Return the program's main process and its descendants, or nothing if /proc is unavailable.
 
         A process whose parent has exited counts if it is in the program's session, or is now a child of this process.

@@ -37,6 +37,7 @@ from ffd._portable.report_lines import FAILURE_PREFIX, RECORD_PREFIX, Failure, L
 from ffd._runner.artifacts.failure_store import FailureStore
 from ffd._runner.checkpoint_watch import reporting_checkpoints
 from ffd._runner.daemon_link import DaemonLink
+from ffd._runner.flight_recorder.watch import DumpWatch
 from ffd._runner.keepalive import sending_keepalives
 from ffd._runner.processes import wait_for_filters
 from ffd._runner.progress_watch import ProgressWatch
@@ -75,12 +76,14 @@ def main(command: Sequence[str]) -> NoReturn:
     # These stay None if SIGTERM or an error comes before they are created.
     setup = None
     failure_store = None
+    dumps = None
     try:
         signal.signal(signal.SIGTERM, _raise_stopped)
         setup = Setup(plan, env, DaemonLink())
         failure_store = FailureStore(setup)
+        dumps = DumpWatch(setup)
         with ExitStack() as cleanup:
-            code = _stage_and_run(setup, command, cleanup, failure_store)
+            code = _stage_and_run(setup, command, cleanup, failure_store, dumps)
     except Stopped:
         code = -signal.SIGTERM
         if failure_store is not None:
@@ -90,6 +93,8 @@ def main(command: Sequence[str]) -> NoReturn:
         _report_failure(error, output)
 
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # A stop must not interrupt the cleanup.
+    if dumps is not None:
+        dumps.finish(has_failed=code != 0)
     if code != 0 and failure_store is not None:
         failure_store.store(code)
     if setup is not None and setup.shared_inputs:
@@ -133,7 +138,9 @@ def _raise_stopped(number: int, frame: object) -> None:
     raise Stopped
 
 
-def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore) -> int:
+def _stage_and_run(
+    setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore, dumps: DumpWatch
+) -> int:
     """Run the setup steps and the program, then pass on its outputs and store its artifacts.
 
     Return the code with which the wrapper must exit. `cleanup` closes the helpers that run beside the program.
@@ -153,7 +160,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     _verify_checkpoint(setup, when="after it was saved")
     checkpoint_reporter = _checkpoint_reporter(setup)
     redirections = metrics_reader.redirections if metrics_reader else []
-    run_program = partial(_run, setup, program, command, artifacts, failure_store, redirections)
+    run_program = partial(_run, setup, program, command, artifacts, failure_store, dumps, redirections)
 
     if "service" not in setup.plan:  # A service starts without waiting for the other replicas.
         setup.daemon.wait_for_gang("ready")
@@ -345,7 +352,8 @@ class _SignalHandler:
         was_stopped: Whether SIGTERM has arrived.
     """
 
-    def __init__(self, failure_store: FailureStore, forwards_signals: bool) -> None:
+    def __init__(self, failure_store: FailureStore, dumps: DumpWatch, forwards_signals: bool) -> None:
+        self._dumps = dumps
         self._failure_store = failure_store
         self.forwards_signals = forwards_signals
         self.pid: int | None = None
@@ -359,6 +367,7 @@ class _SignalHandler:
             self._failure_store.note_stop()
             if self.processes is not None:
                 self.processes.note_sigterm()
+            self._dumps.note_stop()
         if self.forwards_signals and self.pid is not None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
@@ -370,6 +379,7 @@ def _run(
     command: Sequence[str],
     artifacts: list[Artifact],
     failure_store: FailureStore,
+    dumps: DumpWatch,
     redirections: Sequence[tuple[int, int, int]],
 ) -> tuple[int, bool]:
     """Run the program once. Return its exit code, and whether it was asked to stop.
@@ -379,13 +389,14 @@ def _run(
     Uploading the `artifacts` with `store_on_failure` takes time. If there are any, `failure_store` therefore kills a
     stopped program that outlasts its grace period.
     """
-    signals = _SignalHandler(failure_store, forwards_signals=setup.plan.get("forwards_stop", False))
+    signals = _SignalHandler(failure_store, dumps, forwards_signals=setup.plan.get("forwards_stop", False))
     for number in GROUP_SIGNALS:
         signal.signal(number, signals.handle)
     pid = signals.pid = _spawn(program, command, setup.env, redirections)
     processes = signals.processes = ProgramProcesses(pid)
     if signals.was_stopped:  # SIGTERM may have arrived before the program existed.
         os.kill(pid, signal.SIGTERM)
+    dumps.start(processes)
 
     with failure_store.watching(processes, artifacts):
         code = _wait_for_program(pid, processes, signals)

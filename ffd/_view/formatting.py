@@ -20,7 +20,7 @@ from ffd.core._metric_names import distinct_metrics
 from ffd.core._repetitions import trial_variables
 from ffd.core._text import counted, starts_with_task
 from ffd.core.commands import NodesMarked
-from ffd.core.model import RUNTIME_CAUSES, TERMINAL, Cause
+from ffd.core.model import RUNTIME_CAUSES, TERMINAL, Cause, Hang
 from ffd.core.pages import (
     Explain,
     HoldPage,
@@ -76,6 +76,8 @@ def node_results(marked: NodesMarked, word: str) -> list[str]:
 
 def exit_description(cause: Cause) -> str:
     """Describe how an attempt ended, e.g. `exit code 3 (oom)`, `killed by SIGKILL` or `timeout: ran longer than 1h`."""
+    if cause.hang is not None:
+        return _with_verdict(cause.hang, exit_description(replace(cause, hang=None)))
     kind, message = cause.kind, cause.message
     if role := _GANG_ROLE.match(message):
         return role[0] + exit_description(replace(cause, message=message[role.end() :]))
@@ -95,6 +97,11 @@ def exit_description(cause: Cause) -> str:
     description = f"{code} ({detail})" if detail else code
     message = message.removeprefix(f"{code}: ")  # the program's error follows the exit status
     return f"{description}: {message}" if message not in ("", code) else description
+
+
+def _with_verdict(hang: Hang, failure: str) -> str:
+    """Join a failure and its verdict. A verdict with evidence comes first, because a table may cut off the rest."""
+    return f"{failure}; {hang.text}" if hang.kind == "unknown" else f"{hang.text}; then {failure}"
 
 
 def _is_output_failure(cause: Cause) -> bool:
@@ -130,9 +137,11 @@ def cause_line(cause: Cause, task: TaskPage | None = None, own: bool = False) ->
     parts = [f"{name}[{cause.item}]" if fanout and cause.item >= 0 else name]
     if cause.attempt > 1:
         parts.append(f"attempt {cause.attempt}")
-    if cause.rank > 0 or (cause.rank == 0 and task is not None and task.replicas > 1):
+    has_verdict = cause.hang is not None and cause.hang.kind != "unknown"  # The rank in `cause` may only have waited.
+    is_gang = cause.rank > 0 or (cause.rank == 0 and task is not None and task.replicas > 1)
+    if is_gang and not has_verdict:
         parts.append(f"rank {cause.rank}")
-    if cause.node:
+    if cause.node and not has_verdict:
         parts.append(f"on {cause.node}")
     location = " ".join(filter(None, parts))
     return f"{location}: {exit_description(cause)}" if location else exit_description(cause)

@@ -15,6 +15,7 @@ A layer imports only from the layers below it, and modules in one row do not imp
     _workflow, _lifecycle                       dependency graph, outputs, retry plans and state transitions
     _queue                                      the ready queue, and work deferred to later steps
     _cluster, _quota, _event_text               capacity, node health, tenants, fair share and event descriptions
+    _hangs                                      the rank that a hung gang waits for
     _resources, overview_pages                  resource quantities, and the types of the dashboard's overview
     commands, reports, events, effects, pages   the types that the core exchanges with the daemon
     _pages                                      types that `pages` exports

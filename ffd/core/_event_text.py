@@ -43,6 +43,8 @@ def cause_text(cause: Cause | None) -> str:
     needs_location = cause.task and not starts_with_task(cause.message, cause.task, cause.rank)
     location = f"{_label(cause.task, cause.item, cause.attempt)} " if needs_location else ""
     rank = f" (rank {cause.rank})" if cause.rank > 0 else ""
+    if cause.hang is not None:
+        rank += f"; {cause.hang.text}"
     if cause.message.startswith(cause.kind):
         return f"{location}{cause.message}{rank}"
     return f"{location}{cause.kind}: {cause.message}{rank}" if cause.message else f"{location}{cause.kind}{rank}"
@@ -192,6 +194,8 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.PreemptionCaused: lambda e: e.text,
     ev.JobSubmitted: lambda e: f"{_attempt_label(e)} is Slurm job {e.job_id}",
     ev.ProgressSeen: lambda e: f"{_attempt_label(e)} has made progress",
+    ev.StacksJudged: lambda e: f"{_attempt_label(e)} hung: {e.verdict.text}",
+    ev.DumpsRead: lambda e: f"{_attempt_label(e)} rank {e.rank} was checked for flight recorder dumps",
     ev.AttemptHung: lambda e: f"{_attempt_label(e)} hung, so the time until its timeout is lost",
     ev.AttemptAssessed: lambda e: (
         f"{_attempt_label(e)} is followed by an attempt that avoids {e.avoided.suspect}, which failed first twice"

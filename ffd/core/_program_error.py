@@ -39,11 +39,14 @@ _TOP_LEVEL: Final = (", in <module>", ", in _run_module_as_main", ", in _bootstr
 _NATIVE: Final = "  what():"  # an uncaught C++ exception
 _EXCEPTION: Final = re.compile(r"[\w.]*(?:\wError|Exception)(?:\([\w.]+\))?: |  what\(\): ")
 _NAME_AFTER_FRAMES: Final = re.compile(r"(?:\w+\.)*+[A-Z]++[a-z]++(?:\w*: |[A-Z]\w*:?$)")
-# Exceptions that only say that another process has failed, or that this one was told to stop.
-_SYMPTOM: Final = re.compile(
+_LOST_PEER: Final = re.compile(
     r"(?i:connection (?:closed|reset) by peer|remote process exited|ncclRemoteError|NCCL communicator was aborted"
     r"|collective operation timeout|timed out waiting \d+ms for)|DistNetworkError|RendezvousConnectionError"
-    r"|BrokenPipeError|CalledProcessError|KeyboardInterrupt|killed by signal: Terminated|\bSuperseded\b"
+)
+# Exceptions that only say that another process has failed, or that this one was told to stop.
+_SYMPTOM: Final = re.compile(
+    _LOST_PEER.pattern
+    + r"|BrokenPipeError|CalledProcessError|KeyboardInterrupt|killed by signal: Terminated|\bSuperseded\b"
 )
 _LAUNCHER_EXCEPTION: Final = re.compile(r"torch\.distributed\.elastic\.[\w.]+\.(?:ChildFailedError|SignalException)")
 _NOISE: Final = re.compile(
@@ -52,6 +55,7 @@ _NOISE: Final = re.compile(
     r"|^\[\S+:\d+\] \[ ?\d+\] "  # Open MPI's native stack
 )
 _KILLED_WORKER: Final = re.compile(r"failed \(exitcode: -\d+\) local_rank: \d+|process rank \d+ .*exited on signal .*")
+_ABORTED_WORKER: Final = re.compile(r"exitcode: -6\)|on signal 6\b")  # as PyTorch's watchdog ends it
 _TORCHRUN_TABLE: Final = re.compile(r"(?<=ChildFailedError: \n)=+\n((?:[^=\n].*\n|\n)*)=+$", re.MULTILINE)
 _REPORTED_CRASH: Final = re.compile(
     r"\.ChildFailedError: |HYDRA_FULL_ERROR=1 for a complete stack trace|Process name: \[.*\n +Exit code:"
@@ -177,6 +181,17 @@ def explains(tail: str, other: str) -> bool:
 def has_only_symptoms(tail: str) -> bool:
     """Return whether an excerpt says that another process has failed, and has no error of its own."""
     return bool(_SYMPTOM.search(tail)) and not _has_own_error(tail)
+
+
+def has_lost_peer(tail: str) -> bool:
+    """Return whether an excerpt shows only that another rank has disappeared or not answered."""
+    return bool(_LOST_PEER.search(tail)) and not has_crashed(tail)
+
+
+def has_crashed(tail: str) -> bool:
+    """Return whether an excerpt has an error of its own, or a worker that died of another signal than SIGABRT."""
+    killed = _KILLED_WORKER.search(tail)
+    return _has_own_error(tail) or (killed is not None and not _ABORTED_WORKER.search(killed[0]))
 
 
 def own_exception(tail: str) -> tuple[str, bool]:

@@ -39,6 +39,7 @@ from ffd.core._handlers.checkpoints.lost_progress import progress_unsaved
 from ffd.core._handlers.checkpoints.readers import checkpoints_scanned
 from ffd.core._handlers.drop_results import drop_results
 from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
+from ffd.core._handlers.hangs import dumps_read, stacks_judged
 from ffd.core._handlers.idle_gpus import gpus_idle
 from ffd.core._handlers.nvlink_warning import nvlink_unavailable
 from ffd.core._handlers.pause_schedule import pause_schedule
@@ -99,6 +100,8 @@ HANDLE: dict[type, Stage] = {
     reports._JobSubmitted: report_handlers.job_submitted,
     reports._NvlinkUnavailable: nvlink_unavailable,
     reports._ProgramFailed: program_failed,
+    reports._StacksJudged: stacks_judged,
+    reports._DumpsRead: dumps_read,
     reports._FailureArtifactsStored: artifacts_stored,
     reports.ReplicaExited: report_handlers.replica_exited,
     reports.LaunchFailed: report_handlers.launch_failed,

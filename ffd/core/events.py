@@ -21,9 +21,11 @@ from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress
 from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._row_parts.peer_evidence import PeerEvidence
+from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.model import (
     AttemptId,
     Cause,
+    Hang,
     Node,
     Outcome,
     Place,
@@ -632,6 +634,21 @@ class ProgressSeen(Event, frozen=True, gc=False):
     confirms_failures: bool  # the item's earlier failures on other nodes now count toward their quarantine
 
 
+class StacksJudged(Event, frozen=True, gc=False):
+    """The stacks of a hung attempt show which rank the others wait for."""
+
+    attempt: AttemptId
+    verdict: Hang
+
+
+class DumpsRead(Event, frozen=True, gc=False):
+    """The flight recorder dumps of the replica `rank` have been read."""
+
+    attempt: AttemptId
+    rank: int
+    dumps: ReplicaDumps
+
+
 class AttemptHung(Event, frozen=True, gc=False):
     """An attempt is being stopped because it has done no work since `since_at_ms`."""
 
@@ -1116,6 +1133,8 @@ AnyEvent = (
     | PreemptionCaused
     | ProgressSeen
     | AttemptHung
+    | StacksJudged
+    | DumpsRead
     | AttemptAssessed
     | AttentionNeeded
     | AttentionCleared

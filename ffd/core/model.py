@@ -21,6 +21,7 @@ from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
 from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._row_parts.peer_evidence import PeerEvidence
+from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.spec import Request, Resources
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
@@ -101,6 +102,26 @@ class AttemptId(msgspec.Struct, frozen=True, array_like=True, gc=False, order=Tr
 IDLE_TIMEOUT = "no log line, progress or heartbeat"  # the start of the message of a `timeout.idle` cause
 
 
+class Hang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The verdict on a gang that hung: which rank the others waited for.
+
+    Attributes:
+        kind: `awaited` if the others waited for one replica, and `follows-rank` if they did so on another node in the
+            previous attempt too. `lead-rank` if they waited only for rank 0. `mismatch` if ranks called different
+            collectives, and `all-joined` if no rank was missing. `unknown` if there is no evidence.
+        text: A human-readable explanation. It may change in any release.
+        rank: The lowest rank that the verdict names, as the program numbers it ($RANK), or -1.
+        replica: The replica that the verdict names, or -1.
+        node: That replica's node if the retry prefers another one, or else "".
+    """
+
+    kind: str
+    text: str
+    rank: int = -1
+    replica: int = -1
+    node: str = ""
+
+
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The reason why an attempt, task or workflow did not succeed.
 
@@ -116,6 +137,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
             task's artifact can be at fault. It is None for other kinds, and if the runtime did not report it.
         tail_rank: The replica whose log `tail` is from, or None if that is `rank`. It is set if this replica's program
             failed while `rank` had not started, or if its exception explains a lost peer or a hang.
+        hang: The verdict, if the gang hung. `rank` and `node` may then be those of a replica that only waited.
     """
 
     kind: CauseKind
@@ -131,6 +153,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     reason: _reasons.Reason = ""
     lost_input: str | None = None
     tail_rank: int | None = None
+    hang: Hang | None = None
 
     def __post_init__(self) -> None:
         """Give a reason to a cause from an older release. Every decoder calls this, in the daemon and in clients."""
@@ -141,6 +164,16 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     def _log_rank(self) -> int:
         """The replica whose log explains the failure, or -1."""
         return self.rank if self.tail_rank is None else self.tail_rank
+
+    @property
+    def _awaited_node(self) -> str:
+        """The node that a hung gang waited for, or ""."""
+        return self.hang.node if self.hang is not None else ""
+
+    @property
+    def _failed_node(self) -> str:
+        """The node that the failure counts against. There is none if a verdict names the rank that caused a hang."""
+        return "" if self.hang is not None and self.hang.replica >= 0 else self.node
 
     @property
     def _is_restart(self) -> bool:
@@ -399,6 +432,8 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     changed_inputs: _ChangedInputs | None = None  # those of the replicas that have succeeded
     reads: _Reads | None = None  # those of a gang's replicas that have ended
     peer_evidence: PeerEvidence | None = None  # what can explain `stop_cause`, if that is only a symptom
+    stack_verdict: Hang | None = None  # what the stacks showed when a timeout stopped the attempt
+    dumps: dict[int, ReplicaDumps] | None = None  # what PyTorch's flight recorder showed, by replica
 
     @property
     def _is_multi_node(self) -> bool:
@@ -475,6 +510,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     job_id: str = ""  # the Slurm job of the latest attempt of an `sbatch` task
     changed_inputs: _ChangedInputs | None = None  # those of the successful attempt
     worker: Worker | None = None
+    awaited: tuple[tuple[str, int], ...] = ()  # the (node, replica) that its latest hangs waited for, oldest first
 
     def _attention_of(self, kind: str) -> Attention | None:
         return next((each for each in self.attention if each.kind == kind), None)

@@ -12,8 +12,10 @@ import msgspec
 
 from ffd.core import _use_summary
 from ffd.core._row_parts.item_progress import Attention
+from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.model import (
     AttemptId,
+    Hang,
     Node,
     NodePool,
     Place,
@@ -96,6 +98,21 @@ class _NvlinkUnavailable(Report, frozen=True, gc=False):
 
     attempt: AttemptId
     text: str
+
+
+class _StacksJudged(Report, frozen=True, gc=False):
+    """The daemon has found the awaited rank in the stacks of an attempt that a timeout is stopping."""
+
+    attempt: AttemptId
+    verdict: Hang
+
+
+class _DumpsRead(Report, frozen=True, gc=False):
+    """The task wrapper of the replica `rank` has read the dumps of PyTorch's flight recorder."""
+
+    attempt: AttemptId
+    rank: int
+    dumps: ReplicaDumps
 
 
 class _ProgramFailed(Report, frozen=True, gc=False):
@@ -401,6 +418,8 @@ AnyReport = (
     | _JobSubmitted
     | _NvlinkUnavailable
     | _ProgramFailed
+    | _StacksJudged
+    | _DumpsRead
     | _FailureArtifactsStored
     | _TooManyNames
     | _NamesFound

@@ -21,7 +21,7 @@ from msgspec.structs import astuple
 
 from ffd.core import pages
 from ffd.core.commands import Accepted, Done, NodesMarked, Restarted, TenantSet
-from ffd.core.model import AttemptId, Cause
+from ffd.core.model import AttemptId, Cause, Hang
 from ffd.errors import Refusal
 from ffd.proto.ffd.v1 import (
     cluster_pb2,
@@ -60,6 +60,7 @@ Convert = Callable[[Any], Any]
 MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     AttemptId: pages_pb2.AttemptId,
     Cause: pages_pb2.Cause,
+    Hang: pages_pb2.Hang,
     pages.WorkflowPage: pages_pb2.WorkflowPage,
     pages.DoubtPage: pages_pb2.DoubtPage,
     pages.TaskPage: pages_pb2.TaskPage,

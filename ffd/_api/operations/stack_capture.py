@@ -27,6 +27,7 @@ REPLICAS_COUNT = 64  # replicas that are inspected concurrently
 PROBE_SHARE = 0.5  # the part of the time limit that a probe may spend on waiting for threads
 OUTPUT_BYTES = 4 << 20  # of one probe
 NOT_FOUND = 127
+NO_PROCESS = "no process is running"
 PROBE_MODULES = (
     "ffd.plugins._runtime.local.mask_secrets",
     "ffd.plugins._support.py_spy",
@@ -103,7 +104,7 @@ async def _probe(runtime: SupportsExec, attempt: AttemptId, replica: int, budget
             groups = msgspec.json.decode(data + output.stdout, type=list[StackGroup])
         except (ValueError, msgspec.DecodeError, RecursionError):
             return [_problem(replica, f"the program that reads the stacks failed with exit code {output.exit_code}")]
-        return [group for group in groups if group.members] or [_problem(replica, "no process is running")]
+        return [group for group in groups if group.members] or [_problem(replica, NO_PROCESS)]
     return [_problem(replica, "there is no Python 3.8 or newer on the image's PATH")]
 
 

@@ -10,6 +10,7 @@
     "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`_runner.launchers`)
     "checkpoints" records a match of `checkpoint.each`         always
     "evictions"   answers with the order of their eviction     always
+    "dumps"       records what the flight recorder showed      always
     "keepalive"   notes that it can hear the task              always
     other text    shows the text in `ffd why`                  always
 
@@ -31,6 +32,8 @@ from __future__ import annotations
 import re
 from itertools import takewhile
 
+import msgspec
+
 from ffd._daemon.backend import uploads
 from ffd._daemon.backend.kept_checkpoints import answer_scan
 from ffd._daemon.execution.ephemeral import AttemptLiveness
@@ -39,8 +42,16 @@ from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.running_term import require_running
 from ffd._portable import keepalive
 from ffd.core._handlers.failure_artifacts import would_retry
+from ffd.core._row_parts.rank_states import Rank, RankState, ReplicaDumps
 from ffd.core.model import Attempt, AttemptId, Item
-from ffd.core.reports import ReplicaSetUp, _CheckpointFound, _FailureArtifactsStored, _ProgramFailed, _ProgressUnsaved
+from ffd.core.reports import (
+    ReplicaSetUp,
+    _CheckpointFound,
+    _DumpsRead,
+    _FailureArtifactsStored,
+    _ProgramFailed,
+    _ProgressUnsaved,
+)
 from ffd.core.spec import STORED_SCHEME, Gang
 from ffd.errors import Refusal
 from ffd.protocol.shapes import StagingState
@@ -69,6 +80,9 @@ async def report_phase(
         return StagingState(True)
     if phase in ("checkpoints", "evictions"):
         return await answer_scan(term, attempt, parts, with_order=phase == "evictions")
+    if phase == "dumps":
+        await term.inbox.tell(_DumpsRead(attempt, rank, parse_dumps(parts)))
+        return StagingState(True)
     if phase == _JOINING:
         return await _await_leader(term, attempt, parts.get("leader", ""), wait_s)
     writers = _lead_ranks(term, attempt, running)
@@ -150,6 +164,20 @@ async def _record_failure_artifacts(term: LoadedTerm, attempt: AttemptId, rank: 
         values[name] = {"uri": f"{STORED_SCHEME}{project}/{match[3]}", "size": int(match[1]), "sha256": match[2]}
     await term.inbox.tell(_FailureArtifactsStored(attempt, rank, values))
     await term.commits.wait_durable()
+
+
+def parse_dumps(parts: dict[str, str]) -> ReplicaDumps:
+    """Parse a replica's summary of its dumps, which has `world_size`, and the state of each rank as JSON."""
+    ranks: dict[RankState, list[int]] = {}
+    try:
+        world_size = msgspec.json.decode(parts.get("world_size", ""), type=Rank)
+        for rank, text in parts.items():
+            if rank != "world_size":
+                state = msgspec.json.decode(text, type=RankState)
+                ranks.setdefault(state, []).append(msgspec.json.decode(rank, type=Rank))
+    except msgspec.DecodeError as error:
+        raise Refusal(f"expected `world_size` and the state of each rank: {error}", field="parts") from None
+    return ReplicaDumps(world_size, tuple((state, tuple(numbers)) for state, numbers in ranks.items()))
 
 
 def _with_role(term: LoadedTerm, attempt: AttemptId, rank: int, phase: str) -> str:

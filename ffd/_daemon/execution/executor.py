@@ -76,7 +76,7 @@ class Executor:
         self.launcher.submitted_files = submitted_files
         self.launcher.check_awaited = partial(check_awaited_files, state)
         self.launcher.report = inbox.report
-        self._idle_stacks = IdleStacks(deps, runtime, state, self.launcher.perform)
+        self._idle_stacks = IdleStacks(deps, runtime, state, self.launcher.perform, inbox.report)
         self.files_check = EditedFilesCheck(state, deps.settings.limits, inbox.report)
         self._artifact_checker = ArtifactChecker(runtime, inbox, blobs.require_content)
         self.watcher = Watcher(deps, runtime, inbox, poison, ephemeral, self.files_check)
@@ -121,6 +121,7 @@ class Executor:
         handlers = self._effect_handlers
         for effect in decision.effects:
             handlers[type(effect)](effect)
+        self._idle_stacks.release_cancelled()
         self.refresh_demand()
 
     def refresh_demand(self) -> None:

@@ -80,13 +80,34 @@ def _with_cause(
         whole = f"{verb}: {source}{message}"
     short = "a user restarted it" if cause._is_restart else CAUSE_TEXTS[cause.kind]
     errors = [f"{verb}: {source}{error}" for error in _error_texts(cause)]
-    predicates = (whole, *errors, f"{verb}: {source}{short}", f"{verb}: {short}")
+    verdicts = [f"{verb}: {source}{text}" for text in _verdict_texts(cause)]
+    predicates = (*verdicts, whole, *errors, f"{verb}: {source}{short}", f"{verb}: {short}")
     log = log_action(live, task, item, cause)
     answer = _answer(_ref(live, task, item), predicates, when, (*log, *actions))
     omitted = [] if whole.rstrip(".") in answer.summary else [source + message]
     is_retryable = verb == "failed" and cause.kind in RUNTIME_CAUSES and cause.kind != "error"
     kind = [f"in `retry.causes`, this failure is called {cause.kind}"] if is_retryable else []
-    return replace(with_details(answer, *omitted, *_cause_details(cause), *kind), tail=cause.tail)
+    return replace(
+        with_details(answer, *_hang_details(cause), *omitted, *_cause_details(cause), *kind), tail=cause.tail
+    )
+
+
+def _verdict_texts(cause: Cause) -> list[str]:
+    """Return short forms of the verdict on a hang, longest first. Another rank's exception explains more."""
+    hang = cause.hang
+    if hang is None or hang.kind == "unknown" or cause.tail_rank is not None:
+        return []
+    if hang.kind == "all-joined":
+        return ["a collective hung, although no rank was missing"]
+    name = f"rank {hang.rank}" if hang.rank >= 0 else f"replica {hang.replica}"
+    if hang.kind == "mismatch":
+        return [f"{name} called another collective than its peers"]
+    text = f"the gang waited for {name}"
+    return [f"{text} on {hang.node}", text] if hang.node else [text]
+
+
+def _hang_details(cause: Cause) -> list[str]:
+    return [] if cause.hang is None else [cause.hang.text]
 
 
 def _error_texts(cause: Cause) -> list[str]:
@@ -112,7 +133,8 @@ def _cause_details(cause: Cause) -> Iterator[str]:
     where += [f"in rank {cause.rank}"] if cause.rank > 0 else []
     where += [f"on {cause.node}"] if cause.node else []
     if where:
-        yield f"it happened {', '.join(where)}"
+        verb = "happened" if cause.hang is None or cause.rank < 0 else "was first noticed"
+        yield f"it {verb} {', '.join(where)}"
     if cause.tail_rank is not None:
         yield f"the log is that of rank {cause.tail_rank}, whose program failed first"
     if cause.signal and "signal" not in cause.message and "SIG" not in cause.message:
@@ -135,7 +157,9 @@ def log_action(live: LiveWorkflow, task: str, item: int, cause: Cause) -> list[s
 
 
 def previous_attempt(cause: Cause | None) -> list[str]:
-    return [f"the previous attempt ended: {cause.message or CAUSE_TEXTS[cause.kind]}"] if cause else []
+    if cause is None:
+        return []
+    return [f"the previous attempt ended: {cause.message or CAUSE_TEXTS[cause.kind]}", *_hang_details(cause)]
 
 
 # -------------------------------------------------------------------------------------------------------------- ended

@@ -61,9 +61,12 @@ def with_stops(answer: AnswerPage, ref: str, page: ItemPage) -> AnswerPage:
         if cause is None or is_last or (cause.kind in OWN_FAILURES and attempt.replicas <= 1):
             continue
         reason = cause.message or CAUSE_TEXTS[cause.kind]
-        if reason in said:
+        hang = cause.hang
+        if (reason if hang is None else hang.text) in said:
             continue
-        if cause.kind in OWN_FAILURES:
+        if hang is not None:
+            reason = f"{reason}; {hang.text}" if hang.kind == "unknown" else f"{hang.text}; then {reason}"
+        elif cause.kind in OWN_FAILURES:
             reason = f"rank {max(cause.rank, 0)} failed: {reason}"
         stopped = f"attempt {attempt.attempt} of {ref} was stopped"
         purpose = displacement_purpose(cause)

@@ -27,7 +27,8 @@ from ffd.core._handlers.cache_lookup import note_reads
 from ffd.core._handlers.checkpoints.lost_progress import with_lost_progress
 from ffd.core._handlers.doubts import raise_for_item
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
-from ffd.core._handlers.peer_errors import new_evidence, with_evidence
+from ffd.core._handlers.hangs import explained, note_missing_dumps
+from ffd.core._handlers.peer_errors import new_evidence
 from ffd.core._handlers.quarantine import review_hardware
 from ffd.core._handlers.result_doubts import crash_doubts, discarded_output_doubts, exit_doubts
 from ffd.core._handlers.role_exits import failure_of, has_succeeded, ignored_outputs_warning
@@ -327,6 +328,8 @@ def _replica_ended(
         status = _exit_status(report)
         evidence = new_evidence(spec.gang, attempt, report.rank, status, cause, report.at_ms)
         work.emit(ev.ReplicaEnded(report.attempt, report.rank, status, root_cause, failed_at_ms, evidence))
+        if cause is not None:
+            note_missing_dumps(work, report.attempt, attempt, cause)
 
         if len(attempt.exited) < replica_count:
             _stop_gang_if_decided(work, report.attempt, item, attempt, report.rank, cause, spec)
@@ -335,7 +338,8 @@ def _replica_ended(
             return
 
     outcome, attempt_cause = _outcome(root_cause or attempt.stop_cause, cause, replica_count)
-    attempt_cause = with_evidence(attempt_cause, attempt.peer_evidence)
+    if attempt_cause is not None:
+        attempt_cause = explained(attempt_cause, spec.gang, item, attempt)
     outcome, attempt_cause = worker_outcome(task, report.attempt.item, outcome, attempt_cause)
     all_metric_values = attempt.metric_values or metric_values  # A gang has collected its values in the attempt.
     if outcome == "succeeded" and all_metric_values:

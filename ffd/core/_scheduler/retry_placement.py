@@ -5,6 +5,7 @@
   have failed with no success in between (see `_cluster.failure_history`). The retry then waits for other hardware.
 * It also waits rather than use a *listed* node (`Item.avoided`). An item lists the nodes that a user has excluded with
   `ffd restart --without`, and one *blamed* node, on which its own failures began twice (see `_workflow.avoided_nodes`).
+* After a hang, it replaces the node that the gang waited for (`Item.awaited`), but only if another is free now.
 
 A *device* is a pair (node, GPU indices), in which an empty tuple means the whole node. The argument `number` is always
 the index of an item in its task.
@@ -51,7 +52,7 @@ def failed_devices(state: State, live: LiveWorkflow, name: str, number: int) -> 
     devices = state.failures.devices_of((live.row.id, name, number))
     if devices:
         return devices
-    if cause.node and cause.kind != "preempted":
+    if cause._failed_node and cause.kind != "preempted":
         return [(cause.node, WHOLE_NODE)]
     return []
 
@@ -226,7 +227,8 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     shape = proposal.lane.kind.shape
     live = state.workflows[attempt.workflow]
     devices = failed_devices(state, live, attempt.task, attempt.item)
-    if not devices or not _may_move(state, proposal):
+    item = live.tasks[attempt.task].items[attempt.item]
+    if not (devices or item.awaited) or not _may_move(state, proposal):
         return proposal
 
     models = _models_for_move(state, proposal)
@@ -234,16 +236,46 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     item_key = attempt.workflow, attempt.task, attempt.item
     devices.sort(key=lambda device: state.failures.failed_at_ms(item_key, device[0]))
 
-    for avoided in _avoidance_choices(devices):
+    def places_without(avoided: list[Device]) -> tuple[Place, ...] | None:
         if not any(_is_on(place, device) for place in proposal.places for device in avoided):
-            return proposal  # It already avoids this hardware.
+            return proposal.places
         with state.capacity.trial():
             for device in avoided:
                 _exclude(state.capacity, device)
-            places = find_unreserved_places(state, reservations, shape, len(proposal.places), domains, models)
+            return find_unreserved_places(state, reservations, shape, len(proposal.places), domains, models)
+
+    for choice in _choices_with_awaited(item, devices):
+        places = places_without(choice)
         if places is not None:
+            surplus = _surplus_nodes(state, item, places)
+            if surplus:
+                places = places_without(surplus) or places
             return Proposal(attempt, places, proposal.lane)
     return proposal
+
+
+def _choices_with_awaited(item: Item, devices: list[Device]) -> list[list[Device]]:
+    """Extend `_avoidance_choices` by the nodes that the item's hangs waited for. Its last failure matters most."""
+    failed = _avoidance_choices(devices) if devices else []
+    if not item.awaited:
+        return failed
+    awaited = _avoidance_choices([(node, WHOLE_NODE) for node, _ in item.awaited])
+    both = [choice + awaited[0] for choice in failed]
+    if item.cause is not None and item.cause._awaited_node:
+        return both + awaited + failed
+    return both + failed + awaited
+
+
+def _surplus_nodes(state: State, item: Item, places: Sequence[Place]) -> list[Device]:
+    """Return the nodes to exclude so that a hung gang replaces only its awaited node, unless `places` does just that."""
+    if item.recovery is None or item.cause is None or not item.cause._awaited_node:
+        return []
+    former = set(item.recovery.nodes)
+    added = list(dict.fromkeys([place.node for place in places if place.node not in former]))
+    if len(added) < 2:
+        return []
+    wanted = (former - {item.cause._awaited_node}) | {added[0]}
+    return [(node, WHOLE_NODE) for node in state.capacity.nodes if node not in wanted]
 
 
 def _may_move(state: State, proposal: Proposal) -> bool:

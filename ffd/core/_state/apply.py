@@ -582,6 +582,8 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.JobSubmitted: apply_recovery.job_submitted,
     ev.ProgressSeen: apply_recovery.progress_seen,
     ev.AttemptHung: apply_recovery.attempt_hung,
+    ev.StacksJudged: apply_recovery.stacks_judged,
+    ev.DumpsRead: apply_recovery.dumps_read,
     ev.AttemptAssessed: apply_recovery.attempt_assessed,
     ev.DoubtRaised: apply_doubts.doubt_added,
     ev.DoubtExtended: apply_doubts.doubt_added,

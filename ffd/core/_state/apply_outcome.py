@@ -9,6 +9,7 @@ from ffd.core._quota.goodput import after_attempt, totals_of
 from ffd.core._state import apply_restart
 from ffd.core._state.estimate_changes import invalidate_end_times, reorder_queue
 from ffd.core._state.persistence import PersistentState
+from ffd.core._workflow.avoided_nodes import awaited_after
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.work_queue.owners import worker_after_attempt
 from ffd.core.model import Attempt, Item
@@ -87,6 +88,8 @@ def copy_result_to_item(e: ev.AttemptEnded, spec: TaskSpec, attempt: Attempt, it
     item.warnings = e.warnings
     item.changed_inputs = e.changed_inputs
     item.use = e.use
+    if item.awaited or e.cause is not None:
+        item.awaited = awaited_after(item, attempt, e.cause)
     if item.worker is not None:
         item.worker = worker_after_attempt(item.worker, is_success)
     item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 means that it never ran.

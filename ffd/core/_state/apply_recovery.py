@@ -106,6 +106,18 @@ def _record_save_time(running: Attempt, saved_at_ms: int) -> None:
     )
 
 
+def stacks_judged(state: PersistentState, e: ev.StacksJudged, at_ms: int) -> None:
+    running = _changed_item(state, e.attempt).live
+    assert running is not None
+    running.stack_verdict = e.verdict
+
+
+def dumps_read(state: PersistentState, e: ev.DumpsRead, at_ms: int) -> None:
+    running = _changed_item(state, e.attempt).live
+    assert running is not None
+    running.dumps = {**(running.dumps or {}), e.rank: e.dumps}
+
+
 def attempt_hung(state: PersistentState, e: ev.AttemptHung, at_ms: int) -> None:
     running = _changed_item(state, e.attempt).live
     assert running is not None

@@ -529,6 +529,8 @@ def _cause_suffix(cause: Cause | None) -> str:
     if cause is None:
         return ""
     message = cause.message or cause.kind
+    if cause.hang is not None:
+        message += f"; {cause.hang.text}"
     index = f"[{cause.item}]" if cause.item > 0 else ""
     needs_task = cause.task and not starts_with_task(message, cause.task, cause.rank)
     where = [cause.task + index] if needs_task else []

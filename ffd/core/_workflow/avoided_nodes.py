@@ -12,6 +12,9 @@ without progress in between, that node becomes the item's *suspect*, and the gan
 There is only one suspect between one progress and the next, so a broken program does not work its way through the
 cluster. Ten minutes of work without the suspect count as progress here, because a second node can break before the next
 checkpoint. `ffd restart` clears the suspicion, and its option `--without` adds to the same list.
+
+The verdict on a hang (`ffd.core._hangs`) does not change when a gang gets a suspect, so it neither adds nor removes a
+wait or a free retry. But the suspect is then the node that the gang waited for, and not the one that timed out first.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from ffd.core.spec import Task
 AVOIDED_MS: Final = 86_400_000
 SUSPECT_WAIT_MS: Final = 300_000  # how long a gang waits for a node to replace its suspect
 MAX_AVOIDED_COUNT: Final = 64  # per item; the oldest entries are dropped
+MAX_AWAITED_COUNT: Final = 4  # likewise
 BLAMING_CAUSES: Final = frozenset({"error", "gpu-error", "launch"})
 NONE_AVOIDED: Final = AvoidedNodes()
 
@@ -88,6 +92,14 @@ def has_failed_on_suspect(task: Task, item: Item, attempt: Attempt, cause: Cause
     return failures_count > item.recoveries_count
 
 
+def awaited_after(item: Item, attempt: Attempt, cause: Cause | None) -> tuple[tuple[str, int], ...]:
+    """Return `Item.awaited` after an attempt has ended. A node that it used without being awaited is cleared."""
+    awaited = [entry for entry in item.awaited if all(place.node != entry[0] for place in attempt.places)]
+    if cause is not None and cause.hang is not None and cause.hang.node:
+        awaited.append((cause.hang.node, cause.hang.replica))
+    return tuple(awaited[-MAX_AWAITED_COUNT:])
+
+
 def avoided_after(
     avoided: AvoidedNodes, attempt: Attempt, cause: Cause, now_ms: int, *, has_progressed: bool
 ) -> AvoidedNodes:
@@ -106,5 +118,8 @@ def avoided_after(
     if not failed or avoided.has_swapped:
         return avoided
     if failed in avoided.failed:
-        return AvoidedNodes(with_nodes(avoided, (failed,), now_ms).entries, suspect=failed, has_swapped=True)
+        if cause.hang is not None and cause.hang.kind == "follows-rank":
+            return avoided  # The gang has just tried another node.
+        suspect = cause._awaited_node or failed
+        return AvoidedNodes(with_nodes(avoided, (suspect,), now_ms).entries, suspect=suspect, has_swapped=True)
     return replace(avoided, failed=(*avoided.failed, failed)[-MAX_AVOIDED_COUNT:])

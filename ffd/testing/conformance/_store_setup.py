@@ -15,10 +15,12 @@ from ffd.core import events as ev
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, FirstStep
 from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core._row_parts.rank_states import RankState, ReplicaDumps
 from ffd.core.model import (
     REMOVED,
     AttemptId,
     Cause,
+    Hang,
     Listing,
     Node,
     Origin,
@@ -266,6 +268,8 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.ProgressMade(_ATTEMPT),
     ev.ProgressSeen(_ATTEMPT, 1_000, True),
     ev.AttemptHung(_ATTEMPT, 1_000),
+    ev.StacksJudged(_ATTEMPT, Hang("awaited", "2 ranks waited for rank 2 on n3", 2, 2, "n3")),
+    ev.DumpsRead(_ATTEMPT, 1, ReplicaDumps(4, ((RankState("waiting", "0", 7, "all_reduce"), (2, 3)),))),
     ev.AttemptAssessed(_ATTEMPT, None, None),
     ev.AttentionNeeded(_ATTEMPT, Attention("nan", "loss has been NaN since step 5", "loss"), True),
     ev.AttentionCleared(_ATTEMPT, "nan"),
