@@ -101,7 +101,7 @@ def read_dump(path: str, job: Job) -> RankState:
                 return UNKNOWN
             dump = _DataUnpickler(file).load()
         return UNKNOWN if _is_foreign(dump, job) else _state(dump["entries"])
-    except Exception:  # A damaged pickle can raise anything.
+    except Exception:  # noqa: BLE001  # A damaged pickle can raise anything.
         return UNKNOWN
 
 

@@ -267,7 +267,7 @@ def _choices_with_awaited(item: Item, devices: list[Device]) -> list[list[Device
 
 
 def _surplus_nodes(state: State, item: Item, places: Sequence[Place]) -> list[Device]:
-    """Return the nodes to exclude so that a hung gang replaces only its awaited node, unless `places` does just that."""
+    """Return the nodes to exclude so that a hung gang replaces only its awaited node, unless `places` does so."""
     if item.recovery is None or item.cause is None or not item.cause._awaited_node:
         return []
     former = set(item.recovery.nodes)
