@@ -35,7 +35,9 @@ def dumps_of(layout: str) -> dict[int, ReplicaDumps]:
     words = layout.split()
     size = len(words[0])
     return {
-        replica: ReplicaDumps(size * len(words), tuple((STATES[key], (size * replica + n,)) for n, key in enumerate(word)))
+        replica: ReplicaDumps(
+            size * len(words), tuple((STATES[key], (size * replica + n,)) for n, key in enumerate(word))
+        )
         for replica, word in enumerate(words)
         if "-" not in word
     }
@@ -80,7 +82,9 @@ def test_stack_rule(layout: str, expected: str | None) -> None:
         for key in word:
             file = "torch/distributed/distributed_c10d" if key == "T" else key
             frames = ("train.py:1 in <module>", f"{file}.py:1 in f")
-            stacks.append(RankStack(replica, -1, (), "silent") if key == "-" else RankStack(replica, len(stacks), frames))
+            stacks.append(
+                RankStack(replica, -1, (), "silent") if key == "-" else RankStack(replica, len(stacks), frames)
+            )
     assert brief(judge_stacks(stacks, NODES)) == expected
 
 
@@ -88,7 +92,7 @@ class Gang:
     """A gang of three nodes whose attempts the test ends. The first `busy_count` nodes start with other work."""
 
     def __init__(self, nodes_count: int, fields: str = "retry: 9", busy_count: int = 0) -> None:
-        self.cluster = Cluster(nodes(nodes_count, gpu_count=2), lambda *_: Behaviour(start_ms=None, run_ms=None))
+        self.cluster = Cluster(nodes(nodes_count, gpu_count=2), lambda *_: Behaviour(start_ms=None, run_ms=1 << 40))
         others = "".join(f"a{n}: {{run: x, resources: {{gpus: 2}}}}, " for n in range(busy_count))
         task = f"t: {{run: x, gang: 3, resources: {{gpus: 2}}, {fields}}}"
         self.cluster.send(submit(from_yaml(f"tasks: {{{others}{task}}}")))
@@ -163,7 +167,9 @@ def test_a_hang_that_follows_a_rank_counts_against_no_node() -> None:
     gang = Gang(6, "retry: 5")
     kinds = []
     while used := gang.start():
-        assert used[:2] == ["n1", "n2"] and gang.cluster.state.workflows[1].tasks["t"].items[0].user_failures == len(kinds)
+        assert used[:2] == ["n1", "n2"] and gang.cluster.state.workflows[1].tasks["t"].items[0].user_failures == len(
+            kinds
+        )
         kinds.append(gang.fail("ww ww wi").hang.kind)
     assert kinds == ["awaited", *["follows-rank"] * 5]
     assert not gang.cluster.state.failures.nodes and not gang.cluster.of(ev.NodeQuarantined)
@@ -209,7 +215,9 @@ def test_a_lost_node_wins() -> None:
 
 def test_the_text_for_512_replicas_is_short_and_printable() -> None:
     long = "\x1b[2J" + "deep/" * 200
-    stacks = [RankStack(rank // 8, rank, (f"{long}{rank == 41}.py:1", f"{long}{rank == 41}.py:2")) for rank in range(4096)]
+    stacks = [
+        RankStack(rank // 8, rank, (f"{long}{rank == 41}.py:1", f"{long}{rank == 41}.py:2")) for rank in range(4096)
+    ]
     layout = " ".join("wiwwwwww" if replica == 5 else "w" * 8 for replica in range(512))
     for hang in (judge_stacks(stacks, NODES), judge_dumps(dumps_of(layout), range(512), NODES)):
         assert brief(hang) == "awaited 41 n6" and hang.text.isprintable() and len(hang.text) <= 5 * 80

@@ -110,10 +110,7 @@ async def report_phase(
         polls.recheck([item_key(attempt)])
         return StagingState(True)
     elif phase == "saved":
-        if not _AGE.fullmatch(age := parts.get("age_ms", "")):
-            raise Refusal("`age_ms` must be a whole number of milliseconds", field="parts")
-        await term.inbox.tell(_CheckpointFound(attempt, int(age)))
-        await term.commits.wait_durable()
+        await _record_checkpoint(term, attempt, parts.get("age_ms", ""))
         return StagingState(True)
     elif phase == "unsaved":
         await term.inbox.tell(_ProgressUnsaved(attempt, parts.get("warning", "")))
@@ -154,6 +151,13 @@ async def _await_leader(term: LoadedTerm, attempt: AttemptId, leader: str, wait_
     await term.ephemeral.polls.wait(attempt, f"{_JOINING} {rank}", is_decided, wait_s)
     _current(term, attempt)
     return StagingState(True, [leaders[rank]]) if rank in leaders else StagingState(False)
+
+
+async def _record_checkpoint(term: LoadedTerm, attempt: AttemptId, age_ms: str) -> None:
+    if not _AGE.fullmatch(age_ms):
+        raise Refusal("`age_ms` must be a whole number of milliseconds", field="parts")
+    await term.inbox.tell(_CheckpointFound(attempt, int(age_ms)))
+    await term.commits.wait_durable()
 
 
 async def _record_failure_artifacts(term: LoadedTerm, attempt: AttemptId, rank: int, parts: dict[str, str]) -> None:

@@ -17,7 +17,7 @@ declare namespace Api {
     warnings?: Array<string>; }
   interface Cause { kind: string; message?: string; rank?: number; exit_code?: number; signal?: number; tail?: string;
     task?: string; item?: number; attempt?: number; node?: string; reason?: string; lost_input?: string | null;
-    tail_rank?: number | null; }
+    tail_rank?: number | null; hang?: Hang | null; }
   interface Check { name: string; verdict: string; detail: string; facts?: Record<string, any>; }
   interface DoubtPage { kind: string; text: string; task?: string; items?: Array<number>; }
   interface Explain { subject: string; state: string; headline: string; checks?: Array<Check>; position?: number;
@@ -30,6 +30,7 @@ declare namespace Api {
     gpu_millis?: number; cpu_millis?: number; memory_bytes?: number; nodes?: Array<string>; use?: UsePage | null;
     is_per_item?: boolean; }
   interface GpuPhases { running_millis?: number; starting_millis?: number; stopping_millis?: number; }
+  interface Hang { kind: string; text: string; rank?: number; replica?: number; node?: string; }
   interface HoldPage { workflow?: string; project?: string; task?: string; item?: number; attempt?: number;
     state?: string; replica_count?: number; gpus?: Array<number>; since_at_ms?: number; }
   interface HolderPage { workflow?: string; project?: string; task?: string; item?: number; gang_count?: number;

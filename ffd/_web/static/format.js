@@ -184,7 +184,9 @@ export function causeText(cause) {
   const what = !code ? kind : kind === "error" ? code : `${code} (${kind})`;
   const where = [rank > 0 && `rank ${rank}`, node && `on ${node}`].filter(Boolean).join(" ");
   const error = code ? message.replace(/^(exit code \d+|killed by \w+(?: \d+)?)(: |$)/, "") : message;
-  return [where, what, error].filter(Boolean).join(": ");
+  const hang = cause.hang;
+  if (hang && hang.kind !== "unknown") return `${hang.text}; then ${[what, error].filter(Boolean).join(": ")}`;
+  return [where, what, error].filter(Boolean).join(": ") + (hang ? `; ${hang.text}` : "");
 }
 
 /** Return a log line as a terminal would leave it: without escape sequences, and after its last `\r`. @param {string} line */

@@ -17,6 +17,8 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+import msgspec
+
 from ffd.core import events as ev
 from ffd.core._event_text import event_text, warning_text
 from ffd.core._quota.budgets import period_of
@@ -98,6 +100,8 @@ def _cause(cause: Cause | None) -> dict[str, Any] | None:
     ):
         if value != unknown:
             fields[name] = value
+    if cause.hang is not None:
+        fields["hang"] = msgspec.to_builtins(cause.hang)
     return fields
 
 
@@ -377,6 +381,8 @@ FORMS: Mapping[type, Form | None] = {
     ev.JobSubmitted: None,
     ev.ProgressSeen: None,
     ev.AttemptHung: None,
+    ev.StacksJudged: None,
+    ev.DumpsRead: None,
     ev.AttemptAssessed: None,
     ev.RestartPrepared: None,
     ev.RecoveryStarted: None,
@@ -395,6 +401,7 @@ FIELDS: Mapping[str, str] = {
     "by": "the user who requested the change; empty if it was automatic",
     "cause": "an object with `kind` and, if known, [`reason`](stops.md#reasons), `message`, `rank`, `exit_code`,"
     " `signal`, `tail` (the last lines of the log), `tail_rank` (if that log is not the one of `rank`), `lost_input`,"
+    " [`hang`](../how-to/stacks.md#the-rank-that-the-gang-waited-for),"
     " and the `task`, `item`, `attempt` and `node` where it happened",
     "budget_gpu_hours": "the GPU-hours that the tenant may use in each period",
     "checkpoint": "the checkpoint value that the task saved",

@@ -25,7 +25,9 @@ def check_hang(site: Site, ending: str) -> None:
         "timeout": {"idle": "5s" if ending == "timeout" else "5m"},
     }
     tasks = {"allocate": {"gang": 3, "run": "true"}, "train": train}  # On Slurm, only an allocated node is free.
-    (project / "flow.json").write_text(json.dumps({"name": ending, "code": ".", "defaults": site.fields, "tasks": tasks}))
+    (project / "flow.json").write_text(
+        json.dumps({"name": ending, "code": ".", "defaults": site.fields, "tasks": tasks})
+    )
     site.ffd("submit", project / "flow.json")
     site.ffd("wait", ending, "--timeout", f"{WAIT_S}s")
 

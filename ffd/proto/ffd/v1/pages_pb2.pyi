@@ -18,7 +18,7 @@ class AttemptId(_message.Message):
     def __init__(self, workflow: _Optional[int] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class Cause(_message.Message):
-    __slots__ = ("kind", "message", "rank", "exit_code", "signal", "tail", "task", "item", "attempt", "node", "reason", "lost_input", "tail_rank")
+    __slots__ = ("kind", "message", "rank", "exit_code", "signal", "tail", "task", "item", "attempt", "node", "reason", "lost_input", "tail_rank", "hang")
     KIND_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class Cause(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     LOST_INPUT_FIELD_NUMBER: _ClassVar[int]
     TAIL_RANK_FIELD_NUMBER: _ClassVar[int]
+    HANG_FIELD_NUMBER: _ClassVar[int]
     kind: str
     message: str
     rank: int
@@ -45,7 +46,22 @@ class Cause(_message.Message):
     reason: str
     lost_input: str
     tail_rank: int
-    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., lost_input: _Optional[str] = ..., tail_rank: _Optional[int] = ...) -> None: ...
+    hang: Hang
+    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., lost_input: _Optional[str] = ..., tail_rank: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ...) -> None: ...
+
+class Hang(_message.Message):
+    __slots__ = ("kind", "text", "rank", "replica", "node")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    text: str
+    rank: int
+    replica: int
+    node: str
+    def __init__(self, kind: _Optional[str] = ..., text: _Optional[str] = ..., rank: _Optional[int] = ..., replica: _Optional[int] = ..., node: _Optional[str] = ...) -> None: ...
 
 class WorkflowPage(_message.Message):
     __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived", "outputs_json", "omitted_outputs_count", "retried_by", "by_display_name", "retried_by_display_name", "warning", "expires_at_ms", "will_be_archived", "doubts", "after", "after_state", "after_runs", "after_files", "result_count", "results_json", "missing_results", "attention", "gpu_millis", "first_attempt_at_ms")
