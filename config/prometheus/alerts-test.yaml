@@ -275,3 +275,15 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: A task did not stop after its grace period. `ffd tui` names it, and later `ffd nodes` shows its node.
+  - interval: 1m  # a device plugin restarts, and later withdraws a GPU for good
+    input_series:
+      - {series: 'ffd_node_problems{kind="gpu-withdrawn"}', values: 0+0x55 1 1 1 0+0x10 1+0x60}
+      - {series: 'ffd_node_problems{kind="lost-replica"}', values: 1+0x121}
+    alert_rule_test:
+      - {alertname: FfdNodeProblem, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdNodeProblem
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning, kind: gpu-withdrawn}
+            exp_annotations:
+              summary: Nodes have a problem of the kind gpu-withdrawn. `ffd nodes` names them.

@@ -19,6 +19,7 @@ class MapNode(Page, frozen=True, kw_only=True):
             workloads outside ffd.
         quarantined_count: The number of single GPUs that are quarantined.
         held_millis: The idle GPUs that are kept for gangs that are recovering from a failure.
+        problems: The kinds of the node's problems.
     """
 
     name: str
@@ -27,6 +28,7 @@ class MapNode(Page, frozen=True, kw_only=True):
     used_millis: dict[str, int] = {}
     quarantined_count: int = 0
     held_millis: int = 0
+    problems: tuple[str, ...] = ()
 
 
 class RackPage(Page, frozen=True, kw_only=True):

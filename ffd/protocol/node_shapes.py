@@ -11,13 +11,15 @@ class NodeFailures(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         failures: The number of failures that ffd attributed to the node, by cause. Each loss of the node counts once.
         quarantine_count: How often the node, or some of its GPUs, were quarantined.
-        last_at_ms: The time of the latest failure or quarantine.
+        last_at_ms: The time of the latest failure, quarantine or problem.
+        problems: The number of problems that the node had in the period, by kind, such as `gpu-lost`.
     """
 
     node: str
     failures: dict[str, int] = {}
     quarantine_count: int = 0
     last_at_ms: int = 0
+    problems: dict[str, int] = {}
 
 
 class NodeFailureReport(msgspec.Struct, frozen=True, kw_only=True):

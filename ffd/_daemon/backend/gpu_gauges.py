@@ -1,4 +1,4 @@
-"""The Prometheus gauges of the allocated GPUs by phase, and of the pending GPUs by cause. A standby reports 0."""
+"""The Prometheus gauges of allocated GPUs by phase, pending GPUs by cause, and node problems. A standby reports 0."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from ffd._daemon.clock import Clock
 from ffd._daemon.running_term import RunningTerm
+from ffd.core._cluster.node_problems import RULES
 from ffd.core._resources import GPU_MILLIS
 from ffd.core._views.gpu_phases import PhaseSummary, summarize_phases
 from ffd.core.pages import GpuPhases
@@ -57,3 +58,9 @@ class GpuGauges:
         for kind in CAUSE_KINDS:
             pending.add_metric([kind], millis[kind] / GPU_MILLIS)
         yield pending
+
+        sick_nodes = [node for node in term.state.nodes if node.problems] if term else []
+        sick = Gauge("ffd_node_problems", "Nodes that have a problem of this kind", labels=["kind"])
+        for kind in RULES:
+            sick.add_metric([kind], sum(any(each.kind == kind for each in node.problems) for node in sick_nodes))
+        yield sick

@@ -13,7 +13,8 @@ import anyio.lowlevel
 
 from ffd._daemon.export.event_reader import EventReader
 from ffd._daemon.loaded_term import LoadedTerm
-from ffd.core.events import NodeFailed, NodeQuarantined
+from ffd.core._cluster.node_problems import RULES, identity
+from ffd.core.events import NodeFailed, NodeProblemEnded, NodeQuarantined
 from ffd.plugins._interfaces.optional import SupportsClusterEvents, supports
 from ffd.plugins.ports import Store
 from ffd.protocol.node_shapes import NodeFailures
@@ -23,7 +24,7 @@ E = TypeVar("E")
 
 
 async def count_node_failures(term: LoadedTerm, store: Store, since_at_ms: int) -> list[NodeFailures]:
-    """List the nodes that failed or were quarantined since a time, with the most failures first."""
+    """List the nodes that failed, were quarantined or had a problem since a time, with the most failures first."""
     start = await EventReader(store, term.names, term.commits.durable).position_before(since_at_ms)
     causes: defaultdict[str, Counter[str]] = defaultdict(Counter)
     quarantines = Counter[str]()
@@ -34,10 +35,29 @@ async def count_node_failures(term: LoadedTerm, store: Store, since_at_ms: int) 
     async for at_ms, quarantine in _read_events(store, start, NodeQuarantined):
         quarantines[quarantine.node] += 1
         last_at_ms[quarantine.node] = max(at_ms, last_at_ms.get(quarantine.node, 0))
-    ranked = sorted(last_at_ms, key=lambda node: (-causes[node].total(), -quarantines[node], node))
+
+    # A problem counts if it has ended in the period or still lasts, whenever it began.
+    found = [(node.name, problem) for node in term.state.nodes for problem in node.problems]
+    lasting = {(name, identity(problem), problem.since_at_ms) for name, problem in found}
+    async for _, ended in _read_events(store, start, NodeProblemEnded):
+        if (ended.node, identity(ended.problem), ended.problem.since_at_ms) not in lasting:  # It may just have ended.
+            found.append((ended.node, ended.problem))
+    problems: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for name, problem in found:
+        if RULES[problem.kind].is_failure:
+            problems[name][problem.kind] += 1
+            last_at_ms[name] = max(problem.since_at_ms, last_at_ms.get(name, 0))
+
+    ranked = sorted(
+        last_at_ms, key=lambda node: (-causes[node].total() - problems[node].total(), -quarantines[node], node)
+    )
     return [
         NodeFailures(
-            node=node, failures=dict(causes[node]), quarantine_count=quarantines[node], last_at_ms=last_at_ms[node]
+            node=node,
+            failures=dict(causes[node]),
+            quarantine_count=quarantines[node],
+            last_at_ms=last_at_ms[node],
+            problems=dict(problems[node]),
         )
         for node in ranked
     ]

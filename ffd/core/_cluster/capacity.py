@@ -178,10 +178,6 @@ class ClusterCapacity:
         """Return whether tasks run only on the daemon's own machine, so that messages must not suggest other nodes."""
         return len(self.order) == 1 and self.order[0].node.is_standalone
 
-    def gpu_problems(self) -> list[str]:
-        """Describe the GPUs that are lost or not detected yet, with an entry for each node."""
-        return [f"on {node.name}, {node.gpu_problem}" for node in self.faulty if node.gpu_problem]
-
     def schedule_drain(self, name: str, at_ms: int) -> None:
         """Set the time of a node's drain, or 0 for none. Do not call this method during a dry run."""
         before = self.drains.pop(name, 0)

@@ -29,6 +29,7 @@ class Rule(msgspec.Struct, frozen=True):
 
     is_failure: bool = True  # `ffd nodes --failures` counts it
     is_about_gpus: bool = True  # it can explain why a GPU task waits, even if it lists no GPUs
+    is_warning: bool = False  # it keeps no task off the node
     withholds_all: bool = False  # it withholds every GPU and MIG slice
     can_override: bool = False  # `ffd nodes uncordon` returns its GPUs to service
 
@@ -39,7 +40,7 @@ RULES: Final[dict[ProblemKind, Rule]] = {
     "stuck-replica": Rule(is_about_gpus=False),
     "lost-replica": Rule(is_about_gpus=False, is_failure=False),  # the loss of the node has been counted
     "cuda-failed": Rule(withholds_all=True, can_override=True),
-    "driver-warning": Rule(),
+    "driver-warning": Rule(is_warning=True),
     "gpus-undetected": Rule(is_failure=False),
 }
 
@@ -104,6 +105,15 @@ def withheld_gpus(node: Node, problem: NodeProblem) -> tuple[int, ...]:
     return tuple(range(node.gpu_count)) if RULES[problem.kind].withholds_all else problem.gpus
 
 
+def withheld_count(node: Node, problem: NodeProblem) -> int:
+    return len(withheld_gpus(node, problem)) or problem.gpu_count
+
+
+def has_undetected_gpus(node: Node) -> bool:
+    """Return whether a node with a `gpu_problem` lists no GPUs, and it is unknown how many it has."""
+    return not node.gpu_count and not node.mig and all(each.kind != "gpu-withdrawn" for each in node.problems)
+
+
 def withholds_slices(node: Node) -> bool:
     return any(RULES[problem.kind].withholds_all and not problem.is_overridden for problem in node.problems)
 
@@ -118,3 +128,16 @@ def problem_text(node: Node, problem: NodeProblem) -> str:
 
 def problems_text(node: Node, problems: Iterable[NodeProblem]) -> str:
     return "; ".join(dict.fromkeys([problem_text(node, problem) for problem in problems]))
+
+
+def blocking_text(node: Node) -> str:
+    """Describe the problems that keep tasks off the node or some of its GPUs."""
+    blocking = [each for each in problems_of(node) if not RULES[each.kind].is_warning and not each.is_overridden]
+    return problems_text(node, blocking)
+
+
+def health_text(node: Node) -> str:
+    """Describe a node's conditions and problems. A problem for which the runtime has closed the node appears once."""
+    conditions = "; ".join(node.conditions.values())
+    others = problems_text(node, [problem for problem in problems_of(node) if problem.evidence not in conditions])
+    return "; ".join(filter(None, (conditions, others)))

@@ -7,6 +7,7 @@ from ffd.core._explain.gang_roles import parts_of_task
 from ffd.core._explain.sentences import clauses
 from ffd.core._scheduler.fit.feasibility import (
     closed_hosts,
+    gpu_problems_for,
     infeasible_reason,
     infeasible_reason_on_open_nodes,
     missing_gpus_reason,
@@ -44,6 +45,8 @@ def cluster_check(state: State, it: PendingItem, findings: Findings, *, is_brief
     count = len(state.capacity.nodes)
     facts = {"node_count": count, "unfit": unfit}
     if infeasible:
+        if problems := gpu_problems_for(state, it.task):  # The inventory does not include withdrawn GPUs.
+            infeasible += f"; {problems}"
         findings.note("cluster", *clauses(infeasible))
         return Check(name="cluster", verdict="fail", detail=f"will never run here: {infeasible}", facts=facts)
     unfit_text = ", ".join(f"{number} {why if number == 1 else _pluralize(why)}" for why, number in unfit.items())

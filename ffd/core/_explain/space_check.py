@@ -10,6 +10,7 @@ from ffd.core._explain.shortfall import (
     holders_on,
     nearest,
 )
+from ffd.core._scheduler.fit.feasibility import gpu_problems_for
 from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.pending_item import time_until_text
 from ffd.core._scheduler.retry_placement import suspect_text, suspect_to_avoid
@@ -47,8 +48,8 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
     if state.capacity.withheld and subject.ask.gpu_count:
         avoided.append(f"quarantined GPUs on {some(sorted(state.capacity.withheld))} accept no work")
         exam.findings.quarantine_advice = _quarantine_advice(exam, near)
-    if subject.ask.has_gpus and (problems := state.capacity.gpu_problems()):
-        avoided.append(some(problems))
+    if problems := gpu_problems_for(state, subject.task):
+        avoided.append(problems)
     exam.findings.note("space", *near.notes, *avoided)
     detail = "; ".join((near.detail + _elastic_text(exam), *avoided))
     if not exam.holders:

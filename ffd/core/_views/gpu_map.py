@@ -40,6 +40,7 @@ def rack_pages(state: State, is_visible: Callable[[str], bool]) -> list[RackPage
                     used_millis=by_project,
                     quarantined_count=len(gpus_out_of_service(mark, node)),
                     held_millis=held.get(node.name, 0),
+                    problems=tuple(sorted({problem.kind for problem in node.problems})),
                 )
             )
     return [

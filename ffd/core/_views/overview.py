@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any
 
-from ffd.core._cluster.node_capacity import condition_text
 from ffd.core._cluster.node_health import closed_text, quarantined_gpus_text
+from ffd.core._cluster.node_problems import has_problems, health_text
 from ffd.core._quota.tenant_rules import USER_SEPARATOR
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._state.apply import State
@@ -189,28 +189,34 @@ def _departure_alerts(state: State, now_ms: int) -> Iterator[Alert]:
 
 
 def _node_alerts(state: State) -> Iterator[Alert]:
-    """Report the nodes that are lost, quarantined or cordoned, or that have quarantined or lost GPUs."""
+    """Report the nodes that are lost, quarantined or cordoned, or that have quarantined GPUs or a problem."""
     from ffd.core._views.cluster import node_state
 
     nodes, health = state.capacity.nodes, state.health
     by_state: dict[str, list[Alert]] = {}
-    troubled = (name for name, capacity in nodes.items() if capacity.node.conditions or capacity.node.gpu_problem)
+    troubled = (name for name, capacity in nodes.items() if capacity.node.conditions or has_problems(capacity.node))
     for name in sorted({*health.marks, *troubled}):
         mark, capacity = health.mark(name), nodes.get(name)
         if capacity is None:
             continue
         condition = node_state(mark, False, capacity.node)
-        reasons = (closed_text(mark), quarantined_gpus_text(mark), condition_text(capacity.node))
-        why = "; ".join(filter(None, (*reasons, capacity.node.gpu_problem)))
+        reasons = (closed_text(mark), quarantined_gpus_text(mark), health_text(capacity.node))
+        why = "; ".join(filter(None, reasons))
         if condition in ("ready", "probation"):
             condition = "partly quarantined" if why else ""
+        problems = capacity.node.problems
+        if problems and condition != "lost":  # Many nodes with one kind of problem must not hide another kind.
+            condition = f"degraded ({', '.join(sorted({problem.kind for problem in problems}))})"
+        problem_at_ms = min((problem.since_at_ms for problem in problems), default=0)
         if condition:
             by_state.setdefault(condition, []).append(
                 Alert(
                     key=f"node/{name}",
                     severity="warning" if condition == "cordoned" else "error",
                     text=f"{name}: {why}"[:MAX_ALERT_CHARS],
-                    since_at_ms={"cordoned": mark.cordoned_at_ms, "lost": mark.lost_at_ms}.get(condition, 0),
+                    since_at_ms={"cordoned": mark.cordoned_at_ms, "lost": mark.lost_at_ms}.get(
+                        condition, problem_at_ms
+                    ),
                     node=name,
                 )
             )

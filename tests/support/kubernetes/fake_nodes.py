@@ -149,6 +149,20 @@ class FakeNodes:
             "PATCH", f"/api/v1/nodes/{name}/status", {"status": {"conditions": [_ready("Unknown")]}}, STRATEGIC
         )
 
+    async def reconnect(self, name: str) -> None:
+        """Let a lost node report that it is ready, and catch up with the changes to its pods."""
+        self._lost.discard(name)
+        await self.set_status(name, conditions=[_ready("True")])
+        for pod in (await self.call("GET", f"/api/v1/pods?fieldSelector=spec.nodeName={name}"))["items"]:
+            self._on_pod_event(pod, "MODIFIED")
+
+    async def offer_gpus(self, name: str, count: int) -> None:
+        """Set how many of a node's GPUs its device plugin reports as healthy."""
+        await self.set_status(name, allocatable={"nvidia.com/gpu": str(count)})
+
+    async def set_status(self, name: str, **status: Any) -> None:
+        await self.call("PATCH", f"/api/v1/nodes/{name}/status", {"status": status}, STRATEGIC)
+
     async def clear(self) -> None:
         """Delete all nodes and pods, including pods with finalizers."""
         for pod in (await self.call("GET", "/api/v1/pods"))["items"]:

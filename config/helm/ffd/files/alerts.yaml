@@ -32,6 +32,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The daemon has a problem of the kind {{ $labels.kind }}. `ffd daemon status` describes it.
+      # A replica on a lost node needs no action of its own. The two minutes bridge a takeover.
+      - alert: FfdNodeProblem
+        expr: 'max by (kind) (max_over_time(ffd_node_problems{kind!="lost-replica"}[2m])) > 0'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Nodes have a problem of the kind {{ $labels.kind }}. `ffd nodes` names them.
       - alert: FfdManyClosedNodes
         expr: 'ffd_closed_nodes / ffd_nodes > 0.2'
         for: 15m

@@ -14,8 +14,9 @@ import numpy as np
 from ffd.core._cluster.batch_pools import no_pool_reason
 from ffd.core._cluster.capacity import NodeCapacity, could_host, mismatch_reason
 from ffd.core._cluster.failure_history import SUSPECT_REASON
-from ffd.core._cluster.node_capacity import condition_text, without_others
+from ffd.core._cluster.node_capacity import condition_text, unmet_constraint, without_others
 from ffd.core._cluster.node_pools import pool_fits
+from ffd.core._cluster.node_problems import blocking_text, has_undetected_gpus
 from ffd.core._cluster.topology import SAME_NODE
 from ffd.core._quota.admission import permanent_quota_block, spent_budget
 from ffd.core._quota.tenant_tree import Tenant
@@ -145,14 +146,25 @@ def _fits_with_spare_nodes(state: State, task: Task) -> bool:
     return not capacity.feasibility_cache[key]
 
 
+def gpu_problems_for(state: State, task: Task) -> str:
+    """Describe the problems that withhold GPUs which the task could otherwise use, or return ""."""
+    asks = [ask for ask, _ in parts_of(ask_of(task), 1) if ask.has_gpus]
+    texts = []
+    for node in state.capacity.faulty if asks else ():
+        if has_undetected_gpus(node):
+            texts.append(f"on {node.name}, {node.gpu_problem}")
+        elif any(not unmet_constraint(without_others(node), ask) for ask in asks) and (text := blocking_text(node)):
+            texts.append(f"on {node.name}, {text}")
+    return some(texts) if texts else ""
+
+
 def missing_gpus_reason(state: State, task: Task) -> str:
     """Describe the lost or undetected GPUs if the task cannot run without more GPUs, or return ""."""
     capacity = state.capacity
     if not capacity.faulty or not ask_of(task).has_gpus:
         return ""
-    problems = some(capacity.gpu_problems())
     if infeasible_reason(state, task):  # Only GPUs that are not in the inventory could change that.
-        return problems if any(not node.gpu_count and not node.mig for node in capacity.faulty) else ""
+        return gpu_problems_for(state, task) if any(map(has_undetected_gpus, capacity.faulty)) else ""
     key = ("lost", task.resources, task.gang)
     if key not in capacity.feasibility_cache:
         empty = capacity.emptied()
@@ -160,7 +172,7 @@ def missing_gpus_reason(state: State, task: Task) -> str:
             for node in capacity.faulty:
                 empty.adjust_gpus(node.name, node.lost_gpus, -1)
             places = find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas)
-        capacity.feasibility_cache[key] = problems if places is None else ""
+        capacity.feasibility_cache[key] = gpu_problems_for(state, task) if places is None else ""
     return capacity.feasibility_cache[key]
 
 

@@ -33,8 +33,15 @@ class FailedNodesRequest(_message.Message):
     def __init__(self, since_at_ms: _Optional[int] = ...) -> None: ...
 
 class NodeFailures(_message.Message):
-    __slots__ = ("node", "failures", "quarantine_count", "last_at_ms")
+    __slots__ = ("node", "failures", "quarantine_count", "last_at_ms", "problems")
     class FailuresEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    class ProblemsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -45,11 +52,13 @@ class NodeFailures(_message.Message):
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     QUARANTINE_COUNT_FIELD_NUMBER: _ClassVar[int]
     LAST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     node: str
     failures: _containers.ScalarMap[str, int]
     quarantine_count: int
     last_at_ms: int
-    def __init__(self, node: _Optional[str] = ..., failures: _Optional[_Mapping[str, int]] = ..., quarantine_count: _Optional[int] = ..., last_at_ms: _Optional[int] = ...) -> None: ...
+    problems: _containers.ScalarMap[str, int]
+    def __init__(self, node: _Optional[str] = ..., failures: _Optional[_Mapping[str, int]] = ..., quarantine_count: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., problems: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class NodeFailureReport(_message.Message):
     __slots__ = ("nodes", "omitted_count")
