@@ -12,6 +12,7 @@ from collections.abc import Iterable
 NEEDS_ATTENTION = "needs attention"  # followed by the kind
 LOST_PROGRESS = "a restart loses progress"  # also the label with which the warning's text starts
 NO_NVLINK = "no NVLink between nodes"  # likewise
+DRIVER_PROBLEM = "GPU driver problem"  # likewise
 
 
 def counted(count: int, word: str) -> str:

@@ -216,6 +216,7 @@ class Launch(Effect, frozen=True, gc=False):
     submitted_files: tuple[_SubmittedFile, ...] = ()  # for an `sbatch` task; they are added like `secret_values`
     work_digest: str = ""  # for a task with artifacts, identifies its work across runs (`_cache.work_digest`)
     recording: _Recording | None = None  # set if the task has `cache`; a runtime may ignore it
+    ignores_cuda_failure: bool = False  # an operator has overridden a node's problem `cuda-failed`
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, with a leading $FFD_RUN_DIR replaced by `run_dir`."""

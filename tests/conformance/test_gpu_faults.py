@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
 import shlex
 import shutil
@@ -14,13 +13,14 @@ from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
-from support.conformance.gpu_machine import ONE, machine
+from support.conformance.gpu_machine import machine
 from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of
 from support.doc_pages import ROOT
-from support.gpus.stand_in_machine import StandInMachine, uuid_of
+from support.gpus.stand_in_machine import uuid_of
+from support.gpus.stand_in_runtime import built, gpus, last_node, on_gpu
 
 from ffd._cli.admin import doctor
-from ffd.core.model import Node, Place
+from ffd.core.model import Node
 from ffd.core.reports import InventoryReported, LaunchFailed
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.local import hardware
@@ -32,35 +32,14 @@ from ffd.plugins._runtime.local.visible_gpus import may_renumber
 from ffd.plugins._runtime.slurm.node_runtime import describe_node
 from ffd.testing.conformance.runtime import attempt_of, opened
 
-__all__ = ["machine"]  # fixtures
+__all__ = ["built", "gpus", "machine"]  # fixtures
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
 REPORT = shlex.join([sys.executable, "-S", str(ROOT / "tests/support/gpus/cuda_program.py"), "report"])
 FAULTS = {"lost": "is lost", "gone": "is lost", "removed": "is lost", "reset": "needs a reset"}
 
 
-@pytest.fixture(scope="module")
-def built(tmp_path_factory):
-    return StandInMachine(tmp_path_factory.mktemp("gpus"), os.environ["PATH"])
-
-
-@pytest.fixture
-def gpus(built, monkeypatch):
-    built.set_states("ok ok ok ok")
-    built.set_default_order(is_reversed=False)
-    for name, value in {**built.env, "CUDA_VISIBLE_DEVICES": "", "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}.items():
-        monkeypatch.setenv(name, value)
-    monkeypatch.delenv("CUDA_VISIBLE_DEVICES")
-    for module in (hardware, gpu_watcher):
-        monkeypatch.setattr(module, "WAIT_S", 60)
-    return built
-
-
-def on_gpu(attempt, position, script, **fields):
-    return launch_of(attempt, script=script, resources=ONE, places=(Place("here", (position,)),), **fields)
-
-
-def last_node(watched) -> Node:
-    return [report for report in watched.reports if isinstance(report, InventoryReported)][-1].nodes[0]
+def doctors_finding(state_dir):
+    return doctor._check_gpus(SimpleNamespace(state=SimpleNamespace(text=str(state_dir))))
 
 
 @pytest.mark.safety
@@ -136,7 +115,7 @@ def test_the_doctor_agrees_with_the_daemon(tmp_path, gpus, state):
             return (await watched.runtime.inventory())[0]
 
     node = asyncio.run(run())
-    finding = doctor._check_gpus(None)
+    finding = doctors_finding(tmp_path)
     usable_count = node.gpu_count - len(node.lost_gpus)
     if state in FAULTS:
         assert node.gpu_problem.startswith("GPU 1 ") and node.gpu_problem.endswith(FAULTS[state])
@@ -149,7 +128,7 @@ def test_only_gpu_tasks_wait_for_a_hanging_nvidia_smi(tmp_path, gpus, monkeypatc
     gpus.set_states("ok hangs ok ok")
     monkeypatch.setattr(hardware, "WAIT_S", 0.1)
     monkeypatch.setattr(doctor, "NVIDIA_SECONDS", 0.1)
-    finding = doctor._check_gpus(None)
+    finding = doctors_finding(tmp_path)
     assert finding.verdict == "warn" and finding.detail.startswith("nvidia-smi has not answered")
     with pytest.raises(Unavailable, match="NVML has not answered"):
         Driver(0.1).survey()

@@ -13,8 +13,12 @@ import pytest
 from support.doc_pages import ROOT, PageRunner
 from support.gpus.stand_in_machine import StandInMachine, uuid_of
 from support.pytorch import programs, trainer_env
+from support.waiting import eventually
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
+CUDA_INIT = shlex.join(
+    [sys.executable, "-Sc", "import ctypes, sys; sys.exit(ctypes.CDLL('libcuda.so.1').cuInit(0) > 0)"]
+)
 # Each process waits for the other three, so the two launchers must run side by side.
 TRAIN = """
 import os, pathlib, time, cuda_program
@@ -50,6 +54,39 @@ def test_a_task_whose_gpu_is_lost_is_retried_on_another_and_the_gpu_is_named(use
     assert result.returncode == 0 and fault in result.stdout and "trained on GPU-" in result.stdout, result.stdout
     assert json.loads(user._ffd("nodes", "-o", "json").stdout)[0]["why"] == fault
     assert fault in user._ffd("submit", "--gpus", "4", "--", "true").stdout
+
+
+@pytest.mark.safety
+def test_a_gpu_task_waits_while_cuda_fails_until_an_operator_overrides_that(user, gpus):
+    assert "warning" not in user._ffd("run", "--gpus", "1", "--", "true").stdout
+    user._ffd("daemon", "stop")
+    gpus.set_cuda(error=803)
+    user._start(["daemon", "run"])
+    user._ffd("submit", "--gpus", "1", "--", "true")
+    eventually(lambda: user._ffd("why", "@latest").stdout, lambda why: "ffd nodes uncordon" in why)
+    (node,) = json.loads(user._ffd("nodes", "-o", "json").stdout)
+    assert node["why"].startswith("CUDA has stopped working: cuInit returned error 803")
+    assert "GPU tasks wait until CUDA works" in user._ffd("doctor").stdout
+
+    user._ffd("nodes", "uncordon", node["name"])
+    assert user._ffd("wait", "@latest").returncode == 0
+    result = user._ffd("run", "--gpus", "1", "--", "true")
+    assert result.returncode == 0 and "warning: GPU driver problem" in result.stdout, result.stdout
+    assert "warning" not in user._ffd("run", "--", "true").stdout
+
+
+@pytest.mark.full
+@pytest.mark.safety
+def test_a_sweep_that_needs_cuda_survives_its_failure(user, gpus):
+    user._start(["daemon", "run"])
+    script = f"! mkdir $FFD_RUN_DIR/once || echo 803 >{shlex.quote(str(gpus.cuda_file))}; sleep 0.2; {CUDA_INIT}"
+    task = {"run": script, "resources": {"gpus": 1}, "foreach": list(range(12))}
+    (user.home / "work/sweep.json").write_text(json.dumps({"tasks": {"t": task}}))
+    user._ffd("submit", "sweep.json")
+    eventually(lambda: user._ffd("events", "@latest", "--export").stdout, lambda text: text.count("gpu-error") >= 4)
+    gpus.set_cuda(error=0)
+    assert user._ffd("wait", "@latest").returncode == 0
+    assert not json.loads(user._ffd("nodes", "-o", "json").stdout)[0]["why"]
 
 
 def test_a_job_without_gpus_runs_while_nvidia_smi_hangs(user, gpus):

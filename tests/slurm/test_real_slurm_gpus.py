@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 from support.gpus.stand_in_machine import StandInMachine, uuid_of
 from support.slurm.slurm_user import slurm_user, until
@@ -29,3 +31,48 @@ def test_a_task_gets_slurms_numbers_and_leaves_an_allocation_whose_gpu_is_lost()
         first, second = (user.home / "seen").read_text().splitlines()
         assert first == f"3,4 PCI_BUS_ID {uuid_of(3)},{uuid_of(4)}"
         assert second.startswith("GPU-") and uuid_of(3) not in second
+
+
+@pytest.mark.full
+@pytest.mark.timeout(400)
+def test_tasks_avoid_a_host_whose_cuda_has_stopped_working_or_wait_for_it():
+    def submit(name, replicas):
+        user.submit({"name": name, "tasks": {"t": {"run": "true", "gang": replicas, "resources": {"gpus": 8}}}})
+
+    def sick_nodes():
+        nodes = json.loads(user.ffd("nodes", "-o", "json"))
+        return [node["name"] for node in nodes if "CUDA has stopped working" in node["why"]]
+
+    with slurm_user('[slurm]\nidle_ms = "8s"\npoll_ms = "2s"\n') as user:
+        machine = StandInMachine(user.home, user.cluster.run("printenv", "PATH", env=user.env).stdout.strip())
+        machine.set_states("ok " * 8)
+        machine.set_cuda(delay_ms=2_500)
+        user.env |= machine.env
+        user.start_daemon()
+        submit("healthy", 4)
+        assert user.wait("healthy") == "succeeded"
+        first_host = json.loads(user.ffd("nodes", "-o", "json"))[0]["name"].rpartition(".")[0]
+        until(lambda: not user.jobs(), "the end of the allocation")
+
+        machine.set_cuda()
+        fault = machine.cuda_file.with_suffix(f".cuda.{first_host}")
+        fault.write_text("803")
+        submit("moved", 1)
+        until(sick_nodes, "the first host's problem")
+        assert user.wait("moved") == "succeeded" and user.causes("moved")["t", 0] == [""]
+        until(lambda: not user.jobs(), "the end of the allocations")
+
+        submit("forced", 4)
+        (node,) = until(sick_nodes, "the same problem in the next job")
+        user.kill_daemon()
+        user.start_daemon()
+        until(lambda: f"ffd nodes uncordon {node}" in " ".join(user.ffd("why", "forced").split()), "the advice")
+        user.ffd("nodes", "uncordon", node)
+        assert user.wait("forced") == "succeeded" and "GPU driver problem" in user.ffd("get", "forced")
+        until(lambda: not user.jobs(), "the end of the allocation")
+
+        submit("patient", 4)
+        until(sick_nodes, "the problem")
+        fault.unlink()
+        assert user.wait("patient") == "succeeded" and user.causes("patient")["t", 0] == [""]
+        assert first_host in user.ffd("nodes", "--failures")

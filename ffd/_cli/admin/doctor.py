@@ -441,6 +441,7 @@ def _check_gpus(config: Config) -> Finding:
     """Report the GPUs that a daemon would use if it started here now."""
     if shutil.which("nvidia-smi") is None:
         return Finding("gpus", OK, "none (nvidia-smi not found)")
+    from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
     from ffd.plugins._runtime.local.gpus.driver import Driver
     from ffd.plugins._runtime.local.gpus.health import GpuHealth
     from ffd.plugins._runtime.local.machine import this_machine
@@ -450,18 +451,28 @@ def _check_gpus(config: Config) -> Finding:
     if devices.fault:
         return Finding("gpus", WARN, devices.fault, "tasks cannot use this machine's GPUs until nvidia-smi works")
     health = GpuHealth()
+    problems: dict[str, str] = {}  # the advice for each
     try:
         health.update(devices, driver.survey() or ())
     except FfdError as error:
-        return Finding("gpus", WARN, error.message, "ffd cannot measure GPUs or notice lost ones; check the driver")
+        problems[error.message] = "ffd cannot measure GPUs or notice lost ones; check the driver"
+    if health.problem:
+        problems[health.problem] = "reset the GPU or reboot the machine"
+    cuda = CudaHealth(config.state.text)
+    if usable := health.usable(devices):
+        cuda.check(Driver(NVIDIA_SECONDS), usable)
+    if cuda.failure:
+        problems[cuda.failure] = "GPU tasks wait until CUDA works; after a driver update, reboot the machine"
+    elif cuda.problem:
+        problems[cuda.problem.evidence] = "GPU tasks may run on the CPU unless they bring their own libcuda"
 
     detail = f"{sum(uuid not in health.faults for uuid in devices.gpus)} GPUs"
     if slice_count := sum(uuid not in health.faults for uuids in devices.mig.values() for uuid in uuids):
         detail += f", {slice_count} MIG slices"
     if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
         detail += f"; ffd uses only those in CUDA_VISIBLE_DEVICES={visible}"
-    if health.problem:
-        return Finding("gpus", WARN, f"{detail}; {health.problem}", "reset the GPU or reboot the machine")
+    if problems:
+        return Finding("gpus", WARN, "; ".join((detail, *problems)), "; ".join(problems.values()))
     return Finding("gpus", OK, detail)
 
 

@@ -16,6 +16,7 @@ from typing import Any
 START = "import sys; sys.path.append(sys.argv[1]); from ffd._runner.sampling.nvml import main; main(sys.argv[2:])"
 SURVEY = "import sys; sys.path.append(sys.argv[1]); from ffd._runner.sampling.nvml import survey; survey()"
 CUDA_ORDER = "import sys; sys.path.append(sys.argv[1]); from ffd._runner.sampling.cuda_order import main; main()"
+CUDA_START = "import sys; sys.path.append(sys.argv[1]); from ffd._runner.sampling.cuda_order import start; start()"
 RESTART_S = 60.0
 EXIT_S = 1.0
 READ_BYTES = 1 << 20
@@ -36,6 +37,11 @@ def survey_command() -> list[str]:
 def cuda_order_command() -> list[str]:
     """Return the command that prints the GPUs in CUDA's default order."""
     return [sys.executable, "-I", "-S", "-c", CUDA_ORDER, str(Path(__file__).parents[3])]
+
+
+def cuda_start_command(uuids: Sequence[str]) -> list[str]:
+    """Return the command that tests whether CUDA can start with these devices."""
+    return [sys.executable, "-I", "-S", "-c", CUDA_START, str(Path(__file__).parents[3]), *uuids]
 
 
 class GpuMonitor:

@@ -61,17 +61,21 @@ class MemoryV2(ctypes.Structure):
 
 
 class Nvml:
-    """The loaded library. Raises OSError if there is none, or if it cannot reach the driver."""
+    """The loaded library. Raises FileNotFoundError if there is none, and OSError if it cannot reach the driver."""
 
     def __init__(self) -> None:
         self._samples = (Sample * SAMPLES_COUNT)()
         self._seen_us: dict[int | None, int] = {}  # the time of each device's newest sample
+        code = 0
         for directory in ("", *os.environ.get("LD_LIBRARY_PATH", "").split(":"), *DIRECTORIES):
             with suppress(OSError):
                 self._library = ctypes.CDLL(os.path.join(directory, LIBRARY))
-                if self._call("nvmlInit_v2"):
+                code = self._code("nvmlInit_v2")
+                if not code:
                     return
-        raise OSError(f"cannot load {LIBRARY}")
+        if code:
+            raise OSError(f"nvmlInit_v2 returned error {code}")
+        raise FileNotFoundError(f"cannot load {LIBRARY}")
 
     def _code(self, name: str, *arguments: Any) -> int:
         """Call a function, and return its code. Older drivers lack some functions."""
@@ -176,7 +180,12 @@ class Nvml:
 
 
 def survey() -> None:
-    print(json.dumps(Nvml().statuses()))
+    try:
+        print(json.dumps(Nvml().statuses()))
+    except FileNotFoundError:
+        print("null")
+    except OSError as error:
+        sys.exit(str(error))
 
 
 def main(uuids: Sequence[str]) -> None:

@@ -20,7 +20,7 @@ from ffd.core._explain.after import waiting_text
 from ffd.core._quota.goodput import time_page
 from ffd.core._scheduler.pending_item import gang_text
 from ffd.core._state.apply import State
-from ffd.core._text import LOST_PROGRESS, NO_NVLINK
+from ffd.core._text import DRIVER_PROBLEM, LOST_PROGRESS, NO_NVLINK
 from ffd.core._trials.copies import copy_pages, mapped_copies
 from ffd.core._views.gang_roles import role_pages, workflow_gpu_millis
 from ffd.core._views.gpu_numbers import held_numbers
@@ -243,7 +243,7 @@ def _early_warning(item: Item) -> str:
     if not warnings and not item.attention:
         return ""
     texts = [each.text for each in item.attention]
-    texts += [warnings[key] for key in (LOST_PROGRESS, NO_NVLINK) if key in warnings]
+    texts += [warnings[key] for key in (LOST_PROGRESS, NO_NVLINK, DRIVER_PROBLEM) if key in warnings]
     return "; ".join(texts)
 
 

@@ -1,6 +1,8 @@
 /* A stand-in for libcuda.so.1, which reads the same devices as nvml_stand_in.c. It selects them as CUDA's manual says.
  * It skips faulty GPUs. Its default order is by bus, or the reverse if the file DEVICES_FILE.reversed exists.
  * Its device memory holds one byte. Writing to it creates the file that makes the GPU look busy to NVML.
+ * The file DEVICES_FILE.cuda can hold an error code for cuInit, and its delay in milliseconds. On Slurm, the file
+ * DEVICES_FILE.cuda.NODE does so for one node.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,6 +15,14 @@ static int visible_count;
 static unsigned char memory;
 
 int cuInit(unsigned flags) {
+    char path[4096];
+    snprintf(path, sizeof path, "%s.cuda.%s", DEVICES_FILE, getenv("SLURMD_NODENAME") ?: "");
+    int error = 0, delay_ms = 0;
+    FILE *fault = fopen(access(path, F_OK) ? DEVICES_FILE ".cuda" : path, "r");
+    if (fault) fscanf(fault, "%d %d", &error, &delay_ms), fclose(fault);
+    usleep(1000 * delay_ms);
+    if (error) return error;
+
     char state[16], *ordered[MAX_GPUS], *order = getenv("CUDA_DEVICE_ORDER"), *list = getenv("CUDA_VISIBLE_DEVICES");
     int count = 0, is_by_bus = (order && !strcmp(order, "PCI_BUS_ID")) || access(DEVICES_FILE ".reversed", F_OK);
     FILE *file = fopen(DEVICES_FILE, "r");
@@ -47,6 +57,7 @@ int cuMemsetD8_v2(unsigned long long address, unsigned char value, size_t size) 
     return fclose(fopen(path, "w"));
 }
 
+int cuGetErrorString(int error, const char **text) { *text = "as the stand-in was told"; return OK; }
 int cuDeviceGetCount(int *count) { *count = visible_count; return OK; }
 int cuDeviceGet(int *device, int number) { *device = number; return OK; }
 int cuDevicePrimaryCtxRetain(void **context, int device) { *context = visible[device]; return OK; }

@@ -33,6 +33,13 @@ class StandInMachine:
         (directory / "nvidia-smi").write_text(NVIDIA_SMI)
         (directory / "nvidia-smi").chmod(0o755)
         self.set_states("ok ok ok ok")
+        self.cuda_file = Path(self.env["STAND_IN_GPUS"] + ".cuda")
+
+    def set_cuda(self, *, error: int = 0, delay_ms: int = 0) -> None:
+        self.cuda_file.write_text(f"{error} {delay_ms}")
+
+    def set_nvml(self, *, error: int = 0, delay_ms: int = 0) -> None:
+        Path(self.env["STAND_IN_GPUS"] + ".nvml").write_text(f"{error} {delay_ms}")
 
     def set_default_order(self, *, is_reversed: bool) -> None:
         """Choose how CUDA numbers the GPUs without CUDA_DEVICE_ORDER=PCI_BUS_ID."""

@@ -11,6 +11,8 @@
  *     lost    Each reading returns GPU_IS_LOST.
  *     gone    It has no handle, and a search by UUID fails when it reaches this GPU.
  *     reset   Only the performance state returns RESET_REQUIRED. The utilization is not supported.
+ *
+ * The file $STAND_IN_GPUS.nvml can hold an error code for nvmlInit_v2, and its delay in milliseconds.
  */
 #include <stdint.h>
 #include <stdio.h>
@@ -68,7 +70,16 @@ static int child(int parent, unsigned index, void *device) {
     return NOT_FOUND;
 }
 
-nvmlReturn_t nvmlInit_v2(void) { return load(); }
+nvmlReturn_t nvmlInit_v2(void) {
+    char path[4096];
+    snprintf(path, sizeof path, "%s.nvml", getenv("STAND_IN_GPUS"));
+    int error = 0, delay_ms = 0;
+    FILE *fault = fopen(path, "r");
+    if (fault) fscanf(fault, "%d %d", &error, &delay_ms), fclose(fault);
+    usleep(1000 * delay_ms);
+    return error ? error : load();
+}
+
 
 nvmlReturn_t nvmlDeviceGetCount_v2(unsigned *found) {
     *found = 0;

@@ -190,7 +190,7 @@ class Exits:
         else:
             exited = ReplicaExited(*replica.key, message=EXIT_MESSAGE, at_ms=now_ms())
         replica.is_stuck = True
-        self._report(exited)
+        self._report(msgspec.structs.replace(exited, is_stuck=True))
 
     def report_unstarted(self, key: Key, prefix: str) -> None:
         """Report the exit of a replica that was stopped before it started."""

@@ -102,10 +102,13 @@ def node_without_gpus(root: Path, slot_count: int) -> Node:
     )
 
 
-def this_machine(root: Path, slot_count: int = 0, driver: Driver | None = None) -> tuple[Node, Devices]:
+def this_machine(
+    root: Path, slot_count: int = 0, driver: Driver | None = None, *, is_in_slurm: bool = False
+) -> tuple[Node, Devices]:
     """Detect this machine's resources and GPU devices.
 
     `slot_count` limits the number of concurrent replicas. If it is 0, the limit is four per CPU and at least 16.
+    `is_in_slurm` says that Slurm has chosen the numbers in CUDA_VISIBLE_DEVICES.
     """
     node = node_without_gpus(root, slot_count)
     try:
@@ -113,7 +116,7 @@ def this_machine(root: Path, slot_count: int = 0, driver: Driver | None = None) 
         all_slices = _list_slices(driver) if any(gpu.is_cut for gpu in all_gpus) else []
     except Unavailable as error:
         return node, Devices(fault=error.message)
-    usable, slices = _usable_devices(all_gpus, all_slices)
+    usable, slices = _usable_devices(all_gpus, all_slices, is_in_slurm)
     whole = [gpu for gpu in usable if not gpu.is_cut]
     numa = tuple(gpu.numa for gpu in whole)
     node = msgspec.structs.replace(
@@ -198,10 +201,10 @@ def _common_product(all_gpus: list[Gpu]) -> str:
 
 
 def _usable_devices(
-    all_gpus: list[Gpu], slices: list[tuple[str, str, str]]
+    all_gpus: list[Gpu], slices: list[tuple[str, str, str]], is_in_slurm: bool
 ) -> tuple[list[Gpu], dict[str, tuple[str, ...]]]:
     """Return the GPUs that tasks may use, whole or in slices, and those slices by profile."""
-    allowed = _allowed_devices(all_gpus, slices)
+    allowed = _allowed_devices(all_gpus, slices, is_in_slurm)
     if allowed is not None:
         slices = [(gpu, profile, uuid) for gpu, profile, uuid in slices if gpu in allowed or uuid in allowed]
         allowed.update(gpu for gpu, _, _ in slices)
@@ -210,11 +213,14 @@ def _usable_devices(
     return all_gpus, _by_profile(slices) if any(gpu.is_cut for gpu in all_gpus) else {}
 
 
-def _allowed_devices(all_gpus: list[Gpu], slices: list[tuple[str, str, str]]) -> set[str] | None:
+def _allowed_devices(all_gpus: list[Gpu], slices: list[tuple[str, str, str]], is_in_slurm: bool) -> set[str] | None:
     """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, or None if it is not set."""
     entries = visible_gpus.allowed_entries()
     if entries is None:
         return None
+    numbers = list(range(len(all_gpus)))
+    if is_in_slurm:  # Unlike CUDA, Slurm still counts a lost GPU.
+        numbers = sorted(gpu.number for gpu in all_gpus)
     is_mixed = len({gpu.model for gpu in all_gpus}) > 1
     if is_mixed and os.environ.get(visible_gpus.ORDER) != visible_gpus.BUS_ORDER and any(map(str.isdecimal, entries)):
         _log.warning(
@@ -223,7 +229,8 @@ def _allowed_devices(all_gpus: list[Gpu], slices: list[tuple[str, str, str]]) ->
         )
         fastest = max(all_gpus, key=lambda gpu: gpu.memory_bytes).model
         all_gpus = sorted(all_gpus, key=lambda gpu: gpu.model != fastest)
-    return visible_gpus.resolve(entries, [gpu.uuid for gpu in all_gpus], [uuid for _, _, uuid in slices])
+    by_number = {number: gpu.uuid for number, gpu in zip(numbers, all_gpus, strict=True)}
+    return visible_gpus.resolve(entries, by_number, [uuid for _, _, uuid in slices])
 
 
 def _keep_main_model(all_gpus: list[Gpu]) -> list[Gpu]:

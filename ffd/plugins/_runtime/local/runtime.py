@@ -54,6 +54,7 @@ from ffd.plugins._runtime.local.exec_monitor import CONTAINER
 from ffd.plugins._runtime.local.exec_process import run_in_replica
 from ffd.plugins._runtime.local.exits import RETRY_S, Exits, now_ms
 from ffd.plugins._runtime.local.file_copy import LocalFiles
+from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.positions import GpuGone, GpuPositions
 from ffd.plugins._runtime.local.gpus.watcher import warn_if_filled
 from ffd.plugins._runtime.local.hardware import Hardware
@@ -176,7 +177,8 @@ class LocalRuntime:
         self._gpus = GpuVisibility(hide_unrequested_gpus, is_pretend=bool(pretend))
         self._boot_id = processes.boot_id()
         self._replicas: dict[str, Replica] = {}  # Keyed by record name.
-        self._positions = GpuPositions(self._host, self._replicas)
+        cuda = CudaHealth(os.path.abspath(state_dir), keeps_problem=True)
+        self._positions = GpuPositions(self._host, self._replicas, cuda)
         self._hardware = Hardware(Path(self._root), slot_count, self._positions, self._report, GPU_RETRY_INTERVAL_S)
         self._exits = Exits(
             self._records,
@@ -497,6 +499,7 @@ class LocalRuntime:
     def _clean_up(self, replica: Replica) -> None:
         """Release what a replica has used, just before its exit is reported."""
         self._drop(replica)
+        self._hardware.failures.note_end(replica)
         self._truncator.unwatch(f"{replica.own}.log")
         remove_large_inputs(replica.own)
 
@@ -644,19 +647,12 @@ class LocalRuntime:
         self._has_reports.set()
 
     async def watch(self) -> AsyncIterator[Reports]:
-        """Yield the queued reports in batches.
-
-        A task may have failed because its GPU is lost, or filled by a program outside ffd. Look for such GPUs before
-        yielding its exit, because the scheduler would otherwise give the same GPU to one queued task after another.
-        """
+        """Yield the queued reports in batches. The failure of a GPU task waits until its GPUs have been checked."""
         self._stuck.start()
         while True:
             await self._has_reports.wait()
-            if any(map(self._positions.failed_devices, self._reports)):
-                await self._hardware.watcher.refresh()
-
             self._has_reports.clear()
-            reports = [self._positions.blame_lost_gpus(report) for report in self._reports]
+            reports = self._hardware.failures.release(self._reports, wake=self._has_reports.set)
             self._reports = []
             if reports:
                 yield reports

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import logging
 import math
 import os
@@ -22,7 +23,8 @@ from msgspec.structs import replace
 
 from ffd._host.atomic_file import replace_file
 from ffd.core._cluster.node_health import gpus_text
-from ffd.core.model import Node
+from ffd.core._cluster.node_problems import with_problems
+from ffd.core.model import Node, NodeProblem
 from ffd.core.reports import AnyReport, InventoryReported
 from ffd.plugins._interfaces.degradation import Degradation
 from ffd.plugins._runtime.gang_roles import replica_ranks
@@ -130,10 +132,10 @@ class StuckReplicas:
         """Return the nodes without the resources of the stuck replicas."""
         self._nodes = nodes
         by_name = {node.name: node for node in nodes}
-        for holdings in self._holdings.values():
+        for replica, holdings in self._holdings.items():
             for holding in holdings:
                 if holding.node in by_name:
-                    by_name[holding.node] = _without(by_name[holding.node], holding)
+                    by_name[holding.node] = _without(by_name[holding.node], holding, replica.name)
         return tuple(by_name.values())
 
 
@@ -157,7 +159,7 @@ def _holdings_of(replica: Replica) -> list[Holding]:
     ]
 
 
-def _without(node: Node, holding: Holding) -> Node:
+def _without(node: Node, holding: Holding, name: str) -> Node:
     slices = dict(node.others.mig)
     if holding.mig_profile in node.mig:  # The scheduler cannot avoid a single slice.
         slices[holding.mig_profile] = node.mig[holding.mig_profile]
@@ -167,14 +169,11 @@ def _without(node: Node, holding: Holding) -> Node:
         memory_bytes=node.others.memory_bytes + holding.memory_bytes,
         mig=slices,
     )
-    node = replace(node, others=others)
-    gpus = [index for index in holding.gpus if index < node.gpu_count and index not in node.lost_gpus]
-    if not gpus:
-        return node
-    numbers = node.gpu_numbers or range(node.gpu_count)
-    problem = f"{stuck_text(holding.rank)}, and holds {gpus_text([numbers[index] for index in gpus])}"
-    return replace(
-        node,
-        lost_gpus=tuple(sorted((*node.lost_gpus, *gpus))),
-        gpu_problem="; ".join(filter(None, (node.gpu_problem, problem))),
-    )
+    gpus = tuple(index for index in holding.gpus if index < node.gpu_count)
+    evidence = stuck_text(holding.rank)
+    if gpus:
+        numbers = node.gpu_numbers or range(node.gpu_count)
+        evidence += f", and holds {gpus_text([numbers[index] for index in gpus])}"
+    key = hashlib.sha256(f"{name}/{holding.rank}".encode()).hexdigest()[:16]  # It must not reveal the task's name.
+    problem = NodeProblem("stuck-replica", evidence, gpus, key)
+    return with_problems(replace(node, others=others), (*node.problems, problem))

@@ -56,15 +56,16 @@ def allowed_entries(variable: str = VARIABLE) -> list[str] | None:
     return entries
 
 
-def resolve(entries: Sequence[str], gpus: Sequence[str], slices: Sequence[str]) -> set[str]:
+def resolve(entries: Sequence[str], gpus: Mapping[int, str], slices: Sequence[str]) -> set[str]:
     """Return the UUIDs that `entries` name, up to the first entry that does not name exactly one device.
 
-    `gpus` are in CUDA's order.
+    `gpus` has each GPU's UUID by its number.
     """
     found = set()
     for entry in entries:
-        by_prefix = [uuid for uuid in (*gpus, *slices) if uuid.startswith(entry)]
-        matches = gpus[int(entry) : int(entry) + 1] if entry.isdecimal() else by_prefix
+        matches = [uuid for uuid in (*gpus.values(), *slices) if uuid.startswith(entry)]
+        if entry.isdecimal():
+            matches = [uuid for number, uuid in gpus.items() if number == int(entry)]
         if len(matches) != 1:
             break
         found.add(matches[0])

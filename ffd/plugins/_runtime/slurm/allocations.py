@@ -25,6 +25,7 @@ from ffd._host.atomic_file import replace_file
 from ffd.core._cluster.batch_pools import usable_ms
 from ffd.core._text import some
 from ffd.core.effects import Waiting, _BatchWaiting
+from ffd.core.model import NodeProblem
 from ffd.plugins._runtime.slurm import commands, layout, login_node, planner, protocol, sbatch
 from ffd.plugins._runtime.slurm.commands import JobStatus, SlurmError
 from ffd.plugins._runtime.slurm.job import Job
@@ -107,6 +108,22 @@ class Allocations:
             job.is_judged = True
             self.health.on_success(job)
 
+    def set_gpu_problems(self, worker: Worker, problems: tuple[NodeProblem, ...]) -> None:
+        """Record what a worker says about its GPUs, and keep new jobs off its host while CUDA fails there."""
+        had_failed = bool(worker.cuda_failure)
+        worker.gpu_problems = problems
+        job = self.jobs.get(worker.token)
+        if job is not None and worker.cuda_failure:
+            job.is_judged = True
+            self.health.on_cuda_failure(job, worker.host, worker.cuda_failure)
+        elif job is not None and had_failed:
+            self.health.on_cuda_recovery(job, worker.host)
+        self._on_change()
+
+    def _is_replaced(self, worker: Worker) -> bool:
+        """Return whether to request another node, because CUDA fails on this one. Without any, tasks wait for it."""
+        return bool(worker.cuda_failure) and self.health.has_other_hosts(self.jobs[worker.token])
+
     async def run(self) -> None:
         while True:
             try:
@@ -167,7 +184,7 @@ class Allocations:
             self.wake()
 
     def _plan(self, demand: Sequence[Waiting]) -> planner.Plan:
-        held = [_holding(job, time.monotonic()) for job in self._active_jobs()]
+        held = [_holding(job, time.monotonic(), self._is_replaced) for job in self._active_jobs()]
         groups = [each for each in demand if isinstance(each, _BatchWaiting)]
         self._held_nodes = {name for each in groups for name in each.held_nodes} | self.promised_nodes()
         unprepared = {planner.key_of(each) for each in groups if not self.is_prepared(each.images)}
@@ -324,7 +341,7 @@ class Allocations:
         if earlier is None or not any(any(each.replicas.values()) for each in earlier.workers.values()):
             return
         job.claimed_at_s = time.monotonic()
-        if sum(each.is_open for each in job.workers.values()) < job.request.size.nodes_count:
+        if sum(each.is_open and not each.cuda_failure for each in job.workers.values()) < job.request.size.nodes_count:
             return
         for worker in job.workers.values():
             worker.busy_at_s = time.monotonic()
@@ -364,12 +381,13 @@ class Allocations:
             return True
         if worker.stuck:
             return not self._slurm_withholds
-        if worker.name in self._held_nodes:
+        if worker.name in self._held_nodes and not self._is_replaced(worker):
             worker.busy_at_s = time.monotonic()
         idle_s, limit_s = time.monotonic() - worker.busy_at_s, self._settings.idle_ms / 1000
-        if worker.name in plan.claimed:
+        awaits_cuda = worker.cuda_failure and self.demand and not self._is_replaced(worker)
+        if worker.name in plan.claimed or awaits_cuda:
             limit_s *= HOLD_FACTOR
-        elif may_block:
+        elif may_block and not worker.cuda_failure:  # CUDA gets time to recover.
             limit_s = min(limit_s, BLOCKING_IDLE_S)
         return not (worker.closing or worker.is_draining) and idle_s < limit_s
 
@@ -480,11 +498,12 @@ def _dismiss(worker: Worker) -> None:
     worker.send(protocol.Quit())
 
 
-def _holding(job: Job, now_s: float) -> Holding:
+def _holding(job: Job, now_s: float, is_replaced: Callable[[Worker], bool]) -> Holding:
     size = job.granted_size
     left_ms = int(1000 * (job.ends_at_s - now_s)) - protocol.END_MARGIN_MS
     gone_count = sum(not each.is_alive or each.is_revoked for each in job.workers.values())
-    idle = [(each.name, each.hello.node, left_ms) for each in job.workers.values() if each.hello and _is_idle(each)]
+    kept = [each for each in job.workers.values() if not is_replaced(each)]
+    idle = [(each.name, each.hello.node, left_ms) for each in kept if each.hello and _is_idle(each)]
     return Holding(
         job.token,
         replace(size, nodes_count=size.nodes_count - gone_count),

@@ -3,6 +3,7 @@
     key.pem                     the certificate and key with which both sides prove their identity
     address                     where the current daemon listens for workers
     sbatch                      exists once the database has had an `sbatch` task (`scripts.jobs`)
+    cuda/<host>.worked          exists once CUDA has worked on that host (`local.gpus.cuda_health`)
     runs/                       the tasks' files, as on the local runtime
     jobs/<token>/request        what the job was asked to do, written before it is submitted
     jobs/<token>/slurm.out      the workers' own output

@@ -173,6 +173,8 @@ class Listener:
                 if worker.stuck:
                     _log.warning("%s", worker.stuck)
                 self._on_change()
+            if message.gpu_problems is not None and message.gpu_problems != worker.gpu_problems:
+                self._allocations.set_gpu_problems(worker, message.gpu_problems)
             if message.reports or message.log_sizes or message.is_complete:
                 worker.inbox.put_nowait(message)
         elif isinstance(message, protocol.LogData):

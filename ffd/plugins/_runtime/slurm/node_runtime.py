@@ -21,12 +21,13 @@ from msgspec.structs import replace
 from ffd._host.atomic_file import replace_file
 from ffd._runner.launchers.options import HOST_VARIABLE
 from ffd.core.effects import Launch
-from ffd.core.model import Node
+from ffd.core.model import Node, NodeProblem
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.gang_roles import rendezvous_variables, replica_ranks, role_variables
 from ffd.plugins._runtime.local import visible_gpus
 from ffd.plugins._runtime.local.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.driver import CUDA_TIMEOUT_S, Driver
 from ffd.plugins._runtime.local.gpus.health import GpuHealth
 from ffd.plugins._runtime.local.gpus.positions import GpuPositions
@@ -41,6 +42,7 @@ from ffd.plugins._runtime.slurm.protocol import Key, Start, TaskSettings
 from ffd.plugins._runtime.slurm.temporary_dirs import TemporaryDirs
 
 COMMAND_VARIABLES = ("SLURM_CONF", "SLURM_CONF_SERVER")  # Slurm's commands need them, and they describe no job
+CHECK_RETRY_S = 0.1
 NVML_TIMEOUT_S = 10.0
 # The file systems on which flock excludes every other user of a file. GPFS, BeeGFS and most FUSE clients lock only
 # within one node, and Cray's DVS refuses flock.
@@ -126,7 +128,9 @@ class NodeContext(HostContext, dict=True):
 class NodeRuntime(LocalRuntime):
     """Runs replicas on this node. `runs_dir` is shared, and `node_dir` is not."""
 
-    def __init__(self, node_dir: str, runs_dir: str, devices: Devices, settings: TaskSettings, ip_address: str) -> None:
+    def __init__(
+        self, node_dir: str, runs_dir: str, devices: Devices, settings: TaskSettings, ip_address: str, cuda: CudaHealth
+    ) -> None:
         super().__init__(
             Path(node_dir),
             log_bytes=settings.log_bytes,
@@ -152,9 +156,10 @@ class NodeRuntime(LocalRuntime):
             is_in_slurm=True,
         )
         if devices.listed:  # Watch the job's GPUs. The worker reads only their faults from the reported node.
-            self._positions = GpuPositions(self._host, self._replicas)
+            self._positions = GpuPositions(self._host, self._replicas, cuda)
             self._positions.arrange(Node(""), devices)
             self._hardware = Hardware(Path(node_dir), 0, self._positions, self._report, GPU_RETRY_INTERVAL_S)
+            self._hardware.cuda.start()
         self.configure(settings)
 
     def configure(self, settings: TaskSettings) -> None:
@@ -165,9 +170,19 @@ class NodeRuntime(LocalRuntime):
         context.inputs_bytes = settings.inputs_bytes
         context.images, context.credential_variables = settings.images, settings.credential_variables
 
+    def gpu_problems(self) -> tuple[NodeProblem, ...]:
+        """Return the problems of the job's GPUs. A lost GPU of another job is left to that job's worker."""
+        return tuple(each for each in self._positions.node().problems if each.gpus or each.kind != "gpu-lost")
+
+    async def check_gpus(self, launch: Launch) -> None:
+        """Wait until the driver has been asked about the GPUs, which must precede `start_ranks`."""
+        while True:
+            with suppress(Unavailable):
+                return await self._hardware.check_before(launch)
+            await asyncio.sleep(CHECK_RETRY_S)
+
     async def start_ranks(self, start: Start, env: dict[str, str]) -> None:
         """Start the ranks of a request, or report them again. Raise OSError if the shared file system is full."""
-        await self._hardware.check_before(start.launch)
         await self._supervisor.open()
         self._context.start = start
         for artifact in start.launch.inputs:
@@ -223,8 +238,9 @@ def describe_node(requested: Node, node_dir: str) -> tuple[Node, Devices]:
     if variable == visible_gpus.AMD_VARIABLE:
         return replace(requested, gpu_count=len(entries)), Devices(tuple(entries), variable=variable)
     os.environ.setdefault(visible_gpus.ORDER, visible_gpus.BUS_ORDER)  # the order in which Slurm numbers them
-    found, devices = this_machine(Path(node_dir))
-    if devices.fault or (found.gpu_type and found.gpu_count < len(entries)):
+    found, devices = this_machine(Path(node_dir), is_in_slurm=True)
+    has_lost_gpu = max(devices.listed.values(), default=-1) >= len(devices.listed)  # Its number is missing.
+    if devices.fault or ((found.gpu_type or has_lost_gpu) and found.gpu_count < len(entries)):
         raise PluginError(devices.fault or f"nvidia-smi finds only {found.gpu_count} of the job's {len(entries)} GPUs")
     if not found.gpu_count:  # nvidia-smi is not installed
         return replace(requested, gpu_count=len(entries)), Devices(tuple(entries))

@@ -8,6 +8,7 @@ a job is too long, or is shortened      the pool's time limit is lowered until t
 a job has too few GPUs, or gets more    the pool's smallest job grows until the daemon restarts
 a job for any model is refused or fails the pool's jobs name their GPU model until the daemon restarts
 a worker does not start                 its host is excluded for EXCLUDE_S
+CUDA stops working on a host            the same, or until it works; the host counts like a job that ran nothing
 sbatch refuses the pool's options       the pool pauses, for twice as long each time
 three jobs in a row run nothing         the same
 """
@@ -95,8 +96,27 @@ class PoolHealth:
                 return
             if not self._pools[job.request.size.node.name].any_model.groups:
                 return
-        health = self._health[job.pool_name]
-        health.failures_count, health.reason = health.failures_count + 1, f"{job.label()} failed: {reason}"
+        self._count_failure(job, f"{job.label()} failed: {reason}")
+
+    def on_cuda_failure(self, job: Job, host: str, evidence: str) -> None:
+        """Avoid a host. A fault of many hosts pauses the pool, so that ffd does not allocate them all in turn."""
+        if host not in self.failed_hosts():
+            self._count_failure(job, f"on {host}, {evidence}")
+        self._failed_hosts[host] = time.monotonic() + EXCLUDE_S
+
+    def on_cuda_recovery(self, job: Job, host: str) -> None:
+        self._failed_hosts.pop(host, None)
+        self.on_success(job)
+
+    def has_other_hosts(self, job: Job) -> bool:
+        """Return whether a job like this one could be submitted now without the excluded hosts."""
+        pool = self.usable_pools().get(job.request.size.node.name)
+        return pool is not None and len(pool.hosts - self.failed_hosts()) >= job.request.size.nodes_count
+
+    def _count_failure(self, job: Job, reason: str) -> None:
+        health = self._health.setdefault(job.pool_name, Health())  # An earlier daemon may have had other pools.
+        health.failures_count += 1
+        health.reason = reason
         _log.warning("%s", health.reason)
         if health.failures_count >= MAX_FAILURES_COUNT:
             self._pause(health)

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from ffd.core import _old_messages
 from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core.effects import Launch
-from ffd.core.model import AttemptId, Node
+from ffd.core.model import AttemptId, Node, NodeProblem
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime.local.images import Images
@@ -147,6 +147,7 @@ class Status(Message, frozen=True):
     is_complete: bool = False
     checkpointing: Sequence[tuple[Key, bool]] = ()  # with `is_complete`: whether each replica has `checkpoint`
     stuck: str | None = None  # describes a replica that cannot be killed; "" if there is none, and None for no change
+    gpu_problems: tuple[NodeProblem, ...] | None = None  # None for no change
 
 
 class Closing(Message, frozen=True):

@@ -39,6 +39,8 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import FfdError
+from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
+from ffd.plugins._runtime.local.gpus.driver import CUDA_TIMEOUT_S, Driver
 from ffd.plugins._runtime.slurm import layout, protocol, tls
 from ffd.plugins._runtime.slurm.journal import Journal
 from ffd.plugins._runtime.slurm.log_copy import read_log
@@ -89,6 +91,9 @@ class Worker:
         self._node_dir, self._guard = node_dir, guard
         self._request = msgspec.json.decode(Path(job_dir, layout.REQUEST).read_bytes(), type=protocol.Request)
         node, self._devices = describe_node(self._request.node_on(host), node_dir)
+        self._cuda = CudaHealth(self._store_dir, host)
+        if self._devices.listed and self._cuda.has_worked:  # A sick node must not cost each queued task an attempt.
+            self._cuda.check(Driver(CUDA_TIMEOUT_S), self._devices.gpus)
         token, is_first = os.path.basename(job_dir), os.environ.get("FFD_BATCH_HOST") == host
         self._hello = protocol.Hello(token, host, socket.gethostname(), ffd.__version__, node, is_first)
         self._tls = tls.context(f"{self._store_dir}/{layout.KEY}", is_server=False)
@@ -217,7 +222,7 @@ class Worker:
         if self._runtime is None:
             ip_address = link.writer.get_extra_info("sockname")[0]
             runs_dir = f"{self._store_dir}/{layout.RUNS}"
-            self._runtime = NodeRuntime(self._node_dir, runs_dir, self._devices, settings, ip_address)
+            self._runtime = NodeRuntime(self._node_dir, runs_dir, self._devices, settings, ip_address, self._cuda)
             self._spawn(self._report())
             self._spawn(self._report_use())
             self._spawn(self._report_logs())
@@ -234,6 +239,7 @@ class Worker:
                 link.send(replica.interrupt)
         checkpointing = [(key, replica.keeps_checkpoint) for key, replica in self._running.items()]
         sizes = self._log_sizes([*self._exits, *self._running])
+        link.send(Status(gpu_problems=self._local.gpu_problems()))
         link.send(Status(reports, sizes, is_complete=True, checkpointing=checkpointing, stuck=self._local.degraded()))
 
     @property
@@ -267,8 +273,17 @@ class Worker:
         is_too_late = self._is_signalled or any(self._is_due(self._running[key]) for key in new)
         if new and is_too_late and not launch.report_only:
             await self._interrupt(Interrupt(launch.attempt, "preempted", "the allocation ended before it started"))
+        if self._devices.listed and any(place.gpus for place in launch.places):
+            self._spawn(self._start_ranks(start))  # A slow driver must not delay heartbeats, stops or other tasks.
+        else:
+            await self._start_ranks(start)
+
+    async def _start_ranks(self, start: protocol.Start) -> None:
+        """Start the ranks of a request that have not ended by the time that the GPUs are checked."""
+        launch = start.launch
+        await self._local.check_gpus(launch)
         env = {**start.env, "FFD_ADDRESS": f"unix:{self._node_dir}/api.sock"} if start.is_tunnelled else start.env
-        ranks = [rank for attempt, rank in keys if (attempt, rank) in self._running]
+        ranks = [rank for rank in start.ranks if (launch.attempt, rank) in self._running]
         try:
             await self._local.start_ranks(replace(start, ranks=ranks), env)
         except (OSError, FfdError) as error:
@@ -324,8 +339,8 @@ class Worker:
                     if replica := self._running.get((report.attempt, report.rank)):
                         replica.has_started = True
                         reports.append(report)
-                elif isinstance(report, InventoryReported) and report.nodes[0].lost_gpus:
-                    self._close(report.nodes[0].gpu_problem)
+                elif isinstance(report, InventoryReported):
+                    self._report_gpu_problems()
                 elif isinstance(report, ReplicaExited | LaunchFailed):
                     key = report.attempt, report.rank
                     if replica := self._running.pop(key, None):
@@ -340,6 +355,12 @@ class Worker:
             self._send(Status(reports, self._log_sizes(list(exits)), stuck=self._local.degraded()))
             if self._is_signalled and not self._running:
                 self._finish()
+
+    def _report_gpu_problems(self) -> None:
+        problems = self._local.gpu_problems()
+        self._send(Status(gpu_problems=problems))
+        if any(problem.kind == "gpu-lost" for problem in problems):
+            self._close("its allocation has an unusable GPU")
 
     async def _note_if_unsaved(self, key: Key) -> None:
         """Add a warning to a replica's exit message if the time limit preempts it before it has saved a checkpoint.

@@ -23,7 +23,8 @@ import msgspec
 from msgspec.structs import replace
 
 import ffd
-from ffd.core.model import Node
+from ffd.core._cluster.node_problems import with_problems
+from ffd.core.model import Node, NodeProblem
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.exit_report import read_tail
 from ffd.plugins._runtime.slurm import layout, protocol
@@ -96,6 +97,7 @@ class Worker:
         self.saved_exits: dict[Key, ReplicaExited] = {}
         self.last_output = ""
         self.stuck = ""
+        self.gpu_problems: tuple[NodeProblem, ...] = ()
         self._answers: dict[int, asyncio.Future[Any]] = {}
 
     @property
@@ -116,10 +118,18 @@ class Worker:
     def is_working(self) -> bool:
         return self.is_alive and self.is_ready and not self.closing and not self.suspended_at_s
 
+    @property
+    def cuda_failure(self) -> str:
+        """Why the node's GPUs are withheld unless an operator overrides that, or ""."""
+        return next((each.evidence for each in self.gpu_problems if each.kind == "cuda-failed"), "")
+
     def node(self, ends_at_ms: int) -> Node | None:
         if self.hello is None or not self.is_alive:
             return None
         node = replace(self.hello.node, name=self.name, ends_at_ms=ends_at_ms)
+        stuck = (NodeProblem("stuck-replica", self.stuck),) if self.stuck else ()
+        if stuck or self.gpu_problems:
+            node = with_problems(node, self.gpu_problems + stuck)
         if self.is_open:
             return node
         reason = self.closing or self.stuck or "Slurm is draining its host"

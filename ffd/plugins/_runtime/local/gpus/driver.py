@@ -8,14 +8,15 @@ import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
-from ffd._runner.sampling.gpus import cuda_order_command, survey_command
+from ffd._runner.sampling.gpus import cuda_order_command, cuda_start_command, survey_command
 from ffd.errors import Unavailable
 
 TIMEOUT_S = 120.0  # Without the NVIDIA persistence daemon, each GPU takes several seconds to initialize.
-CUDA_TIMEOUT_S = 30.0  # The first GPU task waits for this answer.
+CUDA_TIMEOUT_S = 30.0  # A GPU task waits for this answer.
 TICK_S = 0.1
 EXIT_S = 1.0
 
@@ -69,21 +70,22 @@ class Driver:
                     process.communicate(timeout=EXIT_S)
 
     def survey(self) -> list[GpuStatus] | None:
-        """Return the status of each GPU, by its number. Return None without NVML, and raise Unavailable if it hangs."""
-        for line in self.run("NVML", survey_command()).stdout.splitlines():
-            with suppress(msgspec.DecodeError):  # The driver's library can print warnings.
-                return msgspec.json.decode(line, type=list[GpuStatus])
-        return None
+        """Return the status of each GPU, by its number. Return None without NVML, and raise Unavailable if it fails."""
+        result = self.run("NVML", survey_command())
+        statuses: list[GpuStatus] | None = _answer(result, list[GpuStatus] | None, "NVML cannot read the GPUs")
+        return statuses
 
     def cuda_order(self) -> list[str] | None:
         """Return the UUIDs in CUDA's default order. Return None without CUDA, and raise Unavailable if it fails."""
         result = self.run("CUDA", cuda_order_command())
-        for line in result.stdout.splitlines():
-            with suppress(msgspec.DecodeError):
-                uuids: list[str] | None = msgspec.json.decode(line, type=list[str] | None)
-                return uuids
-        last_line = result.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise Unavailable(f"CUDA cannot list the GPUs: {last_line or 'it crashed'}")
+        uuids: list[str] | None = _answer(result, list[str] | None, "CUDA cannot list the GPUs")
+        return uuids
+
+    def start_cuda(self, uuids: Sequence[str]) -> str:
+        """Return why CUDA cannot start with these devices, or "" if it can. Raise Unavailable without an answer."""
+        result = self.run("CUDA", cuda_start_command(uuids))
+        error: str = _answer(result, str, "ffd cannot test CUDA")
+        return error
 
     def close(self) -> None:
         self._is_closed = True
@@ -93,3 +95,12 @@ class Driver:
         if self._process is not None and self._process.returncode is None:
             with suppress(OSError):
                 os.killpg(self._process.pid, signal.SIGKILL)
+
+
+def _answer(result: subprocess.CompletedProcess[bytes], answer_type: Any, failure: str) -> Any:
+    """Decode a program's line of JSON. If there is none, raise Unavailable with `failure` and the program's error."""
+    for line in result.stdout.splitlines():
+        with suppress(msgspec.DecodeError):  # The driver's library can print warnings.
+            return msgspec.json.decode(line, type=answer_type)
+    last_line = result.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    raise Unavailable(f"{failure}: {last_line or 'it crashed'}")

@@ -24,12 +24,14 @@ class GpuHealth:
 
     Attributes:
         faults: A description of the fault of each unusable GPU or MIG slice, by UUID.
-        problem: A description of all faults, including those of GPUs that ffd does not use, or "".
+        by_number: The UUID, if known, and the fault of each unusable GPU, including those that ffd does not use.
+        problem: A description of all these faults, or "".
         keeps_numbers: Whether the GPUs still have the numbers that nvidia-smi listed.
     """
 
     def __init__(self) -> None:
         self.faults: dict[str, str] = {}
+        self.by_number: dict[int, tuple[str, str]] = {}
         self.problem = ""
         self.keeps_numbers = True
         self._seen: set[str] = set()
@@ -50,12 +52,20 @@ class GpuHealth:
                     fault = LOST
             if fault:
                 self.faults[uuid] = f"GPU {number} ({uuid}) {fault}"
-        others = [f"GPU {number} {fault}" for number, fault in unlisted.items() if fault]
-        self.problem = "; ".join((*self.faults.values(), *others))
+        self.by_number = {devices.listed[uuid]: (uuid, text) for uuid, text in self.faults.items()}
+        for number, fault in unlisted.items():
+            if fault:
+                self.by_number.setdefault(number, ("", f"GPU {number} {fault}"))
+        self.problem = "; ".join(text for _, text in self.by_number.values())
         self.faults |= {uuid: self.faults[gpu] for uuid, gpu in devices.parents.items() if gpu in self.faults}
 
         whole = [gpu.uuid for gpu in survey if gpu.uuid and not gpu.is_cut]
         self.keeps_numbers = not self.problem and whole == list(devices.listed)
+
+    def usable(self, devices: Devices) -> list[str]:
+        """Return the UUIDs of the working GPUs. Without any, return one MIG slice, because CUDA takes only one."""
+        slices = [uuid for uuids in devices.mig.values() for uuid in uuids if uuid not in self.faults]
+        return [uuid for uuid in devices.gpus if uuid not in self.faults] or slices[:1]
 
     def faults_of(self, uuids: Iterable[str]) -> str:
         """Describe the faults of these devices, or return "" if all work."""

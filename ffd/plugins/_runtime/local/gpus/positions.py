@@ -16,11 +16,13 @@ from collections.abc import Mapping, Sequence
 import msgspec
 from msgspec.structs import replace
 
+from ffd.core._cluster.node_problems import with_problems
 from ffd.core._text import exit_status_text
 from ffd.core.effects import Launch
-from ffd.core.model import Node
+from ffd.core.model import Node, NodeProblem
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.plugins._runtime.gang_roles import replica_ranks
+from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.driver import GpuStatus
 from ffd.plugins._runtime.local.gpus.health import GpuHealth
 from ffd.plugins._runtime.local.machine import Devices, unless_consecutive
@@ -32,19 +34,20 @@ Held = tuple[str, int, str]  # the MIG profile or "" for a whole GPU, the positi
 
 
 class GpuGone(Exception):
-    """The scheduler assigned a position before it learned that the device is missing or lost."""
+    """The scheduler assigned a position before it learned that the device is missing or unusable."""
 
 
 class GpuPositions:
     """Sets `host.devices` from the detected devices and those that the runtime's `replicas` hold."""
 
-    def __init__(self, host: HostContext, replicas: Mapping[str, Replica]) -> None:
+    def __init__(self, host: HostContext, replicas: Mapping[str, Replica], cuda: CudaHealth) -> None:
+        self.cuda = cuda
         self._host, self._replicas = host, replicas
         self._detected: tuple[Node, Devices] | None = None  # None with simulated nodes
         self._arranged = Node("")
         self._awaited: set[str] = set()  # the replicas whose devices are left out
         self.filled: set[str] = set()  # the UUIDs of the GPUs that other programs fill
-        self.nvml_problem = ""  # why the last reading of NVML did not end
+        self.nvml_problem = ""  # why the last reading of NVML failed
         self._health = GpuHealth()
 
     @property
@@ -65,12 +68,29 @@ class GpuPositions:
         held = {uuid for replica in self._replicas.values() for _, _, uuid in _load(replica.own)}
         return set(self.gpus) - held
 
+    def usable_devices(self) -> list[str]:
+        return self._health.usable(self._host.devices)
+
     def node(self) -> Node:
-        """Describe this machine for the scheduler, including the positions of the filled and the lost GPUs."""
+        """Describe this machine for the scheduler, including its problems and the positions of the filled GPUs."""
         filled = tuple(position for position, uuid in enumerate(self.gpus) if uuid in self.filled)
-        lost = tuple(position for position, uuid in enumerate(self.gpus) if uuid in self._health.faults)
-        problem = self._host.devices.fault or self._health.problem or self.nvml_problem
-        return replace(self._arranged, filled_gpus=filled, lost_gpus=lost, gpu_problem=problem)
+        problems = self.driver_problems()
+        if self.cuda.problem is not None and (self.usable_devices() or problems):
+            problems.insert(0, self.cuda.problem)
+        return with_problems(replace(self._arranged, filled_gpus=filled), problems)
+
+    def driver_problems(self) -> list[NodeProblem]:
+        """Return the problems that nvidia-smi and NVML show."""
+        problems = []
+        if fault := self._host.devices.fault:
+            problems.append(NodeProblem("gpus-undetected", fault))
+        for number, (uuid, text) in self._health.by_number.items():
+            positions = (self.gpus.index(uuid),) if uuid in self.gpus else ()
+            # The key is the number, because a restarted daemon cannot learn a lost GPU's UUID.
+            problems.append(NodeProblem("gpu-lost", text, positions, key=str(number)))
+        if self.nvml_problem:
+            problems.append(NodeProblem("driver-warning", self.nvml_problem, key="nvml"))
+        return problems
 
     def update_health(self, survey: Sequence[GpuStatus]) -> None:
         """Take the GPUs that NVML reports as unusable out of service, and return those that have recovered."""
@@ -106,7 +126,7 @@ class GpuPositions:
         return self.node()
 
     def save(self, replica: Replica, launch: Launch) -> None:
-        """Save the devices of a replica that is about to start. Raise GpuGone if one of them is missing or lost."""
+        """Save the devices of a replica that is about to start. Raise GpuGone if one of them is unusable."""
         if self._detected is None or not launch.resources.has_gpus:
             return
         devices, profile, rank = self._host.devices, launch.resources.mig_profile, replica.key[1]
@@ -117,6 +137,8 @@ class GpuPositions:
             raise GpuGone("a GPU that was assigned to the task is no longer available")
         if faults := self._health.faults_of(uuids[position] for position in positions):
             raise GpuGone(faults)
+        if self.cuda.failure and not launch.ignores_cuda_failure:
+            raise GpuGone(self.cuda.failure)
         with open(f"{replica.own}{SUFFIX}", "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             file.write(msgspec.json.encode([(profile, position, uuids[position]) for position in positions]))
 
@@ -129,11 +151,14 @@ class GpuPositions:
         prefix = replica_path(self._host.folders.root, report.attempt, report.rank)
         return [uuid for _, _, uuid in _load(prefix)]
 
-    def blame_lost_gpus(self, report: AnyReport) -> AnyReport:
-        """Turn the failure of a replica that held a lost GPU into a `gpu-error`. Return other reports unchanged."""
-        if not self._health.faults or not isinstance(report, ReplicaExited):
+    def blame_gpus(self, report: AnyReport, blames_cuda: bool) -> AnyReport:
+        """Turn the failure of a replica on an unusable GPU into a `gpu-error`. Return other reports unchanged."""
+        devices = self.failed_devices(report)
+        if not devices or not isinstance(report, ReplicaExited):
             return report
-        faults = self._health.faults_of(self.failed_devices(report))
+        faults = self._health.faults_of(devices)
+        if not faults and blames_cuda:
+            faults = self.cuda.failure
         if not faults:
             return report
         status = exit_status_text(report.exit_code, report.signal)

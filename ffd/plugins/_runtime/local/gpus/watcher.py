@@ -25,7 +25,7 @@ from ffd.plugins._runtime.local.gpus.positions import GpuPositions
 
 FILLED_SHARE = 1 / 3  # of a GPU's memory; a desktop takes less
 INTERVAL_S = 15.0
-WAIT_S = 3.0  # how long a slow driver may delay a GPU task's start, or the report of its failure
+WAIT_S = 3.0  # how long a slow driver may delay a GPU task's start, or the report of its stop
 REUSE_FACTOR = 10  # Launches reuse a reading for this multiple of the time that it took,
 MAX_REUSE_S = 5.0  # but for no longer than this.
 
@@ -44,6 +44,7 @@ class GpuWatcher:
         self._next_reading = asyncio.Event()
         self._current_reading: asyncio.Event | None = None
         self._is_slow = False  # Nobody waits for a driver that hangs.
+        self._started_at_s = math.inf  # when the current reading began
         self._read_at_s = -math.inf  # when the last reading ended
         self._duration_s = 0.0  # how long it took
 
@@ -51,6 +52,11 @@ class GpuWatcher:
         """Read NVML now, wait up to `WAIT_S` for the result, and keep reading it periodically."""
         if self._positions.has_listed_gpus and not self._is_slow:
             await self._wait_for(self._request_reading())
+
+    async def wait_for_new_reading(self, limit_s: float) -> None:
+        """Wait for a reading that begins after this call, unless the driver has shown that it needs over `limit_s`."""
+        if max(self._duration_s, time.monotonic() - self._started_at_s) < limit_s:
+            await self._request_reading().wait()
 
     async def refresh_if_stale(self) -> None:
         """Wait for a reading unless the last one is recent, or took longer than `WAIT_S`.
@@ -83,10 +89,11 @@ class GpuWatcher:
             self._wakeup.clear()
             finished = self._current_reading = self._next_reading
             self._next_reading = asyncio.Event()
-            started_s = time.monotonic()
+            self._started_at_s = time.monotonic()
             await self._measure()
             self._read_at_s = time.monotonic()
-            self._duration_s = self._read_at_s - started_s
+            self._duration_s = self._read_at_s - self._started_at_s
+            self._started_at_s = math.inf
             self._current_reading = None
             self._is_slow = False
             finished.set()
@@ -98,17 +105,17 @@ class GpuWatcher:
         positions = self._positions
         unheld = positions.unheld()
         survey = None
-        silence = ""
+        problem = ""
         try:
             survey = await anyio.to_thread.run_sync(self._driver.survey, abandon_on_cancel=True)
         except Unavailable as error:
-            silence = error.message
+            problem = error.message
 
         before = positions.node()
         unheld &= positions.unheld()
         found = {gpu.uuid for gpu in survey or () if gpu.memory_share > FILLED_SHARE}
         positions.filled = (positions.filled - unheld) | (found & unheld)
-        positions.nvml_problem = silence
+        positions.nvml_problem = problem
         if survey is not None:  # Without an answer, a lost GPU stays lost and the others stay in service.
             positions.update_health(survey)
 
