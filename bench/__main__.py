@@ -31,6 +31,7 @@ BENCHES = (
     "flood",  # API latency while a task logs 200 MB/s.
     "teams",  # One team's submit latency while another team floods the daemon. `teams 5` measures for 5 s each.
     "series",  # The cost of `ffd.progress`, and of reading a curve of 1,000,000 points.
+    "gpu_fanout",  # What the probes of CUDA cost a fan-out of short GPU tasks.
     "measured_use",  # The cost of sampling GPUs, CPU and memory in a pod and on the local runtime.
     "curves",  # The CPU use of reading a program's TensorBoard files or log. `curves 10` measures for 10 s.
     "task_traffic",  # 4,096 processes that report, a waiting gang, and a failover. `task_traffic 2` runs one case.

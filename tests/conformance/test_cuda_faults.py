@@ -180,6 +180,8 @@ def test_slurms_numbers_still_count_a_lost_gpu(tmp_path, gpus, monkeypatch):
         monkeypatch.setenv("CUDA_VISIBLE_DEVICES", str(number))
         _, devices = describe_node(Node("n", gpu_count=1), str(tmp_path))
         assert devices.gpus == (uuid_of(number),) and not devices.has_numbers
-    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
-    with pytest.raises(PluginError, match="finds only 0 of the job's 1 GPUs"):
-        describe_node(Node("n", gpu_count=1), str(tmp_path))
+    for states, entry in (("gone ok", "0"), ("ok gone", "1")):
+        gpus.set_states(states)
+        monkeypatch.setenv("CUDA_VISIBLE_DEVICES", entry)
+        with pytest.raises(PluginError, match="finds only 0 of the job's 1 GPUs"):
+            describe_node(Node("n", gpu_count=1), str(tmp_path))

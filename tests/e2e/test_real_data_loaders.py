@@ -8,6 +8,7 @@ import pytest
 from support.e2e.grace_scenario import check_all_save, loader_protection, write_workflow
 from support.e2e.harness import RealDaemon
 from support.e2e.staging import daemon as daemon
+from support.e2e.stateful_loader import stateful_tasks
 from support.forked_cli import run_ffd
 from support.pytorch import pytorch_env as pytorch_env
 
@@ -51,4 +52,11 @@ def test_the_workers_outlast_the_save(
 ) -> None:
     file = write_workflow(tmp_path / "loader", {"t": {**task, "env": pytorch_env}})
     (file.parent / "real.py").write_text(PROGRAM.format(setup=setup, options=options))
+    check_all_save(lambda *arguments: run_ffd("--address", daemon.address, *arguments).stdout, file)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("fields", [{}, {"code": "."}], ids=["plain", "wrapped"])
+def test_the_workers_of_a_stateful_loader_outlast_the_save(daemon: RealDaemon, tmp_path: Path, fields: dict) -> None:
+    file = write_workflow(tmp_path / "stateful", stateful_tasks(), **fields)
     check_all_save(lambda *arguments: run_ffd("--address", daemon.address, *arguments).stdout, file)

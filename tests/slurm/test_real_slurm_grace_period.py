@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from support.e2e.grace_scenario import FORMS, LOADER, check_all_save, loader_protection, write_workflow
+from support.e2e.stateful_loader import stateful_tasks
 from support.slurm.slurm_user import slurm_user
 
 pytestmark = [pytest.mark.full, pytest.mark.safety]
@@ -29,7 +30,13 @@ def test_every_form_saves(user, layer, reason):
 
     stop = {"cancel": None, "scancel": cancel_jobs, "limit": shorten_jobs}[reason]
     fields = {"plain": {}, "wrapped": {"code": ".", "defaults": {"secrets": {"TOKEN": "hub/token"}}}}[layer]
-    file = write_workflow(user.home / f"{layer}-{reason}", FORMS, **fields)
+    forms = {name: task for name, task in FORMS.items() if (name, reason) != ("unnamed", "scancel")}
+    file = write_workflow(user.home / f"{layer}-{reason}", forms, **fields)
     if reason == "scancel":  # Slurm signals the data loader's worker itself.
         (file.parent / "loader.py").write_text("".join([*loader_protection(), LOADER]))
     check_all_save(lambda *arguments: user.ffd(*arguments, check=False), file, stop)
+
+
+def test_a_stateful_loader_saves(user):
+    file = write_workflow(user.home / "stateful", stateful_tasks(user.home, str(user.home)))
+    check_all_save(lambda *arguments: user.ffd(*arguments, check=False), file)

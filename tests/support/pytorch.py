@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -15,6 +17,7 @@ TRAINERS = ("transformers==5.27.*", "accelerate", "lightning==2.6.*", "jsonargpa
 EXTRAS = {
     "trainers": TRAINERS,
     "accelerate": ("accelerate==1.*", "datasets==5.*"),
+    "torchdata": ("torchdata==0.11.*",),
     "deepspeed": ("deepspeed",),
 }
 LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1"}
@@ -37,6 +40,16 @@ def programs_with(packages: str) -> Path:
         torchrun.chmod(0o755)
 
     return installed(packages, "bin/torchrun", install) / "bin"
+
+
+def share(sources: list[Path], shared: Path) -> list[str]:
+    """Link or copy installations into a cluster's shared directory, and return their names."""
+    for source in sources:
+        if source.stat().st_dev == shared.stat().st_dev:
+            subprocess.run(["cp", "--archive", "--link", source, shared], check=True)
+        else:
+            shutil.copytree(source, shared / source.name, symlinks=True)
+    return [source.name for source in sources]
 
 
 @pytest.fixture

@@ -36,7 +36,10 @@ async def test_stuck_pods_do_not_hide_failing_starts(tmp_path: Path) -> None:
 
         status = await client.status()
         assert status.degraded.startswith("runtime: a is stuck (and 1 more); runtime: cannot start pods: ")
-        assert [alert.key for alert in (await running.daemon.engine.overview(bool)).alerts] == ["daemon", "daemon/start"]
+        assert [alert.key for alert in (await running.daemon.engine.overview(bool)).alerts] == [
+            "daemon",
+            "daemon/start",
+        ]
         assert kinds() == {"stuck-replica", "start"}
         assert "degraded" not in (await client.why(healthy)).headline
         headline = (await client.why(delayed)).headline

@@ -41,6 +41,7 @@ COMMANDS = {
     "blocked": ["env", "--block-signal=TERM", "bash", "-c", f"env --default-signal=TERM {TRAIN}; exit"],
     "exit-trap": ["bash", "-c", f"trap 'echo bye' EXIT; {TRAIN}"],
     "loader": ["bash", "-c", '"$0" loader.py t fork; exit', sys.executable],
+    "unnamed-loader": ["bash", "-c", '"$0" loader.py unnamed fork; exit', sys.executable],
     "fork-server": ["bash", "-c", '"$0" loader.py t forkserver; exit', sys.executable],
     "script": [*PARENT, "bash", "-c", f"{SHELL_WAITS}{TRAIN} & wait"],
 }

@@ -10,6 +10,7 @@ import anyio
 import pytest
 from support.e2e.grace_scenario import FORMS, TRAIN, check_all_save, write_workflow
 from support.e2e.launcher_scenario import stop_when_started
+from support.e2e.stateful_loader import install, stateful_tasks
 from support.forked_cli import run_ffd
 from support.kubernetes import ffd_image
 from support.kubernetes.control_plane import NotInstalled
@@ -38,6 +39,7 @@ def test_every_form_saves_in_a_pod(sidecar_image: str, tmp_path: Path, monkeypat
         except NotInstalled as error:
             pytest.skip(str(error))
     monkeypatch.setenv("SIDECAR_IMAGE", sidecar_image)
+    install()  # The cluster has no network.
     run_in_namespaces(__file__, tmp_path)
 
 
@@ -61,6 +63,8 @@ def main(directory: Path) -> None:
             check_all_save(cli, write_workflow(directory / "wrapped", forms, code=".", defaults=small))
             on_volume = {**small, "volumes": VOLUMES, "workdir": "/runs/plain"}
             check_all_save(cli, write_workflow(directory / "runs/plain", forms, defaults=on_volume), delete_pods)
+            stateful = stateful_tasks(directory / "runs", "/runs")
+            check_all_save(cli, write_workflow(directory / "runs/stateful", stateful, defaults=on_volume))
             script = "trap 'echo saved; exit' TERM; echo started; /busybox sleep 600 & wait"
             bare = {"t": {**small, "image": BARE, "command": ["/busybox", "sh", "-c", script]}}
             run = ffd.connect(daemon.address).submit(write_workflow(directory / "bare", bare))

@@ -24,13 +24,17 @@ assert os.path.exists("train.py") or not sys.argv[0].endswith(".py")
 os.write(1, ("saved %s after %d signal.\\n" % (sys.argv[1], len(signals))).encode())
 """
 # This runs train.py beside a process with the name of a data loader's worker, whose death ends the program. The worker
-# never exits by itself.
+# never exits by itself. With the argument `unnamed`, it has PyTorch's signal handlers instead of the name.
 LOADER = """
-import multiprocessing, os, runpy, sys, threading, time
+import multiprocessing, os, runpy, signal, sys, threading, time
 
 def work(pipe):
-    with open("/proc/self/comm", "w") as file:
-        file.write("pt_data_worker")
+    if "unnamed" in sys.argv:
+        for number in (signal.SIGBUS, signal.SIGFPE, signal.SIGSEGV, signal.SIGTERM):
+            signal.signal(number, lambda *_: os._exit(1))
+    else:
+        with open("/proc/self/comm", "w") as file:
+            file.write("pt_data_worker")
     pipe.send("named")
     time.sleep(600)
 
@@ -57,6 +61,9 @@ FORMS = {
     "subprocess": {"command": ["python3", "-c", LAUNCH, "train.py", "subprocess"]},
     "nested": {"run": "sh job.sh nested"},
     "loader": {"run": "python3 loader.py loader fork"},
+    "unnamed": {"run": "python3 loader.py unnamed fork"},
+    # This child has more handlers than a loader's worker, and needs the signal.
+    "faulthandler": {"run": "trap : TERM; python3 -X faulthandler train.py faulthandler; true"},
     "background": {"run": "python3 train.py background & wait"},
 }
 

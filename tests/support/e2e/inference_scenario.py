@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -73,12 +71,7 @@ def check_vectors(path: Path) -> None:
 
 def check_on_cluster(ffd: Callable[..., str], shared: Path, mount: str, defaults: dict) -> None:
     """Run the YAML workflow with two workers. With `defaults`, tasks see the directory `shared` at `mount`."""
-    for source in install():
-        if source.stat().st_dev == shared.stat().st_dev:
-            subprocess.run(["cp", "--archive", "--link", source, shared], check=True)
-        else:
-            shutil.copytree(source, shared / source.name, symlinks=True)
-    env = task_env([Path(mount, source.name) for source in install()])
+    env = task_env([Path(mount, name) for name in pytorch.share(install(), shared)])
     write_project(shared / "project", {**defaults, "env": env})
     ffd("submit", shared / "project/embed.yaml", "-p", "workers=2")
     try:

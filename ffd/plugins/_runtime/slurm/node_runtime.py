@@ -239,8 +239,7 @@ def describe_node(requested: Node, node_dir: str) -> tuple[Node, Devices]:
         return replace(requested, gpu_count=len(entries)), Devices(tuple(entries), variable=variable)
     os.environ.setdefault(visible_gpus.ORDER, visible_gpus.BUS_ORDER)  # the order in which Slurm numbers them
     found, devices = this_machine(Path(node_dir), is_in_slurm=True)
-    has_lost_gpu = max(devices.listed.values(), default=-1) >= len(devices.listed)  # Its number is missing.
-    if devices.fault or ((found.gpu_type or has_lost_gpu) and found.gpu_count < len(entries)):
+    if devices.fault or (devices.listed and found.gpu_count < len(entries)):
         raise PluginError(devices.fault or f"nvidia-smi finds only {found.gpu_count} of the job's {len(entries)} GPUs")
     if not found.gpu_count:  # nvidia-smi is not installed
         return replace(requested, gpu_count=len(entries)), Devices(tuple(entries))
