@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ffd.core._cluster.node_problems import with_problems
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._text import DRIVER_PROBLEM
-from ffd.core.model import Node, NodeProblem
+from ffd.core.model import Node
 from ffd.core.reports import InventoryReported
 from ffd.testing._builders import gpus, spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster

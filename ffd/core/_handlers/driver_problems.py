@@ -10,9 +10,10 @@ from typing import Final
 
 from ffd.core import events as ev
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._state.apply import State
 from ffd.core._text import DRIVER_PROBLEM
-from ffd.core.model import Attempt, AttemptId, NodeProblem, Place
+from ffd.core.model import Attempt, AttemptId, Place
 
 WARNED_KINDS: Final = ("cuda-failed", "driver-warning")
 

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import anyio.to_thread
 
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.effects import Launch
-from ffd.core.model import Node, NodeProblem
+from ffd.core.model import Node
 from ffd.core.reports import AnyReport, InventoryReported
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.local.gpus.cuda_watcher import CudaWatcher

@@ -24,7 +24,8 @@ from msgspec.structs import replace
 from ffd._host.atomic_file import replace_file
 from ffd.core._cluster.node_health import gpus_text
 from ffd.core._cluster.node_problems import with_problems
-from ffd.core.model import Node, NodeProblem
+from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.model import Node
 from ffd.core.reports import AnyReport, InventoryReported
 from ffd.plugins._interfaces.degradation import Degradation
 from ffd.plugins._runtime.gang_roles import replica_ranks

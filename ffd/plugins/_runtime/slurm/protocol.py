@@ -21,8 +21,9 @@ from msgspec.structs import replace
 
 from ffd.core import _old_messages
 from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.effects import Launch
-from ffd.core.model import AttemptId, Node, NodeProblem
+from ffd.core.model import AttemptId, Node
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime.local.images import Images

@@ -17,9 +17,10 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd.core._cluster.node_problems import with_problems
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._text import exit_status_text
 from ffd.core.effects import Launch
-from ffd.core.model import Node, NodeProblem
+from ffd.core.model import Node
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
