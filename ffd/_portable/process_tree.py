@@ -24,6 +24,10 @@ STOP_FILE_WAIT_S = 2.0  # Slurm's own SIGTERM arrives before the worker has writ
 SHUTDOWN_SUFFIX = ".shutdown"  # The supervisor creates this file beside the stop file when it gets SIGTERM itself.
 SHUTDOWN_WAIT_S = 600.0
 LOADER_NAME = "pt_data_worker"  # the process name that PyTorch gives to the workers of a data loader
+# The workers of torchdata's StatefulDataLoader lack that name, but have PyTorch's signal handlers. General crash
+# handlers, such as Python's faulthandler, also catch SIGILL or SIGABRT. In these masks, bit N - 1 is Linux's signal N.
+LOADER_HANDLERS = sum(1 << (number - 1) for number in (7, 8, 11, 15))  # SIGBUS, SIGFPE, SIGSEGV and SIGTERM
+LOADER_MASK = LOADER_HANDLERS + sum(1 << (number - 1) for number in (4, 6))  # and SIGILL and SIGABRT
 FORK_SERVER = "multiprocessing.forkserver"  # in the command of the process that starts such workers on Python 3.14
 RESOURCE_TRACKER = "multiprocessing.resource_tracker"  # ignores SIGTERM, and runs for as long as any worker does
 
@@ -62,6 +66,9 @@ class ProcessStat:
     def is_tee(self) -> bool:
         """Return whether this is a `tee`, which gets no SIGTERM, because its death would break the program's output."""
         return self.name == b"tee"
+
+    def is_data_loader(self) -> bool:
+        return self.name == LOADER_NAME.encode() or self._caught_signals & LOADER_MASK == LOADER_HANDLERS
 
     def send(self, number: int) -> None:
         if self.is_running():
@@ -133,7 +140,7 @@ def without_data_loaders(processes: list[ProcessStat]) -> list[ProcessStat]:
     loader_pids = set()
     program_pids = set()
     for worker in processes:
-        if worker.name != LOADER_NAME.encode():
+        if not worker.is_data_loader():
             continue
         with suppress(OSError):
             pids = [worker.pid]

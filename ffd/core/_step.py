@@ -37,6 +37,7 @@ from ffd.core._handlers import (
 from ffd.core._handlers.cancel_item import cancel_item
 from ffd.core._handlers.checkpoints.lost_progress import progress_unsaved
 from ffd.core._handlers.checkpoints.readers import checkpoints_scanned
+from ffd.core._handlers.driver_problems import warn_running_attempts
 from ffd.core._handlers.drop_results import drop_results
 from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
 from ffd.core._handlers.hangs import dumps_read, stacks_judged
@@ -147,6 +148,7 @@ REACT: dict[type, Stage] = {
     ev.AttemptEnded: completion.attempt_ended,
     ev.ItemEnded: completion.item_ended,
     ev.NodeFailed: nodes.node_failed,
+    ev.NodeProblemStarted: warn_running_attempts,
     ev.NodesChanged: queue_timeouts.recheck_feasibility,
     ev.TenantMoved: budgets.settings_changed,
     ev.TenantRemoved: budgets.settings_changed,

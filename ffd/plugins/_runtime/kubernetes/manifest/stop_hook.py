@@ -16,7 +16,7 @@ The hook needs no program besides the shell. In an image without one it fails, a
 
 from __future__ import annotations
 
-from ffd._portable.process_tree import FORK_SERVER, LOADER_NAME, POD_STOP_FILE
+from ffd._portable.process_tree import FORK_SERVER, LOADER_HANDLERS, LOADER_MASK, LOADER_NAME, POD_STOP_FILE
 from ffd._portable.shell_files import load_shell
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import HOME
 
@@ -27,7 +27,13 @@ STAY_AS_PARENT = load_shell(__file__, "stay_as_parent.sh").strip()
 
 _CREATE_STOP_FILE = f"true >{POD_STOP_FILE}\n"
 _FIND = load_shell(
-    __file__, "stop_hook_find.sh", FORK_SERVER=FORK_SERVER, SESSION_FILE=SESSION_FILE, LOADER_NAME=LOADER_NAME
+    __file__,
+    "stop_hook_find.sh",
+    FORK_SERVER=FORK_SERVER,
+    SESSION_FILE=SESSION_FILE,
+    LOADER_NAME=LOADER_NAME,
+    LOADER_MASK=str(LOADER_MASK),
+    LOADER_HANDLERS=str(LOADER_HANDLERS),
 )
 _EXIT_IF_HANDLED = load_shell(__file__, "stop_hook_exit_if_handled.sh")
 _SIGNAL = load_shell(__file__, "stop_hook_signal.sh")

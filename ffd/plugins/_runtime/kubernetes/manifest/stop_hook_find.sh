@@ -34,7 +34,11 @@ for process in /proc/[0-9]*; do
   # shellcheck disable=SC2034 # for the later parts
   [ "$start" -gt "${oldest:-$start}" ] || { oldest=$start; main=$pid; blocked=${30}; caught=${32}; }
   [ "${session:-$4}" = "$4" ] || continue
-  case $stat in "$pid (tee) "*) spared="$spared $pid" ;; "$pid (__LOADER_NAME__) "*) spare_loader "$pid" "$2" ;; esac
+  case $stat in
+    "$pid (tee) "*) spared="$spared $pid" ;;
+    "$pid (__LOADER_NAME__) "*) spare_loader "$pid" "$2" ;;
+    *) [ $((${32} & __LOADER_MASK__)) != __LOADER_HANDLERS__ ] || spare_loader "$pid" "$2" ;;
+  esac
   pids="$pids $pid"
   [ $((${31} & 16384)) != 0 ] || awaited="$awaited $pid"
   case $groups in *" -$3 "*) ;; *) groups="$groups-$3 " ;; esac
