@@ -1,4 +1,4 @@
-"""Check ffd on this machine's NVIDIA GPUs, and print a report for a bug report. This takes at most ten minutes.
+"""Check ffd on this machine's NVIDIA GPUs, and print a report for a bug report. This takes at most twelve minutes.
 
 The check starts a daemon of its own, which uses the GPUs in CUDA_VISIBLE_DEVICES, or all. They should be idle.
 Without nvidia-smi, it runs against stand-ins, which need a C compiler.
@@ -30,8 +30,10 @@ from ffd.plugins._runtime.local.gpus.driver import Driver
 from ffd.plugins._runtime.local.machine import SMI
 
 PROGRAM = str(Path(__file__).resolve().parent / "support/gpus/cuda_program.py")
+HANGING_PROGRAM = str(Path(__file__).resolve().parent / "support/hanging_training.py")
+LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo", "NCCL_DEBUG": "WARN"}
 FFD = (sys.executable, "-m", "ffd._cli.main")
-STEP_S = 95  # for the start and for each of the four checks
+STEP_S = 95  # for the start and for each of the five checks
 CLEAN_UP_S = 15  # after each of them
 BUSY_PERCENT = 10
 LOG_LINES = 15
@@ -39,7 +41,8 @@ NOT_SHOWN = """The stand-ins cannot show:
 * that the real CUDA driver numbers the GPUs as its manual says
 * that the real NVML reports a program's load and memory
 * that GPU memory can still be read during a stop
-* that NCCL works, because the all-reduce uses gloo on CPUs"""
+* that NCCL works, because the all-reduce uses gloo on CPUs
+* that ffd can read the dumps of NCCL's watchdog, because a thread writes those of gloo"""
 
 
 class Failed(Exception):
@@ -207,14 +210,19 @@ def check_stop(session: Session) -> str:
     return "the task saved from GPU memory when it was stopped, and its next attempt loaded the value"
 
 
-def check_all_reduce(session: Session) -> str:
+def gang_backend(session: Session) -> str:
+    """Return PyTorch's backend for a gang of two, or skip the check if such a gang cannot run."""
     backend = "gloo" if session.uses_stand_ins else "nccl"
     if session.gpu_count < 2:
         raise Skipped("needs two GPUs")
     if session.run(session.python, "-c", f"import torch; assert torch.distributed.is_{backend}_available()").returncode:
         raise Skipped(f"needs PyTorch with {backend}; name a Python that has it with --python")
-    env = {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo", "NCCL_DEBUG": "WARN"}
-    session.submit("ranks", [session.python, PROGRAM, "all-reduce", backend], 1, gang=2, env=env)
+    return backend
+
+
+def check_all_reduce(session: Session) -> str:
+    backend = gang_backend(session)
+    session.submit("ranks", [session.python, PROGRAM, "all-reduce", backend], 1, gang=2, env=LOOPBACK)
     first, second = session.findings("ranks", "total", 2)
     if (first["total"], second["total"]) != (3, 3) or first["devices"] == second["devices"]:
         raise Failed(f"expected the sum 3 on two different GPUs, but got {first} and {second}")
@@ -222,11 +230,34 @@ def check_all_reduce(session: Session) -> str:
     return f"two ranks added their values with {backend} (PyTorch {first['torch']})"
 
 
+def check_hang(session: Session) -> str:
+    """Let rank 1 hang until PyTorch's watchdog ends the gang, and check the verdict from the flight recorder."""
+    command = [session.python, HANGING_PROGRAM, "--backend", gang_backend(session), "--rank", "1", "--watchdog", "15"]
+    env = {
+        **LOOPBACK,
+        "XDG_CACHE_HOME": str(session.home / "cache"),  # for the dumps
+        "TORCH_NCCL_WAIT_TIMEOUT_DUMP_MILSEC": "4000",  # shortens the minute between the timeout and the abort
+    }
+    session.submit("hangs", command, 1, gang=2, env=env, metrics={"regex": r"step (?P<step>\d+) loss (?P<loss>\S+)"})
+
+    def failure() -> dict[str, Any] | None:
+        (item,) = json.loads(session.ffd("describe", "hangs/t", "-o", "json"))["items"]
+        return item["cause"] if item["state"] == "failed" else None
+
+    cause = session.until("the watchdog to end the gang", failure)
+    hang = cause.get("hang") or {}
+    if (cause["kind"], hang.get("kind"), hang.get("rank")) != ("error", "awaited", 1):
+        hint = "with an older PyTorch, see `ffd docs hangs`"
+        raise Failed(f"expected a verdict that names rank 1, but got: {cause['message']}; {hint}")
+    return hang["text"]
+
+
 CHECKS = {
     "devices": check_devices,
     "measured use": check_measured_use,
     "stop and save": check_stop,
     "all-reduce": check_all_reduce,
+    "hang": check_hang,
 }
 
 

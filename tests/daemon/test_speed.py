@@ -198,11 +198,18 @@ def test_bursts_and_pauses_do_not_change_the_speed(seed: int) -> None:
     attempts = [StepTimes(), StepTimes()]
     for times in attempts:
         burst = rng.choice([1, 7, 20])
-        times.extend((step, step // burst * burst * step_ms + step // 700 * 60_000) for step in range(3_000))
+        times.extend((step, step // burst * burst * step_ms + step // 700 * 600_000) for step in range(3_000))
         assert [times.start_step_s, times.step_s] == pytest.approx([step_ms / 1000] * 2)
         assert len(times.steps) <= KEPT_POINTS_COUNT
     compared = attempts[1].compare(attempts[0])
     assert compared and compared.step_s == pytest.approx(compared.earlier_step_s)
+
+
+@pytest.mark.parametrize("step_ms", [90, 410, 600, 1_400, 1_600, 2_400, 2_600, 7_500])
+def test_a_log_that_is_polled_every_second_gives_the_right_speed(step_ms: int) -> None:
+    times = StepTimes()
+    times.extend((step, step * step_ms // 1_003 * 1_003) for step in range(500))
+    assert [times.start_step_s, times.step_s] == pytest.approx([step_ms / 1000] * 2, rel=0.05)
 
 
 def test_the_most_frequent_metric_gives_the_speed() -> None:

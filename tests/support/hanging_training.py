@@ -16,8 +16,8 @@ import argparse
 import ctypes
 import gc
 import hashlib
+import json
 import os
-import pickle
 import resource
 import signal
 import socket
@@ -89,7 +89,7 @@ def write_dump() -> None:
 
 
 def longest_wait_s() -> float:
-    entries = pickle.loads(torch._C._distributed_c10d._dump_fr_trace(True, False)).get("entries", [])
+    entries = json.loads(torch._C._distributed_c10d._dump_fr_trace_json()).get("entries", [])
     return max((time.time() - each["time_created_ns"] / 1e9 for each in entries if not each["retired"]), default=0)
 
 
@@ -128,6 +128,8 @@ class Training:
     def reach(self, place: str) -> None:
         hang_place, action = HANGS[self.options.hang]
         if (RANK, self.step, place) == (self.options.rank, self.options.at_step, hang_place):
+            if self.options.note:
+                self.options.note.write_text(os.environ["FFD_RANK"])
             action()
 
     def parallelize(self) -> torch.nn.Module:
@@ -174,6 +176,7 @@ def main() -> None:
     parser.add_argument("--backend", choices=["gloo", "nccl"], default="gloo")
     parser.add_argument("--hang", choices=HANGS, default="data")
     parser.add_argument("--rank", type=int, help="the global rank that hangs")
+    parser.add_argument("--note", type=Path, help="a file in which that rank notes its replica as it hangs")
     parser.add_argument("--at-step", type=int, default=3)
     parser.add_argument("--steps", type=int, default=6)
     parser.add_argument("--watchdog", type=float, default=0, metavar="SECONDS", help="the timeout of a collective")

@@ -1,11 +1,14 @@
 """Measure the seconds per training step from the times of one metric's points, in constant memory.
 
-Only points that are at least a second apart are kept, because a program's buffered output arrives in bursts. The speed
-is the median over ten of these intervals, so a compilation, a save or an evaluation does not change it:
+Only points that are at least two seconds apart are kept, because buffered output arrives in bursts. The speed is the
+mean over ten of these intervals, without those far from the median, such as a compilation, a save or an evaluation:
 
     step                 10    20    30    40    50
     time                 0s   90s   95s  100s  105s
     seconds per step          9.0   0.5   0.5   0.5       the speed is 0.5
+
+The median itself would not do. Points from a log get the time at which it was polled, so steps of 2.4s and 2.6s would
+have the medians 2s and 3s.
 """
 
 from __future__ import annotations
@@ -14,11 +17,12 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from statistics import median
+from statistics import median_low
 from typing import NamedTuple
 
-MIN_INTERVAL_MS = 1_000
-MEDIAN_INTERVALS_COUNT = 10
+MIN_INTERVAL_MS = 2_000
+OUTLIER_FACTOR = 2
+SPEED_INTERVALS_COUNT = 10
 COMPARED_INTERVALS_COUNT = 30
 MIN_COMPARED_STEPS_COUNT = 30
 KEPT_POINTS_COUNT = 256
@@ -27,7 +31,11 @@ KEPT_POINTS_COUNT = 256
 class Interval(NamedTuple):
     first_step: int
     last_step: int
-    step_s: float
+    elapsed_s: float
+
+    @property
+    def step_s(self) -> float:
+        return self.elapsed_s / (self.last_step - self.first_step)
 
 
 class Comparison(NamedTuple):
@@ -86,7 +94,7 @@ class StepTimes:
     @property
     def is_steady(self) -> bool:
         """Whether there are enough intervals to judge the speed."""
-        return self._intervals_count >= MEDIAN_INTERVALS_COUNT
+        return self._intervals_count >= SPEED_INTERVALS_COUNT
 
     @property
     def is_comparable(self) -> bool:
@@ -96,8 +104,7 @@ class StepTimes:
     @property
     def step_s(self) -> float:
         """The seconds per step over the latest intervals, or 0 before there is one."""
-        latest = [interval.step_s for interval in islice(self._latest_intervals(), MEDIAN_INTERVALS_COUNT)]
-        return median(latest) if latest else 0.0
+        return _usual_step_s(list(islice(self._latest_intervals(), SPEED_INTERVALS_COUNT)))
 
     def compare(self, earlier: StepTimes) -> Comparison | None:
         """Compare the latest steps that an earlier attempt has also run. Return None if there are too few."""
@@ -106,12 +113,13 @@ class StepTimes:
         first, last = earlier.steps[0], earlier.steps[-1]
         shared = (each for each in self._latest_intervals() if first <= each.first_step and each.last_step <= last)
         latest = list(islice(shared, COMPARED_INTERVALS_COUNT))
-        if len(latest) < MEDIAN_INTERVALS_COUNT:
+        if len(latest) < SPEED_INTERVALS_COUNT:
             return None
         first, last = latest[-1].first_step, latest[0].last_step
         if last - first < MIN_COMPARED_STEPS_COUNT:
             return None
-        return Comparison(first, last, median(each.step_s for each in latest), median(map(earlier._step_s_in, latest)))
+        before = [earlier._same_steps(each) for each in latest]
+        return Comparison(first, last, _usual_step_s(latest), _usual_step_s(before))
 
     def _latest_intervals(self) -> Iterator[Interval]:
         """Yield the intervals in which the step advanced, newest first."""
@@ -119,10 +127,24 @@ class StepTimes:
             first, last = self.steps[index - 1], self.steps[index]
             if first < last:
                 elapsed_s = (self._times_ms[index] - self._times_ms[index - 1]) / 1000
-                yield Interval(first, last, elapsed_s / (last - first))
+                yield Interval(first, last, elapsed_s)
 
-    def _step_s_in(self, interval: Interval) -> float:
-        """Return the seconds per step between the closest kept points around another attempt's interval."""
-        start = bisect_left(self.steps, interval.first_step + 1) - 1
-        end = bisect_left(self.steps, interval.last_step)
-        return (self._times_ms[end] - self._times_ms[start]) / 1000 / (self.steps[end] - self.steps[start])
+    def _time_s(self, step: int) -> float:
+        """Interpolate the time of a step between the kept points."""
+        after = max(1, bisect_left(self.steps, step))
+        share = (step - self.steps[after - 1]) / (self.steps[after] - self.steps[after - 1])
+        elapsed_ms = self._times_ms[after] - self._times_ms[after - 1]
+        return (self._times_ms[after - 1] - self._times_ms[0] + share * elapsed_ms) / 1000
+
+    def _same_steps(self, interval: Interval) -> Interval:
+        """Return another attempt's interval with the time that its steps took in this one."""
+        return interval._replace(elapsed_s=self._time_s(interval.last_step) - self._time_s(interval.first_step))
+
+
+def _usual_step_s(intervals: list[Interval]) -> float:
+    """Return the mean seconds per step without the outliers, or 0 if there are no intervals."""
+    if not intervals:
+        return 0.0
+    middle_s = median_low(each.step_s for each in intervals)
+    usual = [each for each in intervals if middle_s / OUTLIER_FACTOR <= each.step_s <= middle_s * OUTLIER_FACTOR]
+    return sum(each.elapsed_s for each in usual) / sum(each.last_step - each.first_step for each in usual)
