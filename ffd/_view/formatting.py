@@ -21,6 +21,7 @@ from ffd.core._repetitions import trial_variables
 from ffd.core._text import counted, starts_with_task
 from ffd.core.commands import NodesMarked
 from ffd.core.model import RUNTIME_CAUSES, TERMINAL, Cause, Hang
+from ffd.core.overview_pages import MapNode
 from ffd.core.pages import (
     Explain,
     HoldPage,
@@ -401,6 +402,11 @@ def summary(page: WorkflowPage) -> str:
     """Format a workflow's outcome, duration and item counts, e.g. `llm.42 succeeded in 3m05s: 5 succeeded`."""
     item_counts = counts(page.counts)
     return f"{ended(page)}: {item_counts}" if item_counts else ended(page)
+
+
+def node_state(node: NodePage | MapNode) -> str:
+    """Return the state to show for a node. A node that accepts work despite a problem is `degraded`."""
+    return "degraded" if node.state == "ready" and node.problems else node.state
 
 
 def used_by_others(node: NodePage) -> str:

@@ -163,6 +163,8 @@ class WorkflowTracker:
             return self._extend(event)
         if event.type in ("task.unapproved", "task.approved"):
             return self._approval(event)
+        if event.type == "replica.stuck":
+            return _first_warning(self._row(event.task), event)
         if event.type == "attempt.outputs" and (event.data.get("warning") or "").startswith(LOST_PROGRESS):
             return _first_warning(self._row(event.task), event)
         if event.type == "item.needs_attention":

@@ -100,6 +100,11 @@ def quota_text(resource: str, quota: Quota | None) -> str:
     return f"{resource} quota set to {amount_text(resource, quota.nominal)}" + (f" ({limits})" if limits else "")
 
 
+def stuck_warning(event: ev.ReplicaStuck) -> str:
+    risk = ", and can still write to the checkpoint directory that a retry uses" if event.has_checkpoint else ""
+    return f"rank {event.rank} cannot be killed on {event.node}{risk}"
+
+
 def _hardware(event: ev.NodeQuarantined | ev.NodeOnProbation | ev.NodeProven) -> str:
     return event.node + (f" GPU {', '.join(map(str, event.gpus))}" if event.gpus else "")
 
@@ -230,6 +235,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.CacheMissed: lambda e: f"{e.task}[{e.miss.item}] had a cache miss: {e.miss.reason}",
     ev.ResultKept: lambda e: f"result of {_attempt_label(e)} saved to the cache",
     ev.ResultsDropped: lambda e: f"{len(e.keys)} cached results of {e.project} dropped{_by(e.by)}",
+    ev.ReplicaStuck: lambda e: f"{_attempt_label(e)}: {stuck_warning(e)}",
     ev.NodesChanged: lambda e: f"inventory has {len(e.nodes)} nodes",
     ev.NodesUpdated: lambda e: f"{len(e.nodes)} nodes added or changed, {len(e.removed)} removed",
     ev.NodeCordoned: lambda e: (

@@ -649,6 +649,15 @@ class DumpsRead(Event, frozen=True, gc=False):
     dumps: ReplicaDumps
 
 
+class ReplicaStuck(Event, frozen=True, gc=False):
+    """A replica could not be killed. If it was lost with its node first, its attempt may have ended long ago."""
+
+    attempt: AttemptId
+    rank: int
+    node: str
+    has_checkpoint: bool
+
+
 class AttemptHung(Event, frozen=True, gc=False):
     """An attempt is being stopped because it has done no work since `since_at_ms`."""
 
@@ -1132,6 +1141,7 @@ AnyEvent = (
     | JobSubmitted
     | PreemptionCaused
     | ProgressSeen
+    | ReplicaStuck
     | AttemptHung
     | StacksJudged
     | DumpsRead

@@ -19,7 +19,7 @@ import msgspec
 from ffd.core import _old_messages, _reasons, _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core._row_parts.node_problem import NodeProblem, StuckReplica
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.spec import Request, Resources
@@ -682,6 +682,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     also_after: tuple[AwaitedRun, ...] = ()  # the other runs in `after`
     description: str = ""  # set by `ffd set`; overrides that of the workflow file
     submit_dir: str = ""  # where a run with a snapshot was submitted, if its tasks can read files there
+    stuck_replicas: tuple[StuckReplica, ...] = ()  # oldest first
 
     @property
     def handle(self) -> str:

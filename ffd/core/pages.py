@@ -394,6 +394,25 @@ class ItemPage(Page, frozen=True, kw_only=True):
     start_step_s: float = 0.0
 
 
+class NodeProblemPage(Page, frozen=True, kw_only=True):
+    """A current problem of a node.
+
+    Attributes:
+        kind: A stable name, such as `gpu-lost` or `stuck-replica`.
+        evidence: What the runtime observed.
+        gpu_count: The number of whole GPUs that get no new work because of it.
+        gpus: Their indices, if they are known.
+        is_overridden: Whether an operator has returned the GPUs to service.
+    """
+
+    kind: str
+    evidence: str = ""
+    gpu_count: int = 0
+    gpus: tuple[int, ...] = ()
+    since_at_ms: int = 0
+    is_overridden: bool = False
+
+
 class NodePage(Page, frozen=True, kw_only=True):
     """The capacity, usage and health of a node.
 
@@ -438,6 +457,7 @@ class NodePage(Page, frozen=True, kw_only=True):
     gpu_product: str = ""
     gpu_memory_bytes: int = 0  # of each GPU; 0 if unknown
     gpu_numbers: tuple[int, ...] = ()
+    problems: tuple[NodeProblemPage, ...] = ()  # even a `ready` node can have some
 
 
 class HoldPage(Page, frozen=True, kw_only=True):

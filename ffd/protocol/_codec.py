@@ -72,6 +72,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.FailureArtifactPage: pages_pb2.FailureArtifactPage,
     pages.ItemPage: pages_pb2.ItemPage,
     pages.AttemptPage: pages_pb2.AttemptPage,
+    pages.NodeProblemPage: pages_pb2.NodeProblemPage,
     pages.NodePage: pages_pb2.NodePage,
     pages.HoldPage: pages_pb2.HoldPage,
     pages.NodeDetail: pages_pb2.NodeDetail,

@@ -198,7 +198,7 @@ NODES = Listing(
     "name",
     (
         Column("NODE", lambda page, now: page.name, 14, 30),
-        Column("STATE", lambda page, now: page.state, 13, is_state=True),
+        Column("STATE", lambda page, now: formatting.node_state(page), 13, is_state=True),
         Column("GPUS", lambda page, now: formatting.gpus(page), 9, 16, worth=8),
         Column(
             "CPUS",

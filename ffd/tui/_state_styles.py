@@ -31,7 +31,7 @@ SYMBOLS = {
     "cancelling": "◑", "failing": "◑",
     "succeeded": "✓", "failed": "✗", "cancelled": "⊘", "skipped": "⊘",
     "pass": "✓", "wait": "○", "fail": "✗",
-    "cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗", "probation": "◐",
+    "cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗", "probation": "◐", "degraded": "◐",
 }  # fmt: skip
 ASCII = dict(  # for terminals without Unicode
     zip("·○◐●◑↻‖✓✗⊘░▒▓│─╭╮╰╯├┤┬┴┼›…█↑↓←→⏎■▪◆▁▂▃▄▅▆▇", ".o~*~r=+x-:%@|-+++++++++>~#^v<>>=-@_.-:=*#", strict=True)

@@ -19,7 +19,7 @@ from ffd.core._text import counted
 if TYPE_CHECKING:
     from ffd.client._client import Client
     from ffd.core.commands import NodesMarked
-    from ffd.core.pages import DrainPage, GpuPage, NodeDetail, NodePage, QueuePage
+    from ffd.core.pages import DrainPage, GpuPage, NodeDetail, NodePage, NodeProblemPage, QueuePage
 
 OTHERS = "(others)"  # placeholder for a workflow or project that the user is not permitted to see
 
@@ -30,7 +30,7 @@ def node_columns() -> list[Column]:
     """Return the columns of the node table, whose rows are `NodePage` objects."""
     return [
         Column("NODE", lambda page: page.name),
-        Column("STATE", lambda page: page.state, state=True),
+        Column("STATE", formatting.node_state, state=True),
         Column("GPUS", formatting.gpus),
         Column(
             "CPUS",
@@ -129,8 +129,13 @@ def _format_node(page: NodeDetail) -> str:
         ("NUMA", ",".join(map(str, node.numa))),
         ("Labels", formatting.pairs(node.labels)),
         ("Taints", ",".join(node.taints)),
+        *(("Problem", _problem_summary(problem)) for problem in node.problems),
     ]
-    status = _why(node) if node.why.startswith(node.state) else ": ".join(filter(None, (node.state, _why(node))))
+    status = (
+        _why(node)
+        if node.why.startswith(node.state)
+        else ": ".join(filter(None, (formatting.node_state(node), _why(node))))
+    )
     headline = f"{node.name} is {status}"
     if node.until_at_ms:
         headline += f"; for another {terminal.duration(max(node.until_at_ms - terminal.now_ms(), 0))}"
@@ -139,6 +144,12 @@ def _format_node(page: NodeDetail) -> str:
     if page.holds:
         text.append(output.table(page.holds, _allocation_columns()))
     return "".join(text)
+
+
+def _problem_summary(problem: NodeProblemPage) -> str:
+    age = f" for {terminal.since(problem.since_at_ms)}" if problem.since_at_ms else ""
+    withheld = f", withholds {counted(problem.gpu_count, 'GPU')}" if problem.gpu_count else ""
+    return problem.kind + age + withheld
 
 
 def _renumbering(node: NodePage) -> str:
@@ -199,7 +210,7 @@ def cordon(session: Session, names: tuple[str, ...], labels: dict[str, str], why
 def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], key: str) -> None:
     """Resume scheduling on nodes after a cordon, drain or quarantine.
 
-    This also cancels a scheduled drain.
+    This also cancels a scheduled drain, and returns GPUs to service on which CUDA cannot start.
     """
     _print_node_states(session.call(lambda client: client.uncordon(names, labels=labels, key=key)), "open")
 

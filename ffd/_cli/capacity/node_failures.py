@@ -8,7 +8,7 @@ from ffd._cli import output
 from ffd._cli.output import Column
 from ffd._cli.session import Session
 from ffd._cli.times import local_time
-from ffd._view import terminal
+from ffd._view import formatting, terminal
 from ffd._view.time_split import failures_text
 from ffd.core._text import counted
 
@@ -24,7 +24,8 @@ def print_failures(session: Session, since_at_ms: int | None, form: str) -> None
     start_ms = max(0, terminal.now_ms() - WEEK_MS if since_at_ms is None else since_at_ms)
 
     async def fetch(client: Client) -> tuple[NodeFailureReport, dict[str, str]]:
-        return await client.node_failures(start_ms), {page.name: page.state for page in await client.nodes()}
+        report = await client.node_failures(start_ms)
+        return report, {page.name: formatting.node_state(page) for page in await client.nodes()}
 
     report, states = session.read(fetch)
     columns = [
@@ -34,6 +35,7 @@ def print_failures(session: Session, since_at_ms: int | None, form: str) -> None
         Column("QUARANTINES", lambda row: str(row.quarantine_count), right=True),
         Column("LAST", lambda row: f"{terminal.since(row.last_at_ms)} ago", right=True),
         Column("CAUSES", lambda row: failures_text(row.failures)),
+        Column("PROBLEMS", lambda row: failures_text(row.problems)),
     ]
     output.emit_list(report.nodes, columns, form, lambda row: str(row.node))
     summary = f"{counted(len(report.nodes) + report.omitted_count, 'node')} failed since {local_time(start_ms)}"

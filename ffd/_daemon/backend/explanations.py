@@ -38,6 +38,7 @@ from ffd.core._text import counted
 from ffd.core._views.gang_roles import watched_ranks
 from ffd.core._views.workflows import item_pages
 from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.stuck_replicas import stuck_warnings
 from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import ActivityPage, AnswerPage, Check, Explain, ItemPage
 from ffd.errors import FfdError, Refusal
@@ -83,7 +84,7 @@ async def complete(
         answer = with_details(answer, *islice(idle, SILENT_ITEMS_SHOWN_COUNT))
         if running and term.log_directory.problem:
             answer = with_details(answer, term.log_directory.problem)
-    if warnings := await term.reads.read(workflow, lambda state: state.workflows[workflow].warnings(task, item)):
+    if warnings := await term.reads.read(workflow, lambda state: _warnings(state.workflows[workflow], task, item)):
         headline += f"; warning: {warnings[0]}"
         answer = replace(answer, details=(*(f"warning: {warning}" for warning in warnings), *answer.details))
     answer = await _with_earlier_stops(term, answer, workflow, task, item)
@@ -108,6 +109,10 @@ async def complete(
         problem = f"the runtime is degraded: {problems}"
         headline, answer = f"{headline}; {problem}", with_details(answer, problem)
     return replace(page, headline=headline, answer=answer)
+
+
+def _warnings(live: LiveWorkflow, task: str, item: int) -> list[str]:
+    return [*live.warnings(task, item), *stuck_warnings(live, task, item)]
 
 
 def _runtime_problems_of(term: LoadedTerm, workflow: int) -> str:

@@ -58,7 +58,7 @@ declare namespace Api {
   interface LogPiece { attempt: number; rank: number; offset: number; next_offset: number; dropped_bytes: number;
     eof: boolean; text: string; dropped_reason?: string; dropped_detail?: string; }
   interface MapNode { name: string; total_millis: number; state?: string; used_millis?: Record<string, number>;
-    quarantined_count?: number; held_millis?: number; }
+    quarantined_count?: number; held_millis?: number; problems?: Array<string>; }
   interface MeasuredUsage { gpu_hours?: number; busy_gpu_hours?: number; idle_gpu_hours?: number;
     used_gpu_memory_gib_hours?: number; total_gpu_memory_gib_hours?: number; used_cpu_hours?: number;
     requested_cpu_hours?: number; used_memory_gib_hours?: number; requested_memory_gib_hours?: number; }
@@ -70,7 +70,9 @@ declare namespace Api {
     mig_free?: Record<string, number>; numa?: Array<number>; taints?: Array<string>; others_gpu_count?: number;
     others_cpu_millis?: number; others_memory_bytes?: number; others_slot_count?: number; ends_at_ms?: number;
     conditions?: Array<string>; drain_at_ms?: number; gpu_product?: string; gpu_memory_bytes?: number;
-    gpu_numbers?: Array<number>; }
+    gpu_numbers?: Array<number>; problems?: Array<NodeProblemPage>; }
+  interface NodeProblemPage { kind: string; evidence?: string; gpu_count?: number; gpus?: Array<number>;
+    since_at_ms?: number; is_overridden?: boolean; }
   interface OverviewPage { resource: string; total_millis?: number; used_millis?: number; tenants?: Array<TenantUse>;
     omitted_tenants_count?: number; pending?: Array<PendingGroup>; alerts?: Array<Alert>; trends?: Array<TrendPoint>;
     trend_step_ms?: number; gpu_phases?: GpuPhases | null; }

@@ -56,9 +56,9 @@ function rackName({ rack }) {
 }
 
 /** @param {Api.MapNode} node */
-function allocation({ used_millis = {}, state }) {
+function allocation({ used_millis = {}, state, problems = [] }) {
   const parts = Object.entries(used_millis).map(([project, millis]) => `${format.number(millis / 1000)} ${project || "others"}`);
-  return [...parts, state].filter(Boolean).join(", ") || "free";
+  return [...parts, state, ...problems].filter(Boolean).join(", ") || "free";
 }
 
 /** Stack a node's allocations from the bottom up. @param {Api.MapNode} node @param {(project: string) => string} fillOf */
@@ -86,7 +86,7 @@ async function nodeCard(name, signal) {
   /** @param {Api.HoldPage} hold */
   const task = ({ workflow, task, project, item = -1 }) =>
     (workflow ? link(refHref(`${workflow}/${task}`, { project, item: item >= 0 && item }), `${workflow}/${task}${item < 0 ? "" : `[${item}]`}`) : "other projects");
-  return card([node.name, badge(node.state ?? "available")],
+  return card([node.name, badge(node.state ?? (node.problems?.length ? "degraded" : "available"))],
     note(`${node.gpu_used_count ?? 0} of ${node.gpu_count ?? 0} ${node.gpu_type ?? ""} GPUs are allocated. `, node.why),
     table(holds, [
       ["Task", task],

@@ -36,6 +36,7 @@ from ffd.core._handlers.role_start import unstarted_cause, with_unready_log
 from ffd.core._handlers.role_stop import stop_spared_services
 from ffd.core._handlers.root_cause import add_program_error, is_root_cause, keep_program_error
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._handlers.stuck_replicas import record_stuck_replica
 from ffd.core._handlers.work_queue import worker_outcome
 from ffd.core._program_error import error_line
 from ffd.core._roles import role_task
@@ -154,6 +155,8 @@ def _have_started(attempt: Attempt, count: int) -> bool:
 
 def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     """Read the failure cause, outputs and warnings from a replica's exit report, and record the exit."""
+    if report.is_stuck:
+        record_stuck_replica(work, report)
     current = work.state.current(report.attempt)
     if current is None:
         _discard_stale_exit(work, report.attempt)

@@ -42,3 +42,13 @@ class NodeProblem(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     def __post_init__(self) -> None:
         if self.kind not in get_args(ProblemKind):  # A plugin must not store a row that cannot be read again.
             raise ValueError(f"unknown kind of node problem {self.kind!r}; use {', '.join(get_args(ProblemKind))}")
+
+
+class StuckReplica(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A run's record of a replica that could not be killed."""
+
+    task: str
+    item: int
+    attempt: int
+    rank: int
+    node: str

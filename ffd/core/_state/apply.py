@@ -581,6 +581,7 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.ProgressMade: apply_recovery.progress_made,
     ev.JobSubmitted: apply_recovery.job_submitted,
     ev.ProgressSeen: apply_recovery.progress_seen,
+    ev.ReplicaStuck: apply_recovery.replica_stuck,
     ev.AttemptHung: apply_recovery.attempt_hung,
     ev.StacksJudged: apply_recovery.stacks_judged,
     ev.DumpsRead: apply_recovery.dumps_read,

@@ -10,6 +10,7 @@ from ffd.core import events as ev
 from ffd.core._cluster.failure_history import item_key
 from ffd.core._row_parts.item_progress import Saves
 from ffd.core._state.persistence import PersistentState
+from ffd.core._workflow.stuck_replicas import MAX_RECORDS_COUNT, record_of
 from ffd.core.model import Attempt, AttemptId, Item, Recovery
 
 NO_SAVES: Final = Saves()
@@ -116,6 +117,11 @@ def dumps_read(state: PersistentState, e: ev.DumpsRead, at_ms: int) -> None:
     running = _changed_item(state, e.attempt).live
     assert running is not None
     running.dumps = {**(running.dumps or {}), e.rank: e.dumps}
+
+
+def replica_stuck(state: PersistentState, e: ev.ReplicaStuck, at_ms: int) -> None:
+    live = state._dirty_workflows[e.attempt.workflow] = state.workflows[e.attempt.workflow]
+    live.row.stuck_replicas = (*live.row.stuck_replicas, record_of(e))[-MAX_RECORDS_COUNT:]
 
 
 def attempt_hung(state: PersistentState, e: ev.AttemptHung, at_ms: int) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 
 from ffd.core._cluster.capacity import Trial
-from ffd.core._cluster.node_capacity import NodeCapacity, condition_state, condition_text
+from ffd.core._cluster.node_capacity import NodeCapacity, condition_state
 from ffd.core._cluster.node_health import (
     NodeMark,
     closed_text,
@@ -20,6 +20,7 @@ from ffd.core._cluster.node_health import (
     planned_drain_text,
     quarantined_gpus_text,
 )
+from ffd.core._cluster.node_problems import health_text, problems_of, withheld_count, withheld_gpus
 from ffd.core._explain.checks import brief_reason
 from ffd.core._explain.recovery import held_gpu_millis, node_notes
 from ffd.core._explain.shortfall import is_reservation_intact
@@ -45,7 +46,17 @@ from ffd.core._state.apply import State
 from ffd.core._views.gpu_numbers import numbers_of
 from ffd.core._views.gpu_phases import summarize_phases
 from ffd.core.model import Node
-from ffd.core.pages import DrainPage, GpuPage, GpuPhases, HoldPage, NodeDetail, NodePage, QueuePage, StopPage
+from ffd.core.pages import (
+    DrainPage,
+    GpuPage,
+    GpuPhases,
+    HoldPage,
+    NodeDetail,
+    NodePage,
+    NodeProblemPage,
+    QueuePage,
+    StopPage,
+)
 from ffd.core.spec import Gang, Resources
 from ffd.errors import Refusal
 
@@ -100,7 +111,7 @@ def node_detail(state: State, name: str) -> NodeDetail:
 def _node_page(state: State, node_capacity: NodeCapacity, notes: Mapping[str, str]) -> NodePage:
     node, others, mark = node_capacity.node, node_capacity.node.others, state.health.mark(node_capacity.node.name)
     used_slots = node.slot_count - node_capacity.slots
-    reasons = _mark_reason(mark), quarantined_gpus_text(mark), condition_text(node), notes.get(node.name)
+    reasons = _mark_reason(mark), quarantined_gpus_text(mark), health_text(node), notes.get(node.name)
     return NodePage(
         name=node.name,
         gpu_type=node.gpu_type,
@@ -114,7 +125,7 @@ def _node_page(state: State, node_capacity: NodeCapacity, notes: Mapping[str, st
         slot_used_count=used_slots,
         labels=node.labels,
         state=node_state(mark, used_slots > others.slot_count, node),
-        why="; ".join(filter(None, (*reasons, node.gpu_problem, planned_drain_text(mark)))),
+        why="; ".join(filter(None, (*reasons, planned_drain_text(mark)))),
         until_at_ms=mark.until_at_ms,
         gpu_free_millis=tuple(node_capacity.gpu_millis),
         mig=node.mig,
@@ -131,6 +142,21 @@ def _node_page(state: State, node_capacity: NodeCapacity, notes: Mapping[str, st
         gpu_product=node.gpu_product,
         gpu_memory_bytes=node.gpu_memory_bytes,
         gpu_numbers=numbers_of(node),
+        problems=_problem_pages(node),
+    )
+
+
+def _problem_pages(node: Node) -> tuple[NodeProblemPage, ...]:
+    return tuple(
+        NodeProblemPage(
+            kind=problem.kind,
+            evidence=problem.evidence,
+            gpu_count=withheld_count(node, problem),
+            gpus=withheld_gpus(node, problem),
+            since_at_ms=problem.since_at_ms,
+            is_overridden=problem.is_overridden,
+        )
+        for problem in problems_of(node)
     )
 
 

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ffd.core import events as ev
-from ffd.core._event_text import event_text, warning_text
+from ffd.core._event_text import event_text, stuck_warning, warning_text
 from ffd.core._quota.budgets import period_of
 from ffd.core._resources import in_units
 from ffd.core.model import Cause, Origin, Place, Quota, _Doubt
@@ -288,6 +288,10 @@ FORMS: Mapping[type, Form | None] = {
             each.name: {"uri": each.uri, "size": each.size, "sha256": each.sha256} for each in event.artifacts
         },
     ),
+    ev.ReplicaStuck: _form(
+        "replica.stuck", "The replica could not be killed, so its attempt ends without it.", "rank", "node",
+        warning=stuck_warning,
+    ),
     ev.CheckpointSaved: _form("attempt.checkpoint", "The attempt saved a checkpoint.", checkpoint="value"),
     ev.AttemptEnded: _form(
         "attempt.ended", "All replicas of the attempt have ended, and its resources were released.", "outputs",
@@ -422,7 +426,7 @@ FIELDS: Mapping[str, str] = {
     "is_preempting": "whether tasks with `checkpoint` are preempted when the budget is spent",
     "item_count": "number of items",
     "items": "the fan-out items that run again, as objects with `task` and `item`",
-    "kind": "the type of failure, with the same values as `cause.kind`",
+    "kind": "the type of failure, with the same values as `cause.kind`, or the kind of a node's problem",
     "labels": "labels of the workflow",
     "weakened_approvals": "tasks whose approval the updated workflow file removed or weakened",
     "large_tasks": "tasks with too many items to list in `items`; each retried item gets an `item.ready` event",
@@ -459,7 +463,7 @@ FIELDS: Mapping[str, str] = {
     "tasks": "the tasks that a retry runs again from the beginning, or that new sub-workflow copies add",
     "tenant": "path of the tenant; empty for the root",
     "ttl_ms": "how long the workflow is kept after its end",
-    "since_at_ms": "When the problem began.",
+    "since_at_ms": "the time at which the problem began",
     "until_at_ms": "the time at which the quarantine ends",
     "used_gpu_hours": "the GPU-hours that the tenant has used in the period",
     "without": "the nodes that the task avoids from now on",

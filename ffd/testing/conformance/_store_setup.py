@@ -267,6 +267,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.NodeDrainScheduled("n1", AT_MS, None, "me", "new firmware"),
     ev.ProgressMade(_ATTEMPT),
     ev.ProgressSeen(_ATTEMPT, 1_000, True),
+    ev.ReplicaStuck(_ATTEMPT, 1, "n1", has_checkpoint=True),
     ev.AttemptHung(_ATTEMPT, 1_000),
     ev.StacksJudged(_ATTEMPT, Hang("awaited", "2 ranks waited for rank 2 on n3", 2, 2, "n3")),
     ev.DumpsRead(_ATTEMPT, 1, ReplicaDumps(4, ((RankState("waiting", "0", 7, "all_reduce"), (2, 3)),))),

@@ -101,7 +101,7 @@ class Node(Report):
     def text(self, found: NodeDetail, now_ms: int) -> Sequence[Text]:
         node = found.node
         fields = [
-            ("State", node.state),
+            ("State", formatting.node_state(node)),
             ("Why", node.why),
             (
                 "GPUs",
@@ -154,7 +154,7 @@ class NodeMap(Vertical):
 
 def _map_header(nodes: Sequence[NodePage]) -> list[Part]:
     """Build the GPU map's header, which shows the number of nodes in each state and a legend."""
-    counts = Counter(node.state for node in nodes)
+    counts = Counter(map(formatting.node_state, nodes))
     prefix = "FIRST " if len(nodes) == MAX_MAP_NODES else ""
     parts = [Part(f"{count:,} {state}", _state_styles.style(state)) for state, count in counts.most_common()]
     return [Part(f"{prefix}NODES", _state_styles.DIM, worth=9), *parts, Part(LEGEND, _state_styles.DIM, worth=1)]

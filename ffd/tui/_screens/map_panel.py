@@ -146,6 +146,7 @@ class MapPanel(Panel):
         return [
             Part(node.name, _state_styles.KEY, worth=8),
             Part("" if node.state == "ready" else node.state, _state_styles.WARNING, worth=7),
+            Part(", ".join(node.problems), _state_styles.WARNING, worth=7),
             Part(f"{amount(sum(node.used_millis.values()))} of {amount(node.total_millis)} GPUs", worth=6),
             Part(f"{amount(node.held_millis)} kept for a recovering gang" if node.held_millis else "", worth=5),
             Part(", ".join(users), worth=4),

@@ -6,7 +6,7 @@ import asyncio
 import json
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,7 @@ from support.kubernetes.pod_failures import end_of, script
 from support.waiting import eventually_async
 
 from ffd.core.reports import InventoryReported
+from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.lifecycle import stuck_pods
 from ffd.testing.conformance.runtime import Watched, Wish, launched_waiting, opened
 
@@ -180,7 +181,8 @@ async def test_an_outage_leaves_time_to_report_an_exit(tmp_path: Path, monkeypat
 @asynccontextmanager
 async def running_daemon(world: KubernetesWorld) -> AsyncIterator[RealDaemon]:
     config = Path(config_of(world))
-    more = f"patience_ms = {PATIENCE_MS}\n[limits]\nstop_grace_ms = 1000\n[scheduling]\nmin_runtime_ms = 0\n"
+    more = f"patience_ms = {PATIENCE_MS}\nlost_ms = 200\n[limits]\nstop_grace_ms = 1000\n"
+    more += "[scheduling]\nmin_runtime_ms = 0\nquarantine_failures_count = 100\n"
     config.write_text(config.read_text() + more)
     daemon = RealDaemon(world.directory / "d", "--config", str(config))
     daemon.python_args = ["-c", IMPATIENT_DAEMON]
@@ -231,7 +233,7 @@ async def test_a_stop_keeps_its_outcome(stop: str, state: str, attempts_count: i
 
         await eventually_async(lambda: client.get(run), lambda page: page.state == state)
         assert len(await client.attempts(run, "t")) == attempts_count
-        assert f"rank 1 of a stopped task cannot be killed on {node}" in (await client.why(run)).headline
+        assert f"without rank 1, which could not be killed on {node}" in (await client.why(run)).headline
         await world.nodes.finish(stuck)
         await until_empty(world)
 
@@ -313,3 +315,100 @@ async def test_a_large_gang_gets_through_mixed_faults(seed: int, tmp_path: Path)
             await eventually_async(client.nodes, lambda nodes: not any(each.conditions for each in nodes))
         assert not faults.misplaced
         assert set(world.nodes.started.values()) == {1}
+
+
+class FlakyCluster:
+    """Random faults, and the processes that really run. An unkillable one outlives the removal of its pod."""
+
+    GPUS_COUNT = 4  # of each replica, so that two share a node
+
+    def __init__(self, world: KubernetesWorld, daemon: RealDaemon, rng: random.Random) -> None:
+        self.overbooked: list[str] = []
+        self._world, self._daemon, self._rng = world, daemon, rng
+        self._nodes = [f"node-{number:04d}" for number in range(world.nodes_count)]
+        self._placed: dict[str, str] = {}  # The node of each pod that has started.
+        self._unkillable: set[str] = set()
+        self._lost = ""
+        self._runs: list[str] = []
+        world.nodes.behave = self._behave
+
+    def _behave(self, pod: dict[str, Any]) -> Life:
+        if pod["metadata"].get("deletionTimestamp"):
+            return Life(fault="ContainerCreating")
+        name, node = pod["metadata"]["name"], pod["spec"]["nodeName"]
+        alive = self._unkillable | self._world.nodes.running()
+        if sum(self.GPUS_COUNT for other in alive if self._placed.get(other) == node) >= 8:
+            self.overbooked.append(name)
+        self._placed[name] = node
+        if self._rng.random() < 0.5:
+            self._unkillable.add(name)
+        return UNKILLABLE if name in self._unkillable else WAITS
+
+    async def submit(self) -> None:
+        task = {"command": ["train"], "gang": self._rng.randint(1, 2), "resources": {"gpus": self.GPUS_COUNT}}
+        async with self._daemon.client() as client:
+            accepted = await client.submit(json.dumps({"name": "w", "tasks": {"t": task}}).encode())
+        self._runs.append(str(accepted.workflow))
+
+    async def cancel(self) -> None:
+        async with self._daemon.client() as client:
+            with suppress(Refusal):  # The run may have ended.
+                await client.cancel(self._runs.pop(0))
+
+    async def lose_or_reconnect(self) -> None:
+        if self._lost:
+            await self._world.nodes.reconnect(self._lost)
+            self._lost = ""
+        else:
+            self._lost = self._rng.choice(self._nodes)
+            await self._world.nodes.lose(self._lost)
+
+    async def withdraw_gpus(self) -> None:
+        await self._world.nodes.offer_gpus(self._rng.choice(self._nodes), self._rng.choice([0, 7, 8]))
+
+    async def end_process(self) -> None:
+        if reachable := sorted(name for name in self._unkillable if self._placed[name] != self._lost):
+            name = self._rng.choice(reachable)
+            self._unkillable.remove(name)
+            assert name in pod_names(self._world), "the pod of a live process was removed"
+            await self._world.nodes.finish(name)
+
+    async def take_over(self) -> None:
+        await asyncio.to_thread(self._daemon.kill)
+        await self._daemon.start()
+
+    async def heal(self) -> None:
+        self._world.nodes.behave = lambda pod: Life()
+        if self._lost:
+            await self.lose_or_reconnect()
+        while self._runs:
+            await self.cancel()
+        while self._unkillable:
+            await self.end_process()
+        for node in self._nodes:
+            await self._world.nodes.offer_gpus(node, 8)
+
+
+@pytest.mark.safety
+@effort.each_seed((1,), fresh=5)
+async def test_no_gpu_goes_to_two_processes_and_all_return(seed: int, tmp_path: Path) -> None:
+    rng = random.Random(seed)
+    async with fake_world(tmp_path) as world, running_daemon(world) as daemon:
+        cluster = FlakyCluster(world, daemon, rng)
+        for _ in range(16):
+            await cluster.submit()
+        await eventually_async(lambda: len(world.nodes.started) >= 7)
+        faults = [cluster.cancel, cluster.end_process, cluster.withdraw_gpus] * 3
+        faults += [cluster.lose_or_reconnect] * 8 + [cluster.take_over] * 2
+        for fault in rng.sample(faults, len(faults)):
+            await fault()
+            await asyncio.sleep(rng.uniform(0, 0.5))
+        assert not cluster.overbooked
+
+        await cluster.heal()
+        await until_empty(world)
+        async with daemon.client() as client:
+            await eventually_async(client.nodes, lambda nodes: not any(each.why for each in nodes))
+            run = str((await client.submit(gang(world.nodes_count))).workflow)
+            await eventually_async(lambda: client.get(run), lambda page: page.state == "succeeded")
+            assert not (await client.status()).degraded

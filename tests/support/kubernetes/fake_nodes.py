@@ -176,6 +176,10 @@ class FakeNodes:
     def pod(self, name: str) -> Pod:
         return next(pod for path, pod in self._pods.items() if path.endswith(f"/{name}"))
 
+    def running(self) -> set[str]:
+        """Return the names of the pods that have not exited."""
+        return {path.rpartition("/")[2] for path, pod in self._pods.items() if not pod.end.done()}
+
     async def finish(self, name: str) -> None:
         """Let a waiting pod exit, and return once the API server has its final status."""
         pod = self.pod(name)

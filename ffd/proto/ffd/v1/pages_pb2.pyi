@@ -491,7 +491,7 @@ class AttemptPage(_message.Message):
     def __init__(self, attempt: _Optional[int] = ..., state: _Optional[str] = ..., nodes: _Optional[_Iterable[str]] = ..., admitted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., progress_json: _Optional[bytes] = ..., code: _Optional[str] = ..., replicas: _Optional[int] = ..., use: _Optional[_Union[UseValues, _Mapping]] = ..., code_commit: _Optional[str] = ..., params_json: _Optional[bytes] = ..., job_id: _Optional[str] = ...) -> None: ...
 
 class NodePage(_message.Message):
-    __slots__ = ("name", "gpu_type", "gpu_count", "gpu_used_count", "cpu_millis", "cpu_used_millis", "memory_bytes", "memory_used_bytes", "slot_count", "slot_used_count", "labels", "state", "why", "until_at_ms", "gpu_free_millis", "mig", "mig_free", "numa", "taints", "others_gpu_count", "others_cpu_millis", "others_memory_bytes", "others_slot_count", "ends_at_ms", "conditions", "drain_at_ms", "gpu_product", "gpu_memory_bytes", "gpu_numbers")
+    __slots__ = ("name", "gpu_type", "gpu_count", "gpu_used_count", "cpu_millis", "cpu_used_millis", "memory_bytes", "memory_used_bytes", "slot_count", "slot_used_count", "labels", "state", "why", "until_at_ms", "gpu_free_millis", "mig", "mig_free", "numa", "taints", "others_gpu_count", "others_cpu_millis", "others_memory_bytes", "others_slot_count", "ends_at_ms", "conditions", "drain_at_ms", "gpu_product", "gpu_memory_bytes", "gpu_numbers", "problems")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -542,6 +542,7 @@ class NodePage(_message.Message):
     GPU_PRODUCT_FIELD_NUMBER: _ClassVar[int]
     GPU_MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     GPU_NUMBERS_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     name: str
     gpu_type: str
     gpu_count: int
@@ -571,7 +572,24 @@ class NodePage(_message.Message):
     gpu_product: str
     gpu_memory_bytes: int
     gpu_numbers: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, name: _Optional[str] = ..., gpu_type: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpu_used_count: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., cpu_used_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_used_bytes: _Optional[int] = ..., slot_count: _Optional[int] = ..., slot_used_count: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., state: _Optional[str] = ..., why: _Optional[str] = ..., until_at_ms: _Optional[int] = ..., gpu_free_millis: _Optional[_Iterable[int]] = ..., mig: _Optional[_Mapping[str, int]] = ..., mig_free: _Optional[_Mapping[str, int]] = ..., numa: _Optional[_Iterable[int]] = ..., taints: _Optional[_Iterable[str]] = ..., others_gpu_count: _Optional[int] = ..., others_cpu_millis: _Optional[int] = ..., others_memory_bytes: _Optional[int] = ..., others_slot_count: _Optional[int] = ..., ends_at_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[str]] = ..., drain_at_ms: _Optional[int] = ..., gpu_product: _Optional[str] = ..., gpu_memory_bytes: _Optional[int] = ..., gpu_numbers: _Optional[_Iterable[int]] = ...) -> None: ...
+    problems: _containers.RepeatedCompositeFieldContainer[NodeProblemPage]
+    def __init__(self, name: _Optional[str] = ..., gpu_type: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpu_used_count: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., cpu_used_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_used_bytes: _Optional[int] = ..., slot_count: _Optional[int] = ..., slot_used_count: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., state: _Optional[str] = ..., why: _Optional[str] = ..., until_at_ms: _Optional[int] = ..., gpu_free_millis: _Optional[_Iterable[int]] = ..., mig: _Optional[_Mapping[str, int]] = ..., mig_free: _Optional[_Mapping[str, int]] = ..., numa: _Optional[_Iterable[int]] = ..., taints: _Optional[_Iterable[str]] = ..., others_gpu_count: _Optional[int] = ..., others_cpu_millis: _Optional[int] = ..., others_memory_bytes: _Optional[int] = ..., others_slot_count: _Optional[int] = ..., ends_at_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[str]] = ..., drain_at_ms: _Optional[int] = ..., gpu_product: _Optional[str] = ..., gpu_memory_bytes: _Optional[int] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., problems: _Optional[_Iterable[_Union[NodeProblemPage, _Mapping]]] = ...) -> None: ...
+
+class NodeProblemPage(_message.Message):
+    __slots__ = ("kind", "evidence", "gpu_count", "gpus", "since_at_ms", "is_overridden")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    EVIDENCE_FIELD_NUMBER: _ClassVar[int]
+    GPU_COUNT_FIELD_NUMBER: _ClassVar[int]
+    GPUS_FIELD_NUMBER: _ClassVar[int]
+    SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_OVERRIDDEN_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    evidence: str
+    gpu_count: int
+    gpus: _containers.RepeatedScalarFieldContainer[int]
+    since_at_ms: int
+    is_overridden: bool
+    def __init__(self, kind: _Optional[str] = ..., evidence: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., since_at_ms: _Optional[int] = ..., is_overridden: bool = ...) -> None: ...
 
 class HoldPage(_message.Message):
     __slots__ = ("workflow", "project", "task", "item", "attempt", "state", "replica_count", "gpus", "since_at_ms")
