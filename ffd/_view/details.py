@@ -18,6 +18,7 @@ from ffd._view.time_split import time_facts
 from ffd._view.user_label import user_label
 from ffd.core._explain.activity import last_log_text, last_progress_text, silence_text, stack_action
 from ffd.core._text import some, step_time_text
+from ffd.core.model import Cause
 from ffd.core.pages import GangRolePage, ItemPage, TaskPage, WorkflowPage
 
 Facts = list[tuple[str, str]]
@@ -64,6 +65,7 @@ def describe_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
             ("GPU IDs", formatting.ranges(page.gpu_numbers)),
             ("Took", formatting.run_time(page, now_ms)),
             *time_facts(page.time, is_sum=page.item_count > 1),
+            ("Last hang", "" if page.fanout or not items else last_hang_text(items[0], page.cause)),
             ("Progress", "" if page.fanout or not items else formatting.progress(items[0].progress)),
             ("Speed", "" if page.fanout or not items else speed_text(items[0])),
             *([] if page.fanout or not items else _activity(items[0], f"{page.workflow}/{page.name}", now_ms)),
@@ -116,6 +118,7 @@ def describe_item(page: ItemPage, now_ms: int) -> Facts:
             ("GPU IDs", formatting.ranges(page.gpu_numbers)),
             ("Took", formatting.ran(page, now_ms)),
             *time_facts(page.time),
+            ("Last hang", last_hang_text(page, page.cause)),
             ("Progress", formatting.progress(page.progress)),
             ("Speed", speed_text(page)),
             *_activity(page, f"{page.workflow}/{page.task}[{page.item}]", now_ms),
@@ -124,6 +127,15 @@ def describe_item(page: ItemPage, now_ms: int) -> Facts:
             ("Warning", page.warning),
         ]
     )
+
+
+def last_hang_text(page: ItemPage, shown: Cause | None) -> str:
+    """Return the latest verdict in an item's history, or "" if there is none or the cause `shown` has it."""
+    for attempt in reversed(page.attempts):
+        hang = attempt.cause.hang if attempt.cause else None
+        if hang is not None and hang.kind != "unknown":
+            return "" if shown and shown.hang == hang else f"in attempt {attempt.attempt}, {hang.text}"
+    return ""
 
 
 def speed_text(page: ItemPage) -> str:

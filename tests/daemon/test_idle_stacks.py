@@ -83,6 +83,16 @@ async def test_a_later_stop_is_not_delayed_and_keeps_its_order() -> None:
         assert [sent.get_nowait(), sent.get_nowait()] == [IDLE, cancel]
 
 
+async def test_cancelling_the_workflow_ends_the_wait() -> None:
+    async with recorder(Runtime()) as (stacks, sent):
+        workflow = stacks._state.current(IDLE.attempt)[0]
+        stacks.perform(IDLE)
+        for is_aborted in (False, True):
+            workflow.is_aborted.return_value = is_aborted
+            stacks.release_cancelled()
+            assert sent.qsize() == is_aborted
+
+
 async def test_a_runtime_without_exec_stops_at_once() -> None:
     async with recorder(object()) as (stacks, sent):
         stacks.perform(IDLE)

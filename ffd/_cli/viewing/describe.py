@@ -47,6 +47,7 @@ INTERNAL = (
 )
 # How the commands in a field are completed. The other fields may be a user's own text.
 FIELDS_WITH_HINTS: dict[str, Callable[[str], str]] = {"Warning": hints.complete_warning, "Expiry": hints.complete}
+GANGS_SEARCHED = 3  # for a hang, which takes a read of each one's history
 MAX_EVENT_PAGES = 20  # users can read longer event logs with `ffd events`
 
 
@@ -92,6 +93,7 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
         parts = {"workflow": page, "tasks": tasks, "events": events, "trackers": links, "files": files}
         if form == "text":
             parts["speeds"] = await _speeds(client, page, tasks)
+            parts["hangs"] = await _last_hangs(client, page, tasks)
         if form != "name" and (ranked := await _rank_sweep(client, page, tasks)):
             parts["ranking"] = ranked.lines if form == "text" else ranked.ranking
         return parts
@@ -112,6 +114,17 @@ async def _speeds(client: Client, page: WorkflowPage, tasks: list[TaskPage]) -> 
     running = [task for task in tasks if task.state == "running" and not task.fanout][:SPEEDS_SHOWN]
     items = [item for task in running for item in await client.items(str(page.id), task.name, limit=1)]
     return [("Speed", f"{item.task}: {details.speed_text(item)}") for item in items if item.step_s]
+
+
+async def _last_hangs(client: Client, page: WorkflowPage, tasks: list[TaskPage]) -> details.Facts:
+    """Fetch the latest verdicts of the first gangs that were retried, except for fan-outs."""
+    retried = [task for task in tasks if task.replicas > 1 and task.attempt > 1 and not task.fanout]
+    facts = []
+    for task in retried[:GANGS_SEARCHED]:
+        for item in await client.items(str(page.id), task.name, limit=1, history=True):
+            if text := details.last_hang_text(item, page.cause):
+                facts.append(("Last hang", f"{task.name}: {text}"))
+    return facts
 
 
 class _RankedSweep(NamedTuple):
@@ -161,7 +174,7 @@ def _text(parts: dict[str, Any]) -> str:
     if parts.get("description"):
         links = [("Description", parts["description"]), *links]
     if "workflow" in parts:
-        links = [*parts.get("speeds", []), *links]
+        links = [*parts.get("speeds", []), *parts.get("hangs", []), *links]
         if parts["files"] and (location := files_text(parts["files"])):
             links = [("Files", location), *links]
         return _workflow_text(parts["workflow"], parts["tasks"], parts["events"], links, parts.get("ranking", []))

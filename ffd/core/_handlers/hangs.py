@@ -57,7 +57,9 @@ def _verdict(cause: Cause, gang: Gang, item: Item, attempt: Attempt) -> Hang | N
     """Return the verdict for an attempt that ends with `cause`, or None if it did not hang or there is no evidence."""
     hang: Hang | None = None
     if cause.reason in HANGS:
-        hang = _dump_verdict(cause, gang, attempt) or attempt.stack_verdict
+        hang = _dump_verdict(cause, gang, attempt)
+        if hang is None or hang.kind not in ("mismatch", "all-joined"):  # Stacks cannot show these two.
+            hang = attempt.stack_verdict or hang  # The stop itself can cause dumps, so the stacks are more reliable.
     elif cause.kind == "error" and attempt.dumps and not has_crashed(cause.tail):
         hang = _dump_verdict(cause, gang, attempt)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from itertools import product
 from pathlib import Path
 
 from support.e2e.incident_scenario import WAIT_S, Site
@@ -46,5 +47,5 @@ def check_hang(site: Site, ending: str) -> None:
         assert (cause["kind"], cause["reason"]) == ("timeout", "idle")
         assert f"in all_reduce for rank 1 on {sick}, stuck at hanging_ranks.py:" in hang["text"]
         assert hang["text"] in log
-    for command in ("why", "describe"):
-        assert hang["text"] in " ".join(site.ffd(command, f"{ending}/train").split()), command
+    for command, ref in product(("why", "describe"), (ending, f"{ending}/train")):
+        assert hang["text"] in " ".join(site.ffd(command, ref).split()), (command, ref)
