@@ -92,7 +92,9 @@ class Worker:
         self._request = msgspec.json.decode(Path(job_dir, layout.REQUEST).read_bytes(), type=protocol.Request)
         node, self._devices = describe_node(self._request.node_on(host), node_dir)
         self._cuda = CudaHealth(self._store_dir, host)
-        if self._devices.listed and self._cuda.has_worked:  # A sick node must not cost each queued task an attempt.
+        # Find a sick node before it costs a task an attempt, unless CUDA has just listed the GPUs in order.
+        has_passed_order_check = self._devices.has_numbers and len(self._devices.listed) > 1
+        if self._devices.listed and self._cuda.has_worked and not has_passed_order_check:
             self._cuda.check(Driver(CUDA_TIMEOUT_S), self._devices.gpus)
         token, is_first = os.path.basename(job_dir), os.environ.get("FFD_BATCH_HOST") == host
         self._hello = protocol.Hello(token, host, socket.gethostname(), ffd.__version__, node, is_first)
