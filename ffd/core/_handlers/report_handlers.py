@@ -26,6 +26,7 @@ from ffd.core._cluster.node_health import blamed_node, gpu_error_line, proven_no
 from ffd.core._handlers.cache_lookup import note_reads
 from ffd.core._handlers.checkpoints.lost_progress import with_lost_progress
 from ffd.core._handlers.doubts import raise_for_item
+from ffd.core._handlers.driver_problems import warn_started_replica
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
 from ffd.core._handlers.hangs import explained, note_missing_dumps
 from ffd.core._handlers.peer_errors import new_evidence
@@ -109,6 +110,8 @@ def _count_start(work: StepContext, attempt_id: AttemptId, item: Item, attempt: 
     """Record a replica's start. The last replica to start marks the whole attempt as running."""
     if item.state != "launching" or rank in attempt.started:
         return
+    if work.state.capacity.faulty:
+        warn_started_replica(work, attempt_id, attempt, rank)
     is_gang = len(attempt.places) > 1
     if is_gang and not _have_started(attempt, len(attempt.places) - 1):
         work.emit(ev.ReplicaStarted(attempt_id, rank))
