@@ -20,6 +20,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
+from support.installed_artifacts import check_sdk_task, check_shell_tasks
 from support.servers.certificates import write_certificate
 from support.servers.lifecycle import from_conda_forge, installed
 from support.waiting import eventually
@@ -308,6 +309,11 @@ def test_tasks_get_the_same_environment_as_from_a_pip_installation(host: Machine
         assert env.keys() == expected[task].keys() and env["LD_LIBRARY_PATH"] == "/opt/cuda/lib"
         assert all(value == expected[task][name] for name, value in env.items() if not name.startswith("FFD_"))
         assert not [name for name, value in env.items() if bundle in value]
+
+
+def test_tasks_with_artifacts(host: Machine) -> None:
+    check_shell_tasks(host, host.directory)
+    check_sdk_task(host, host.directory)
 
 
 def test_python_workflows_and_environments(host: Machine) -> None:

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.installed_artifacts import check_shell_tasks
 
 from tools.binary.toolchain import build_toolchain
 from tools.binary.wheel import build_wheel
@@ -46,3 +47,4 @@ def test_a_new_environment_runs_the_example(tmp_path: Path, source: str) -> None
     (tmp_path / "train.yaml").write_text(example)
     ffd("run", "train.yaml", "--pretend", "2x8:H100")
     assert "rank 1 of 2, 1000 rows" in ffd("logs", "llm.1")
+    check_shell_tasks(ffd, tmp_path)
