@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from support.doc_pages import PageRunner
-from support.e2e.upgrade_scenario import unpack_release
+from support.e2e.releases import for_releases, since, unpack_release
 
 from ffd._cli.running.one_line.data_code import ENTRIES_COUNT
 
@@ -241,9 +241,9 @@ def test_an_idempotency_key_ignores_what_ffd_generates(user: User) -> None:
     assert "echo.2" not in user.ffd("ls")
 
 
-@pytest.mark.parametrize("commit", ["8bff57c", "13bc718"], ids=["0.4.0", "0.5.0"])
-def test_a_key_of_an_earlier_release_still_matches(user: User, commit: str) -> None:
-    release = unpack_release(commit, user.home / "release")
+@for_releases(*since("0.4.0"))
+def test_a_key_of_an_earlier_release_still_matches(user: User, version: str) -> None:
+    release = unpack_release(version, user.home / "release")
     start = f"import sys; sys.path.insert(0, {str(release)!r}); from ffd._cli.main import main; main()"
     user.write(".env", "A=1")
     sweep = ("--sweep", "s=1,2", "--regex", "(?P<x>.+)", "--minimize", "x")

@@ -13,6 +13,8 @@ from operator import attrgetter
 from pathlib import Path
 
 import pytest
+from support.e2e.releases import RELEASES, since
+from support.released_names import released
 
 from ffd._compat import OLD_SUBMODULES
 from ffd._compat.importer import current_path
@@ -25,32 +27,22 @@ IS_COMPILED = not _step.__file__.endswith(".py")  # compiled functions have no i
 # The modules whose `__all__` already hid some of their names from star imports in each release.
 ALWAYS_HAD_ALL = {"ffd", "ffd.aio", "ffd.core.document", "ffd.core.expr", "ffd.core.space", "ffd.sdk"}
 HAD_ALL = {
-    "2f07827": ALWAYS_HAD_ALL | {"ffd.api.client"},
-    "d9722ce": ALWAYS_HAD_ALL
+    "0.1.0-first": ALWAYS_HAD_ALL | {"ffd.api.client"},
+    "0.1.0": ALWAYS_HAD_ALL
     | {"ffd.cli.refs", "ffd.client.client", "ffd.protocol.address", "ffd.sdk.runs", "ffd.simulate.trace"},
-    "6702789": {
+    "0.2.0": {
         ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
         for path in (ROOT / "ffd").rglob("*.py")
         if "\n__all__ = " in path.read_text()
     },
 }
-HAD_ALL["3926849"] = HAD_ALL["6702789"]
-
-
-def released(release):
-    """Yield (module, name, parameters) for each name of a release. `parameters` is None for non-callables."""
-    for line in (ROOT / "tests" / "stored" / f"names-{release}.txt").read_text().splitlines():
-        if not line.startswith("#"):
-            module, *entries = line.split()
-            for entry in ("__name__", *entries):
-                name, is_callable, parameters = entry.rstrip(")").partition("(")
-                yield module, name, parameters.replace(",", " ").split() if is_callable else None
+HAD_ALL |= dict.fromkeys(since("0.3.0"), HAD_ALL["0.2.0"])
 
 
 # Every old module path with its current one, including those that only the entry of their package covers.
 OLD_PATHS = {
     old: current
-    for old in sorted({*MOVED, *(module for release in HAD_ALL for module, _, _ in released(release))})
+    for old in sorted({*MOVED, *(module for release in RELEASES for module, _, _ in released(release))})
     if (current := current_path(old, MOVED)) != old
 }
 
@@ -83,9 +75,9 @@ def python(*arguments):
     return result.stdout
 
 
-@pytest.mark.parametrize("release", HAD_ALL)
+@pytest.mark.parametrize("release", RELEASES)
 def test_released_names_and_signatures_still_work(release):
-    """The signatures that changed after 2f07827 are covered by test_old_calls.py."""
+    """The signatures that changed after the first build are covered by test_old_calls.py."""
     broken = []
     for module, name, parameters in released(release):
         try:
@@ -99,7 +91,7 @@ def test_released_names_and_signatures_still_work(release):
             continue
         for old, new in re.findall(r"(\w+)=(\w+)", adapter):
             parameters = parameters and [re.sub(rf"\b{old}\b", new, each) for each in parameters]
-        if release != "2f07827" and not IS_COMPILED and parameters is not None and not accepts(target, parameters):
+        if release != "0.1.0-first" and not IS_COMPILED and parameters is not None and not accepts(target, parameters):
             broken.append(f"{module}:{name} no longer accepts {parameters}")
     assert not broken
 
@@ -120,9 +112,8 @@ def test_the_signature_check_detects_breaking_changes(function, expected):
 
 def test_plain_modules_gain_only_public_api():
     """Start any other new function or class of a plain module with an underscore, or put it in a private module."""
-    known = {f"{module}.{name}" for release in HAD_ALL for module, name, _ in released(release)}
+    known = {f"{module}.{name}" for release in RELEASES for module, name, _ in released(release)}
     known |= set(re.findall(r"^[\w.]+", (ROOT / "tests/compat/golden/public_api.txt").read_text(), re.MULTILINE))
-    known.add("ffd.sdk.task.work_queue")  # the definition of the public `ffd.work_queue`
     defined = set()
     for path in (ROOT / "ffd").rglob("*.py"):
         module = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
@@ -138,7 +129,7 @@ def test_stored_and_wire_class_names_are_unchanged():
     """These class names are event tags, parts of idempotency keys, or schema names. An alias would not be enough."""
     frozen = {f"ffd.core.{name}" for name in ("commands", "reports", "events", "effects", "pages", "document.raw")}
     frozen |= {"ffd.api.http_shapes", "ffd.protocol.shapes", "ffd.core.model", "ffd.core.spec"}
-    for module, name, _ in (*released("d9722ce"), *released("6702789")):
+    for module, name, _ in (*released("0.1.0"), *released("0.2.0")):
         target = attrgetter(name)(importlib.import_module(module))
         if module in frozen and isinstance(target, type) and hasattr(target, "__struct_fields__"):
             assert target.__name__ == name
@@ -198,11 +189,11 @@ def test_an_old_module_is_found_through_its_package(statement):
     python("-c", "\n".join(lines))
 
 
-@pytest.mark.parametrize("release", HAD_ALL)
+@pytest.mark.parametrize("release", RELEASES)
 def test_star_imports_include_old_names(release):
     expected = defaultdict(set)
     for module, name, _ in released(release):
-        path = module if release in ("2f07827", "d9722ce") else current_path(module, MOVED)
+        path = module if release in ("0.1.0-first", "0.1.0") else current_path(module, MOVED)
         if name.isidentifier() and not name.startswith("_") and path not in HAD_ALL[release]:
             expected[module].add(name)
     expected["ffd.core.space"] = {"NodeSpace", "Space", "Trial", "could_host", "misfit"}

@@ -15,8 +15,7 @@ import pytest
 from support.e2e import shifted_daemon
 from support.e2e.harness import RealDaemon
 from support.e2e.history_site import token_entry
-from support.e2e.releases import install
-from support.e2e.upgrade_scenario import unpack_release
+from support.e2e.releases import install, unpack_release
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
@@ -24,7 +23,7 @@ from ffd.testing._postgres import new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
-OLD_RELEASE = "8bff57c"  # 0.4.0, which deletes runs after 30 and 90 days
+OLD_RELEASE = "0.4.0"  # It deletes runs after 30 and 90 days
 STEP_DAYS = 10
 TRAINING_EVERY_DAYS = 90
 RESTART_DAYS = (20, 380)  # the first restart is the upgrade

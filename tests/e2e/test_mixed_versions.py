@@ -1,9 +1,7 @@
-"""A daemon of the previous release and a current one share a Postgres database without deposing each other."""
+"""A daemon of an earlier release and a current one share a Postgres database without deposing each other."""
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +11,8 @@ import asyncpg
 import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.load import assert_ran_exactly_once, document, lines_of
-from support.e2e.releases import PREVIOUS_RELEASE, ROOT, install
+from support.e2e.releases import NEWEST, for_releases, install, unpack_release
+from support.waiting import eventually
 
 from ffd.plugins._store.lease import LEGACY_TTL_MS
 from ffd.plugins._store.postgres.settings import PostgresSettings
@@ -36,7 +35,7 @@ END_SESSIONS = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 
 
 class OldDaemon(RealDaemon):
-    """A daemon that runs the previous release, which is installed in the directory `site`."""
+    """A daemon that runs an earlier release, which is installed in the directory `site`."""
 
     def spawn(self) -> None:
         with pytest.MonkeyPatch.context() as patch:
@@ -45,25 +44,12 @@ class OldDaemon(RealDaemon):
 
 
 @pytest.fixture
-def daemons(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, RealDaemon, RealDaemon]]:
+def daemons(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str
+) -> Iterator[tuple[str, RealDaemon, RealDaemon]]:
     """Provide a DSN, an old daemon with the default lease, and a current daemon with a much shorter one."""
     monkeypatch.chdir(tmp_path)
-    archive = [
-        "git",
-        "-C",
-        str(ROOT),
-        "archive",
-        "-o",
-        f"{tmp_path}/old.tar",
-        PREVIOUS_RELEASE,
-        "ffd",
-        "pyproject.toml",
-    ]
-    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
-        pytest.skip(f"needs git and a checkout that contains commit {PREVIOUS_RELEASE}")
-    Path("old").mkdir()
-    subprocess.run(["tar", "-xf", "old.tar", "-C", "old"], check=True)
-    install(Path("old"))
+    install(unpack_release(version, tmp_path / "old"))
     dsn = new_database("mixed")
     for name, ttl_ms in (("old", 10_000), ("new", 2_000)):
         Path(f"{name}.toml").write_text(SETTINGS.format(ttl_ms=ttl_ms, dsn=dsn))
@@ -77,6 +63,25 @@ def daemons(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[s
             daemon.stop()
 
 
+@for_releases(NEWEST)
+def test_a_rolling_upgrade_runs_each_task_once(daemons: tuple[str, RealDaemon, RealDaemon]) -> None:
+    _, old, new = daemons
+    anyio.run(_replace_old_leader, old, new)
+
+
+async def _replace_old_leader(old: RealDaemon, new: RealDaemon) -> None:
+    journal, gate = Path("journal").absolute(), Path("gate").absolute()
+    await old.start()
+    await new.stand_by()
+    async with old.client() as client:
+        workflow = (await client.submit(document(journal, gate))).workflow
+    eventually(lambda: lines_of(journal), what="a task of the old leader")
+    assert old.stop() == 0
+    await new.says('"loaded"')
+    await _finish(new, workflow, journal, gate)
+
+
+@pytest.mark.parametrize("version", ["0.1.0"])  # Later leaders promise to stop launching before their lease expires.
 def test_a_standby_waits_for_the_full_lease_of_an_old_leader(daemons: tuple[str, RealDaemon, RealDaemon]) -> None:
     """The old leader launches tasks for its whole TTL, so neither a lost session nor its death shortens the wait."""
     anyio.run(_take_over_from_old_leader, *daemons)
@@ -110,6 +115,10 @@ async def _take_over_from_old_leader(dsn: str, old: RealDaemon, new: RealDaemon)
     old.kill()
     await new.says('"loaded"')
     assert time.monotonic() - silent_since_s >= LEGACY_TTL_MS / 1000
+    await _finish(new, workflow, journal, gate)
+
+
+async def _finish(new: RealDaemon, workflow: int, journal: Path, gate: Path) -> None:
     gate.touch()
     async with new.client() as client:
         async for _ in client.watch(str(workflow), token="0.0"):

@@ -18,8 +18,9 @@ import anyio
 import pytest
 import yaml
 from support.e2e.harness import RealDaemon
-from support.e2e.releases import PREVIOUS_RELEASE, RELEASE_0_5, ROOT, install
-from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
+from support.e2e.releases import NEWEST, ROOT, for_releases, install, since, unpack_release
+from support.e2e.upgrade_scenario import Scenario
+from support.tiers import full_except
 from support.waiting import eventually
 
 import ffd
@@ -145,8 +146,10 @@ def finish(run: ffd.Run) -> None:
         assert Path(outputs["package"]).is_relative_to(Path.cwd())
 
 
-def test_tasks_of_the_previous_release_are_adopted_and_finish(daemon: RealDaemon, tmp_path: Path) -> None:
-    install(unpack_release(PREVIOUS_RELEASE, tmp_path / "old"))
+# CI keeps 0.1.0, whose tasks do not pin the SDK, and so combine its old modules with new ones.
+@pytest.mark.parametrize("version", full_except(["0.1.0", NEWEST], since("0.1.0")))
+def test_tasks_of_an_earlier_release_are_adopted_and_finish(daemon: RealDaemon, tmp_path: Path, version: str) -> None:
+    install(unpack_release(version, tmp_path / "old"))
     anyio.run(daemon.start)
     run = submit(daemon)
     wait_until_started(run)
@@ -155,22 +158,27 @@ def test_tasks_of_the_previous_release_are_adopted_and_finish(daemon: RealDaemon
     install(ROOT)
     anyio.run(daemon.start)
     finish(run)
-    assert run["standalone"].outputs["package"] == str(tmp_path / "site/ffd")  # through the old release's symlink
+    package = Path(run["standalone"].outputs["package"])
+    if version == "0.1.0":
+        assert package == tmp_path / "site/ffd"  # through the old release's symlink
+    else:
+        assert f'__version__ = "{version}"' in (package / "__init__.py").read_text()
 
     later = submit(daemon)
     later.wait(TIMEOUT_S, check=True)
     assert Path(later["standalone"].outputs["package"]).is_relative_to(daemon.state)
 
 
-def test_tasks_of_0_3_can_be_debugged_and_finish(
-    daemon: RealDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@for_releases(*since("0.3.0"))
+def test_old_tasks_can_be_debugged_and_finish(
+    daemon: RealDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str
 ) -> None:
     monkeypatch.setenv("FFD_ADDRESS", daemon.address)
     monkeypatch.setenv("PATH", python_env("full")["PATH"])
     scenario = Scenario("upgrade", lambda *arguments: [sys.executable, "-m", "ffd", *arguments], tmp_path)
-    install(unpack_release(RELEASE_0_3, tmp_path / "old"))
+    install(unpack_release(version, tmp_path / "old"))
     anyio.run(daemon.start)
-    scenario.start()
+    scenario.start(version)
     assert daemon.stop() == 0
 
     install(ROOT)
@@ -180,14 +188,14 @@ def test_tasks_of_0_3_can_be_debugged_and_finish(
     scenario.finish()
 
 
-def upgrade_from_0_5(daemon: RealDaemon, tasks: dict[str, Any], running: list[str]) -> ffd.Run:
-    """Submit tasks to 0.5.0, upgrade once those in `running` are ready, open the gate, and wait for the run to end."""
+def upgrade_from(version: str, daemon: RealDaemon, tasks: dict[str, Any], running: list[str]) -> ffd.Run:
+    """Submit tasks to a release, upgrade once those in `running` are ready, open the gate, and wait for the run."""
     defaults = {
         "env": {"TOP": str(Path.cwd()), **python_env("full")},
         "metrics": {"regex": r"step (?P<step>\d+) loss (?P<loss>\S+)"},
         "checkpoint": {"grace": "10m"},
     }
-    install(unpack_release(RELEASE_0_5, Path("old").absolute()))
+    install(unpack_release(version, Path("old").absolute()))
     anyio.run(daemon.start)
     run = ffd.connect(daemon.address).submit({"name": "upgrade", "defaults": defaults, "tasks": tasks})
     ready = [Path(f"{name}.ready") for name in running]
@@ -215,14 +223,15 @@ def failed_attempts(daemon: RealDaemon) -> list[tuple[str, int, str, str]]:
     )
 
 
-def test_tasks_of_0_5_deliver_their_results_or_finish_stopping(daemon: RealDaemon) -> None:
+@for_releases(*since("0.5.0"))
+def test_old_tasks_deliver_their_results_or_finish_stopping(daemon: RealDaemon, version: str) -> None:
     tasks = yaml.safe_load(RESULT_TASKS)
     tasks["silent"] = {"run": STOPPING, "timeout": {"idle": "10s"}, "retry": 1}
     tasks["stalled"] = {"run": STOPPING, "timeout": {"step": "2s"}, "retry": 1}
-    run = upgrade_from_0_5(daemon, tasks, ["train", "silent", "stalled"])
+    run = upgrade_from(version, daemon, tasks, ["train", "silent", "stalled"])
 
     outputs = run["train"].outputs
-    assert [outputs[name] for name in ("version", "attempt", "loss", "loss_min")] == ["0.5.0", 1, 0.5, 0.25]
+    assert [outputs[name] for name in ("version", "attempt", "loss", "loss_min")] == [version, 1, 0.5, 0.25]
     for name, content in (("model", b"model of rows\n"), ("report", b"report\n")):
         assert (outputs[name]["size"], outputs[name]["sha256"]) == (len(content), sha256(content).hexdigest())
     assert run["after"].outputs == {"text": "model of rows, report"}
@@ -231,14 +240,15 @@ def test_tasks_of_0_5_deliver_their_results_or_finish_stopping(daemon: RealDaemo
 
 
 @pytest.mark.full  # A new daemon gives tasks 90 seconds to reconnect before these timeouts can stop them.
-def test_tasks_of_0_5_that_hang_after_the_upgrade_are_stopped(daemon: RealDaemon) -> None:
+@for_releases("0.5.0", NEWEST)
+def test_old_tasks_that_hang_after_the_upgrade_are_stopped(daemon: RealDaemon, version: str) -> None:
     draft = {"path": "$FFD_TASK.draft", "store_on_failure": True}
     common = {"run": HANGING, "artifacts": {"draft": draft}, "allow_failure": True}
     tasks = {
         "silent": {**common, "timeout": {"idle": "30s"}, "env": {"HUNG": ""}},
         "stalled": {**common, "timeout": {"step": "30s"}, "env": {"HUNG": "waiting\n"}},
     }
-    upgrade_from_0_5(daemon, tasks, list(tasks))
+    upgrade_from(version, daemon, tasks, list(tasks))
 
     assert failed_attempts(daemon) == [("silent", 1, "timeout", "idle"), ("stalled", 1, "timeout", "step")]
     for name in tasks:
@@ -246,10 +256,11 @@ def test_tasks_of_0_5_that_hang_after_the_upgrade_are_stopped(daemon: RealDaemon
         assert Path(f"{name}.fetched").read_text() == "partial\n"
 
 
-def test_the_charts_credentials_job_starts_with_either_version(tmp_path: Path) -> None:
+@for_releases("0.3.0", NEWEST)
+def test_the_charts_credentials_job_starts_with_either_version(tmp_path: Path, version: str) -> None:
     template = (ROOT / "config/helm/ffd/templates/credentials.yaml").read_text()
     [module] = re.findall(r'"-m" "([\w.]+)"', template)
-    for source in (unpack_release(RELEASE_0_3, tmp_path / "old"), ROOT):
+    for source in (unpack_release(version, tmp_path / "old"), ROOT):
         assert b"config_map" in subprocess.check_output([sys.executable, "-m", module, "--help"], cwd=source)
 
 

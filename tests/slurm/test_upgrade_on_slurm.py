@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from support.e2e.releases import ROOT, install
-from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
+from support.e2e.releases import NEWEST, ROOT, for_releases, install, unpack_release
+from support.e2e.upgrade_scenario import Scenario
 from support.servers.slurm import SYSTEM_PATH, UID
 from support.slurm.slurm_faults import SMALL, settings
 from support.slurm.slurm_user import User, slurm_user, until
@@ -40,13 +40,14 @@ def block_a_placed_task(user: User) -> None:
 
 @pytest.mark.safety
 @pytest.mark.server
-def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path) -> None:
-    old = unpack_release(RELEASE_0_3, tmp_path / "old")
+@for_releases("0.3.0", NEWEST)
+def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path, version: str) -> None:
+    old = unpack_release(version, tmp_path / "old")
     with slurm_user('[daemon]\nruntime = "slurm"\n' + settings("main")) as user:
         install_for(user, old)
         user.start_daemon()
         scenario = Scenario("upgrade", partial(user.cluster.command, "ffd", env=user.env), user.home)
-        scenario.start(resources=SMALL)
+        scenario.start(version, resources=SMALL)
         block_a_placed_task(user)
         user.cluster.run("sbatch", "--job-name=other", "--nodes=4", "--gres=gpu:8", "--mem=100M", "--wrap=sleep 900")
         until(lambda: user.cluster.run("squeue", "-h", "--name=other", "--states=RUNNING").stdout, "the other job")
@@ -61,8 +62,11 @@ def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path) -> None:
         assert user.wait("queued") == "succeeded"
         assert user.jobs_count() == jobs_count
         scenario.check_copy()
-        for command in (("exec", "upgrade/staged", "--", "true"), ("stack", "upgrade/staged")):
-            assert "its worker runs ffd 0.3.0" in scenario.ffd(*command, succeeds=False)
+        if version == "0.3.0":  # Its worker starts a script that has moved.
+            for command in (("exec", "upgrade/staged", "--", "true"), ("stack", "upgrade/staged")):
+                assert "its worker runs ffd 0.3.0" in scenario.ffd(*command, succeeds=False)
+        else:
+            scenario.check_exec_and_stack()
         scenario.finish()
         assert user.wait("placed") == "succeeded"
         assert "ffd was upgraded" in user.events("placed", "attempt.ended")[0]["data"]["cause"]["message"]

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from support.e2e.releases import ROOT, install
-from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
+from support.e2e.releases import NEWEST, ROOT, for_releases, install, unpack_release
+from support.e2e.upgrade_scenario import Scenario
 from support.kubernetes import ffd_image
 from support.kubernetes.control_plane import NotInstalled
 from support.kubernetes.images import PYTHON
@@ -20,11 +20,12 @@ from support.kubernetes.real_nodes import real_cluster
 EXTRA_SETTINGS = {"plain": "", "sidecar": f'sidecar_image = "{ffd_image.IMAGE}"\n'}
 
 
-@pytest.mark.full
 @pytest.mark.safety
 @pytest.mark.server
-def test_running_pods_finish(tmp_path: Path) -> None:
-    unpack_release(RELEASE_0_3, tmp_path / "old")
+@for_releases("0.3.0", NEWEST)
+def test_running_pods_finish(tmp_path: Path, version: str) -> None:
+    unpack_release(version, tmp_path / "old")
+    (tmp_path / "version").write_text(version)
     try:
         (tmp_path / "ffd.tar").symlink_to(ffd_image.archive())
     except NotInstalled as error:
@@ -34,6 +35,7 @@ def test_running_pods_finish(tmp_path: Path) -> None:
 
 def main(directory: Path) -> None:
     """Run the test scenario. The process must already be in its own Linux namespaces."""
+    version = (directory / "version").read_text()
     with real_cluster(directory, 1) as plane:
         daemon = configure_daemon(plane, directory, f'image = "{PYTHON}"\nclaims = ["runs"]\nsecrets = ["*"]\n')
         for permissions in ("exec", "secrets"):
@@ -48,7 +50,7 @@ def main(directory: Path) -> None:
             with (directory / "ffd.toml").open("a") as config:
                 config.write(EXTRA_SETTINGS[scenario.name])
             anyio.run(daemon.start)
-            scenario.start(resources={"cpus": 0.1}, volumes=VOLUMES)
+            scenario.start(version, resources={"cpus": 0.1}, volumes=VOLUMES)
             assert daemon.stop() == 0
         sidecars = plane.kubectl("-n", "ffd", "get", "pods", "-o", "jsonpath={.items[*].spec.initContainers[*].image}")
         assert sidecars.split() == [ffd_image.IMAGE] * 2

@@ -1,20 +1,59 @@
-"""Install earlier releases of ffd."""
+"""The table of ffd's earlier releases, and the functions that install them."""
 
 from __future__ import annotations
 
 import shutil
+import subprocess
 import tomllib
 from pathlib import Path
 
+import pytest
+
+from support.tiers import full_except
+
 ROOT = Path(__file__).parents[3]
-PREVIOUS_RELEASE = "d9722ce"
-RELEASE_0_5 = "13bc7188"
+# Each release and its commit, oldest first. Add a row when work on the next version begins.
+RELEASES = {
+    "0.1.0-first": "2f07827",  # Two builds have this version number.
+    "0.1.0": "d9722ce",
+    "0.2.0": "6702789",
+    "0.3.0": "3926849",
+    "0.4.0": "8bff57c",
+    "0.5.0": "13bc718",
+    "0.6.0": "701335b",
+    "0.7.0": "08cc87e",
+}
+NEWEST = list(RELEASES)[-1]
+
+
+def since(oldest: str) -> list[str]:
+    """Return the version `oldest` and all later ones."""
+    versions = list(RELEASES)
+    return versions[versions.index(oldest) :]
+
+
+def for_releases(*versions: str) -> pytest.MarkDecorator:
+    """Run a test with each `version`. CI runs the newest release, which must be among them. The others are `full`."""
+    return pytest.mark.parametrize("version", full_except([NEWEST], versions))
+
+
+def unpack_release(version: str, directory: Path) -> Path:
+    """Write a release's sources to a new directory and return it. Skip the test if the checkout lacks the commit."""
+    commit = RELEASES[version]
+    archive = ["git", "-C", str(ROOT), "archive", "-o", f"{directory}.tar", commit, "ffd", "pyproject.toml"]
+    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
+        pytest.skip(f"needs git and a checkout that contains commit {commit}")
+    directory.mkdir()
+    subprocess.run(["tar", "-xf", f"{directory}.tar", "-C", directory], check=True)
+    Path(f"{directory}.tar").unlink()
+    return directory
 
 
 def install(source: Path) -> None:
     """Replace the package and its entry points in `site`, as pip would."""
     shutil.rmtree("site", ignore_errors=True)
-    shutil.copytree(source / "ffd", "site/ffd", ignore=shutil.ignore_patterns("__pycache__"))
+    # The bytecode saves seconds. The pattern matches the temporary files of other processes that are writing it.
+    shutil.copytree(source / "ffd", "site/ffd", ignore=shutil.ignore_patterns("*.pyc.*"))
     metadata = Path("site/flowforge_daemon-0.dist-info")
     metadata.mkdir()
     (metadata / "METADATA").write_text("Name: flowforge-daemon\nVersion: 0\n")

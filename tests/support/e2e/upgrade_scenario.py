@@ -1,4 +1,4 @@
-"""A workflow that runs across an in-place upgrade from version 0.3.0, on any runtime.
+"""A workflow that runs across an in-place upgrade from version 0.3.0 or later, on any runtime.
 
 staged   uses the SDK before and after the upgrade, and has a secret, `metrics` and a stored artifact
 late     imports ffd before the upgrade but first calls it afterwards, and has an artifact in a shared directory
@@ -8,18 +8,13 @@ after    starts after the upgrade, and reads the results of both
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
 from ffd import __version__
-from support.e2e.releases import ROOT
 from support.waiting import eventually
 
-RELEASE_0_3 = "3926849"
 SECRET = "a-secret-value"
 RUNNING = ("staged", "late")
 PROGRAM = """
@@ -51,16 +46,6 @@ python3 -c 'import ffd; ffd.log("running with " + ffd.__version__)'
 """
 
 
-def unpack_release(commit: str, directory: Path) -> Path:
-    """Write a release's sources to a new directory and return it. Skip the test if the checkout lacks the commit."""
-    archive = ["git", "-C", str(ROOT), "archive", "-o", f"{directory}.tar.gz", "-1", commit, "ffd", "pyproject.toml"]
-    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
-        pytest.skip(f"needs git and a checkout that contains commit {commit}")
-    directory.mkdir()
-    subprocess.run(["tar", "-xf", f"{directory}.tar.gz", "-C", directory], check=True)
-    return directory
-
-
 class Scenario:
     """One run of the workflow. `command` returns the command line for some arguments of ffd.
 
@@ -69,14 +54,16 @@ class Scenario:
 
     def __init__(self, name: str, command: Callable[..., list[str]], shared: Path, mount: str = "") -> None:
         self.name, self._command, self._shared, self._mount = name, command, shared, mount or str(shared)
+        self._old_version = ""
 
     def ffd(self, *arguments: str, stdin: str = "", succeeds: bool = True) -> str:
         done = subprocess.run(self._command(*arguments), input=stdin, capture_output=True, text=True, timeout=240)
         assert (done.returncode == 0) == succeeds, (arguments, done.stdout, done.stderr)
         return done.stdout + done.stderr
 
-    def start(self, **defaults: object) -> None:
+    def start(self, old_version: str, **defaults: object) -> None:
         """Submit the workflow to the old daemon, and wait until its first tasks run."""
+        self._old_version = old_version
         gate = {"GATE": f"{self._mount}/gate"}
         tasks = {
             "staged": {
@@ -107,7 +94,7 @@ class Scenario:
     def _are_tasks_waiting(self) -> bool:
         logs = self.ffd("logs", self.name)
         assert "Traceback" not in logs, logs
-        return logs.count("waiting with 0.3.0") == len(RUNNING)
+        return logs.count(f"waiting with {self._old_version}") == len(RUNNING)
 
     def check_copy(self) -> None:
         copy = self._shared / f"{self.name}.note"
@@ -126,7 +113,7 @@ class Scenario:
         (self._shared / "gate").touch()
         self.ffd("wait", self.name, "--timeout", "180s")
         logs = self.ffd("logs", self.name)
-        for line in ("waiting with 0.3.0", "finished attempt 1"):
+        for line in (f"waiting with {self._old_version}", "finished attempt 1"):
             assert logs.count(line) == len(RUNNING), logs
         for line in ("read staged late", "got 42 42 0.5", f"running with {__version__}"):
             assert line in logs, logs

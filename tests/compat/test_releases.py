@@ -1,0 +1,33 @@
+"""The table of releases, from which the upgrade tests start, is complete and correct."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+
+import pytest
+from support.e2e.releases import NEWEST, RELEASES, ROOT, since
+from support.released_names import added_names
+
+from ffd import __version__
+
+
+def test_the_table_has_every_earlier_release_of_the_changelog() -> None:
+    current, *earlier = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert current == __version__
+    assert since("0.1.0") == earlier[::-1], "update RELEASES in tests/support/e2e/releases.py"
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_each_commit_has_its_version(version: str) -> None:
+    git = [shutil.which("git") or pytest.skip("needs git"), "-C", str(ROOT)]
+    if subprocess.run([*git, "cat-file", "-e", RELEASES["0.1.0-first"]], check=False).returncode:
+        pytest.skip("needs a checkout with the full history")
+    source = subprocess.check_output([*git, "show", f"{RELEASES[version]}:ffd/__init__.py"], text=True)
+    assert f'__version__ = "{version.removesuffix("-first")}"' in source
+
+
+@pytest.mark.full
+def test_the_stored_names_are_those_of_the_newest_release() -> None:
+    assert (ROOT / f"tests/stored/names-{RELEASES[NEWEST]}.txt").read_text() == added_names(NEWEST)
