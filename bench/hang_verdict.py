@@ -1,7 +1,7 @@
 """Measure how long the verdict on a hang takes for 512 simulated replicas with 8 ranks each.
 
 The stacks go through the daemon's real capture, from replicas that take a second to answer. The summaries of the flight
-recorder's dumps go through the core, each in a step of its own, and the time includes the test cluster's checks.
+recorder's dumps go through the core, each in a step of its own, without a database.
 """
 
 from __future__ import annotations
@@ -86,7 +86,9 @@ def from_dumps(cluster: Cluster) -> Hang:
 
 
 def main() -> None:
-    cluster = Cluster(nodes(REPLICAS_COUNT, gpu_count=RANKS_COUNT), {"train": Behaviour(run_ms=1 << 40)})
+    cluster = Cluster(
+        nodes(REPLICAS_COUNT, gpu_count=RANKS_COUNT), {"train": Behaviour(run_ms=1 << 40)}, is_checked=False
+    )
     cluster.send(submit(spec(task("train", replicas=REPLICAS_COUNT, resources=gpus(RANKS_COUNT)))))
     rows = [("baseline: one replica's answer", f"{ANSWER_S:.1f} s", "")]
     cases: dict[str, Callable[[], Hang]] = {

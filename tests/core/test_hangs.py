@@ -7,15 +7,17 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ffd._view import formatting
+from ffd._view import formatting, refs
 from ffd.core import events as ev
 from ffd.core._hangs.dump_rule import judge_dumps
 from ffd.core._hangs.stack_rule import RankStack, judge_stacks
 from ffd.core._row_parts.rank_states import RankState, ReplicaDumps
 from ffd.core.model import Cause, Hang
+from ffd.core.pages import AttemptPage, ItemPage
 from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead, _StacksJudged
 from ffd.testing._builders import attempt, from_yaml, nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster
+from ffd.tui._screens.describe import Describe
 
 NODES = [f"n{number}" for number in range(1, 513)]
 TIMED_OUT = "RuntimeError: Timed out waiting 6000ms for recv operation"
@@ -142,7 +144,8 @@ def test_only_the_awaited_node_is_replaced(seed: int) -> None:
     gang.cluster.send(*(ReplicaExited(attempt(f"a{n}"), 0, exit_code=0) for n in range(busy_count)))
     sick = chance.randrange(3)
     gang.fail(" ".join("wi" if replica == sick else "ww" for replica in range(3)), gang.exit(chance.randrange(3)))
-    assert set(before) - set(gang.start()) == {before[sick]}
+    after = gang.start()
+    assert [replica for replica in range(3) if before[replica] != after[replica]] == [sick]
 
 
 def test_the_verdict_from_stacks_moves_the_retry_after_a_timeout() -> None:
@@ -152,15 +155,16 @@ def test_the_verdict_from_stacks_moves_the_retry_after_a_timeout() -> None:
     gang.cluster.send(_StacksJudged(gang.id, Hang("awaited", "text", 1, 1, "n2")))
     cause = gang.fail("- - -")
     assert (cause.kind, cause.rank, cause.node, brief(cause.hang)) == ("timeout", -1, "", "awaited 1 n2")
-    assert gang.start() == ["n1", "n3", "n4"]
+    assert gang.start() == ["n1", "n4", "n3"]
 
 
 @pytest.mark.parametrize("layout", ["iw ww ww", "ww bw ww"])
 def test_the_gang_stays_if_the_program_is_at_fault(layout: str) -> None:
     gang = Gang(6)
     before = gang.start()
-    gang.fail(layout, gang.exit(2))
-    assert gang.start() == before and not gang.cluster.state.failures.nodes
+    for _ in range(3):
+        gang.fail(layout, gang.exit(2))
+        assert gang.start() == before and not gang.cluster.state.failures.nodes
 
 
 def test_a_hang_that_follows_a_rank_counts_against_no_node() -> None:
@@ -204,6 +208,16 @@ def test_a_rank_that_failed_by_itself_did_not_hang(layout: str, exits: list[tupl
     gang = Gang(3)
     gang.start()
     assert brief(gang.fail(layout, *(gang.exit(*each) for each in exits)).hang) == expected
+
+
+def test_the_dashboard_shows_the_verdict_of_an_earlier_attempt() -> None:
+    gang = Gang(4)
+    gang.start()
+    cause = gang.fail("ww ww wi")
+    attempts = (AttemptPage(attempt=1, state="failed", cause=cause),)
+    page = ItemPage(workflow="demo.1", task="t", item=0, state="succeeded", attempt=2, attempts=attempts)
+    lines = Describe(refs.Target("demo.1", "t", 0), "").text((page, [page]), 0)
+    assert any(f"in attempt 1, {cause.hang.text}" in line.plain for line in lines)
 
 
 def test_a_lost_node_wins() -> None:

@@ -247,9 +247,13 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     for choice in _choices_with_awaited(item, devices):
         places = places_without(choice)
         if places is not None:
-            surplus = _surplus_nodes(state, item, places)
-            if surplus:
-                places = places_without(surplus) or places
+            awaited_node = item.cause._awaited_node if item.cause is not None else ""
+            if awaited_node and item.recovery is not None:
+                surplus = _surplus_nodes(state, item.recovery.nodes, awaited_node, places)
+                if surplus:
+                    places = places_without(surplus) or places
+                if type(shape.ask) is not RoleRequest:
+                    places = _in_former_order(item.recovery.nodes, awaited_node, places)
             return Proposal(attempt, places, proposal.lane)
     return proposal
 
@@ -266,16 +270,28 @@ def _choices_with_awaited(item: Item, devices: list[Device]) -> list[list[Device
     return both + failed + awaited
 
 
-def _surplus_nodes(state: State, item: Item, places: Sequence[Place]) -> list[Device]:
+def _surplus_nodes(state: State, former_nodes: Sequence[str], awaited: str, places: Sequence[Place]) -> list[Device]:
     """Return the nodes to exclude so that a hung gang replaces only its awaited node, unless `places` does so."""
-    if item.recovery is None or item.cause is None or not item.cause._awaited_node:
-        return []
-    former = set(item.recovery.nodes)
+    former = set(former_nodes)
     added = list(dict.fromkeys([place.node for place in places if place.node not in former]))
     if len(added) < 2:
         return []
-    wanted = (former - {item.cause._awaited_node}) | {added[0]}
+    wanted = (former - {awaited}) | {added[0]}
     return [(node, WHOLE_NODE) for node in state.capacity.nodes if node not in wanted]
+
+
+def _in_former_order(former_nodes: Sequence[str], awaited: str, places: Sequence[Place]) -> tuple[Place, ...]:
+    """Order equal replicas so that the kept nodes keep their ranks, and a new node gets those of the awaited one."""
+    ranks = {node: rank for rank, node in enumerate(former_nodes)}
+    awaited_rank = ranks.get(awaited, len(former_nodes))
+    return tuple(sorted(places, key=lambda place: ranks.get(place.node, awaited_rank)))
+
+
+def fits_now_without(state: State, task: Task, replicas_count: int, node: str) -> bool:
+    """Return whether a gang fits on the resources that are free now, without `node`."""
+    with state.capacity.trial():
+        _exclude(state.capacity, (node, WHOLE_NODE))
+        return find_places(state.capacity, ask_of(task), task.gang, replicas_count) is not None
 
 
 def _may_move(state: State, proposal: Proposal) -> bool:

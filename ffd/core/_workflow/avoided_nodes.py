@@ -13,8 +13,9 @@ There is only one suspect between one progress and the next, so a broken program
 cluster. Ten minutes of work without the suspect count as progress here, because a second node can break before the next
 checkpoint. `ffd restart` clears the suspicion, and its option `--without` adds to the same list.
 
-The verdict on a hang (`ffd.core._hangs`) does not change when a gang gets a suspect, so it neither adds nor removes a
-wait or a free retry. But the suspect is then the node that the gang waited for, and not the one that timed out first.
+A hang whose verdict names a rank (`ffd.core._hangs`) does not count here while the cluster has a free node. On a full
+cluster it counts like any failure, so that a verdict neither adds nor removes a wait or a free retry. But the suspect
+is then the node that the gang waited for, if the verdict has one.
 """
 
 from __future__ import annotations
@@ -118,8 +119,6 @@ def avoided_after(
     if not failed or avoided.has_swapped:
         return avoided
     if failed in avoided.failed:
-        if cause.hang is not None and cause.hang.kind == "follows-rank":
-            return avoided  # The gang has just tried another node.
         suspect = cause._awaited_node or failed
         return AvoidedNodes(with_nodes(avoided, (suspect,), now_ms).entries, suspect=suspect, has_swapped=True)
     return replace(avoided, failed=(*avoided.failed, failed)[-MAX_AVOIDED_COUNT:])
