@@ -84,7 +84,7 @@ def task_of(case: Case, home: Path) -> dict[str, Any]:
     if case.evidence == "dumps":
         command += ["--watchdog", "3"]
     else:
-        timeout["step"] = "6s"
+        timeout["step"] = "8s"
     return {
         "gang": RANKS_COUNT // case.ranks_per_node,
         "resources": {"gpus": case.ranks_per_node},
@@ -99,8 +99,9 @@ async def run_case(case: Case) -> Result:
     """Run a case on a daemon of its own, so that no node has a history."""
     async with daemon("--pretend", f"{RANKS_COUNT}x{case.ranks_per_node}:H100") as server, server.client() as client:
         await client.submit(json.dumps({"name": "hang", "tasks": {"train": task_of(case, server.state)}}).encode())
-        while (await client.get("hang")).state not in ("failed", "succeeded"):
-            await anyio.sleep(0.5)
+        with anyio.CancelScope(shield=True):  # The ranks would outlive their daemon.
+            while (await client.get("hang")).state not in ("failed", "succeeded"):
+                await anyio.sleep(0.5)
         (item,) = await client.items("hang", "train", history=True)
         attempt = item.attempts[0]
         note = server.state / NOTE

@@ -247,7 +247,7 @@ def check_hang(session: Session) -> str:
     cause = session.until("the watchdog to end the gang", failure)
     hang = cause.get("hang") or {}
     if (cause["kind"], hang.get("kind"), hang.get("rank")) != ("error", "awaited", 1):
-        hint = "with an older PyTorch, see `ffd docs hangs`"
+        hint = "with an older PyTorch, see `ffd docs stacks`"
         raise Failed(f"expected a verdict that names rank 1, but got: {cause['message']}; {hint}")
     return hang["text"]
 

@@ -12,7 +12,6 @@ from ffd._daemon.execution.attention import AttentionMonitor
 from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd._daemon.execution.idle_gpus import IdleGpus
 from ffd._daemon.execution.launch_secrets import LaunchSecrets
-from ffd._daemon.execution.speed import SpeedMonitor
 from ffd._daemon.execution.submitted_files import SubmittedFiles
 from ffd._daemon.execution.submitter_env import SubmitterEnvs
 from ffd._daemon.log_directory import LogDirectory
@@ -25,6 +24,7 @@ from ffd._daemon.queries.ref_resolver import RefResolver
 from ffd._daemon.queries.runs import Runs
 from ffd._daemon.queries.trends import Trends
 from ffd._daemon.runtime_calls import RuntimeCalls
+from ffd._daemon.series.speed import SpeedMonitor
 from ffd._daemon.series.use import UseRecorder
 from ffd._daemon.telemetry import Metrics
 from ffd._daemon.upload_reservations import UploadReservations
@@ -102,7 +102,8 @@ class LoadedTerm:
         self.trends = Trends(state, self.ready_count, parts.clock, parts.past_trends)
         self.idle_gpus = IdleGpus(parts, state, self.ephemeral)
         self.speed = SpeedMonitor(parts, state, self.ephemeral, self.inbox, self.reads.histories)
-        self.attention = AttentionMonitor(parts, state, self.ephemeral, self.inbox, self.speed)
+        self.attention = AttentionMonitor(parts, state, self.ephemeral, self.inbox)
+        self.attention.check_speed = self.speed.check_soon
         self.measured_ledger = MeasuredLedger(parts, state, self.records)
         self.ephemeral.use.listeners += [self.idle_gpus.observe, self.measured_ledger.observe]
         self.ephemeral.use.end_listeners.append(self.idle_gpus.end)

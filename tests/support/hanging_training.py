@@ -3,7 +3,7 @@
     python hanging_training.py --hang data --rank 2                   hangs until it is stopped
     python hanging_training.py --hang data --rank 2 --watchdog 3      the waiting ranks abort after about 3 seconds
 
-Rank 0 prints `step N loss X`, and at the end `weights DIGEST`. With DDP and $FFD_CHECKPOINT_DIR, it saves and resumes.
+Rank 0 prints `step N loss X`, and at the end `weights DIGEST`. With DDP and `checkpoint`, it saves and resumes.
 
 Gloo fills PyTorch's flight recorder, but writes no dumps. A thread therefore stands in for NCCL's watchdog: when a
 collective times out, it asks all ranks for their dumps through the store, and then aborts its process. With
@@ -114,8 +114,9 @@ class Training:
         if options.backend == "nccl":
             self.device = torch.device("cuda", int(os.environ.get("LOCAL_RANK", 0)))
             torch.cuda.set_device(self.device)
-        directory = os.environ.get("FFD_CHECKPOINT_DIR")
-        self.checkpoint = Path(directory, "state.pt") if directory and options.parallel == "ddp" else None
+        directory = os.environ.get("FFD_CHECKPOINT_DIR", "")
+        can_save = os.path.isdir(directory) and options.parallel == "ddp"
+        self.checkpoint = Path(directory, "state.pt") if can_save else None
 
         torch.manual_seed(0)
         self.layers = torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(3))).to(self.device)

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.ephemeral import Ephemeral
-from ffd._daemon.execution.speed import SpeedMonitor
 from ffd._daemon.write_path.inbox import Inbox
 from ffd.core._packed_env import metrics_fields
 from ffd.core._state.apply import State
@@ -28,16 +27,14 @@ CHECK_MS = 60_000
 
 
 class AttentionMonitor:
-    def __init__(
-        self, deps: Dependencies, state: State, ephemeral: Ephemeral, inbox: Inbox, speed: SpeedMonitor
-    ) -> None:
+    def __init__(self, deps: Dependencies, state: State, ephemeral: Ephemeral, inbox: Inbox) -> None:
         self._clock = deps.clock
-        self._speed = speed
         self._state = state
         self._ephemeral = ephemeral
         self._inbox = inbox
         self._started_at_ms = deps.clock.wall_ms()
         self.is_unheard: Callable[[AttemptId], bool] = lambda attempt: False
+        self.check_speed: Callable[[AttemptId], None] = lambda attempt: None
 
     async def observe_step(self, attempt: AttemptId, first_step: int = rules.STEP_UNKNOWN) -> None:
         """Tell the core that an attempt reports training steps. `first_step` is its first step number, if known."""
@@ -66,7 +63,7 @@ class AttentionMonitor:
         watch.add(rank, batch if batch.at_ms else replace(batch, at_ms=self._clock.wall_ms()))
         # In a work queue, the same step number stands for other work in each attempt.
         if attempt.attempt > 1 and item.worker is None and not _counts_lines(task.vertex.spec):
-            self._speed.check_soon(attempt)
+            self.check_speed(attempt)
         await self.observe_step(attempt, watch.first_step)
         known = item._attention_of("nan")
         name = watch.diverged_metric()

@@ -78,6 +78,11 @@ class MetricWatch:
         self.is_restored = False
         self._sources = MetricSources(names_count, self._discard)
 
+    def restore(self, times: StepTimes) -> None:
+        """Continue from the step times of the stored points."""
+        self.times = times
+        self.is_restored = True
+
     def _discard(self, name: str) -> None:
         del self.metrics[name]
         if name == self.times.metric:

@@ -7,7 +7,7 @@
     repeated_steps   when an attempt begins at its predecessor's first       when an attempt begins at another step
                      step, although that one had saved a checkpoint
     slow_restart     when an attempt runs the same steps over 20% slower     when the speed returns, or the
-                     than an earlier one (`execution.speed`)                 definition or gang size changes
+                     than an earlier one (`series.speed`)                    definition or gang size changes
     no_step          when `timeout.step` passes before the first step        with the first step
     failed_reader    when an item that reads a checkpoint fails, or          when an item ends well, and none is failed
                      gives no score

@@ -101,9 +101,7 @@ class SpeedMonitor:
         if series is None or series.warning or not self._lacks_start(attempt, watch):
             return
         curves = (await series.read(attempt)).by_name
-        if curves:
-            watch.times = await anyio.to_thread.run_sync(_replay, curves, watch.times.metric)
-        watch.is_restored = True
+        watch.restore(await anyio.to_thread.run_sync(_replay, curves, watch.times.metric) if curves else watch.times)
 
     def check_soon(self, attempt: AttemptId) -> None:
         """Note that a restarted attempt has new points. Its report must not wait for stored ones."""
