@@ -12,7 +12,7 @@ A hang counts as named if the verdict has both the right rank and its node. The 
 of the first replica to exit. In the controls, no node is at fault: a link drops all packets, rank 0 works alone, or a
 rank calls another collective. Stacks cannot tell the last from a hang, so its target applies only to dumps.
 
-No NCCL runs. The dumps are PyTorch's own, but a thread in `support.hanging_training` writes them and aborts the process.
+No NCCL runs. The dumps are PyTorch's own, but a thread in `support.hanging_training` writes them and aborts the rank.
 A Gloo rank also blocks in the collective itself, whereas an NCCL rank runs on to its next synchronization.
 
 `hangs only=fsdp,dumps` runs the cases whose labels have all these words.

@@ -4,5 +4,5 @@
                                          └──► curves (deduplicate, join, downsample) ──► reader ──► API
 
 Points never pass through the controller or the store, so they cause no commit. The measured use of an
-attempt has a second file of the same kind (`use`). `speed` compares the times of a restart's points with the stored ones.
+attempt has a second file of the same kind (`use`). `speed` compares a restart's step times with the stored ones.
 """

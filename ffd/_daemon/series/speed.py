@@ -101,7 +101,11 @@ class SpeedMonitor:
         if series is None or series.warning or not self._lacks_start(attempt, watch):
             return
         curves = (await series.read(attempt)).by_name
-        watch.restore(await anyio.to_thread.run_sync(_replay, curves, watch.times.metric) if curves else watch.times)
+        times = watch.times
+        if curves:
+            with anyio.CancelScope(shield=True):  # Otherwise each request would decode a large file, and then time out.
+                times = await anyio.to_thread.run_sync(_replay, curves, times.metric)
+        watch.restore(times)
 
     def check_soon(self, attempt: AttemptId) -> None:
         """Note that a restarted attempt has new points. Its report must not wait for stored ones."""
