@@ -25,9 +25,10 @@ from pathlib import Path
 
 TIMEOUT_S = 120
 PRELOADED = (
-    "ffd._cli.main", "ffd._cli.running.run", "ffd.client._client", "ffd._daemon.bootstrap",
-    "ffd.plugins._runtime.local.runtime",
-    "ffd.plugins._store.sqlite", "ffd._source",
+    "anyio._backends._asyncio", "anyio._core._sockets", "ffd._cli.lifecycle.temporary", "ffd._cli.main",
+    "ffd._cli.running.one_line.results", "ffd._cli.running.run", "ffd._daemon.app", "ffd._daemon.bootstrap",
+    "ffd._source", "ffd.client._client", "ffd.core._explain.answers", "ffd.plugins._runtime.local.runtime",
+    "ffd.plugins._store.sqlite.store",
 )  # fmt: skip
 SERVER_ENV = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}  # a copy from before any test changes it
 idle_servers: list[subprocess.Popen[str]] = []
@@ -76,6 +77,9 @@ def serve() -> None:
     gc.disable()
     for module in PRELOADED:
         importlib.import_module(module)
+    for command in sys.modules["ffd._cli.main"].COMMANDS.values():
+        if command.target.startswith(("running.", "viewing.")):
+            importlib.import_module(f"ffd._cli.{command.target.partition(':')[0]}")
     gc.freeze()
     gc.enable()
     for line in sys.stdin:
