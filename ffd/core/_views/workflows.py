@@ -37,6 +37,7 @@ from ffd.core._workflow.retry_plan import RetryPlan
 from ffd.core._workflow.retry_review import review_retry
 from ffd.core._workflow.same_work import visible_params
 from ffd.core._workflow.skipped_attempts import attempt_numbers
+from ffd.core._workflow.stuck_replicas import stuck_warnings
 from ffd.core._workflow.subworkflows import failed_inner_task
 from ffd.core._workflow.work_queue.owners import done_count
 from ffd.core.commands import Retry
@@ -248,13 +249,13 @@ def _early_warning(item: Item) -> str:
 
 
 def _with_doubts(warning: str, live: LiveWorkflow, name: str, number: int = -1) -> str:
-    """Add the doubts about a task or item to its `warning`. An item omits those about its whole fan-out."""
+    """Add the doubts and stuck replicas of a task or item to its `warning`. An item omits its fan-out's doubts."""
     is_one_of_many = number >= 0 and live.dag.tasks[name].is_fanout
     texts = [warning] if warning else []
     for doubt in concerning(live.row.doubts, name, number):
         if doubt.text not in warning and (doubt.items or not is_one_of_many):
             texts.append(doubt.text)
-    return "; ".join(texts)
+    return "; ".join(texts + stuck_warnings(live, name, number))
 
 
 def _item_warning(item: Item) -> str:

@@ -69,8 +69,8 @@ async def test_a_returning_node_stays_closed_until_the_process_has_gone(end: str
         await world.nodes.reconnect(NODE)
         async with opened(world) as watched:
             assert (await watched.runtime.inventory())[0].conditions
-            late = await eventually_async(lambda: end_of(watched, 0), lambda report: report.is_stuck)
-            assert (late.kind, late.place) == ("node-lost", Place(NODE))
+            _, late = await watched.exits(A, 2)
+            assert (late.kind, late.place, late.is_stuck) == ("node-lost", Place(NODE), True)
             assert await kinds(watched) == ["stuck-replica"] and watched.runtime.degraded()
             await world.nodes.lose(NODE)
             await eventually_async(lambda: not watched.runtime.degraded())

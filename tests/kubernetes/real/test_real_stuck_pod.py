@@ -26,7 +26,9 @@ NOT_READY = json.dumps({"status": {"conditions": [{"type": "Ready", "status": "F
 
 
 @pytest.mark.timeout(700)
-def test_a_frozen_pod_closes_its_node_until_it_thaws(tmp_path: Path) -> None:
+@pytest.mark.parametrize("scenario", ["restart", "returning-nodes"])
+def test_a_frozen_pod_closes_its_node_until_it_thaws(scenario: str, tmp_path: Path) -> None:
+    (tmp_path / "scenario").write_text(scenario)
     run_in_namespaces(__file__, tmp_path, limit_s=600)
 
 
@@ -49,7 +51,7 @@ def main(directory: Path) -> None:
         return page.get("state", "ready"), [problem["kind"] for problem in page.get("problems", ())]
 
     def start_task() -> str:
-        """Submit the task again, and return its node. The quota has room for only one attempt."""
+        """Submit the task, and return its node."""
         ffd("submit", str(directory / "w.json"))
         eventually(lambda: ffd("why", "w/t"), lambda text: "is running" in text)
         running = "--field-selector=status.phase=Running"
@@ -63,7 +65,18 @@ def main(directory: Path) -> None:
         assert "degraded" not in ffd("daemon", "status")
         os.kill(kubelet_pid(node), signal.SIGCONT)
 
+    def check_restart() -> None:
+        start_task()
+        with frozen(eventually(task_pid)):
+            ffd("restart", "w/t")
+            eventually(lambda: ffd("why", "w"), lambda text: "succeeded" in text, timeout_s=120)
+            daemon.kill()
+            anyio.run(daemon.start)
+            assert "rank 0 of a stopped task cannot be killed" in ffd("nodes", "-o", "json")
+        eventually(lambda: ffd("nodes"), lambda text: "cordoned" not in text)
+
     def check_returning_nodes() -> None:
+        """Lose a node with a healthy process, and one with a frozen one. The quota has room for only one attempt."""
         plane.kubectl("create", "quota", "-n", "ffd", "gpus", "--hard=requests.nvidia.com/gpu=8")
         node = start_task()
         lose_until_retried(node)
@@ -85,16 +98,8 @@ def main(directory: Path) -> None:
         anyio.run(daemon.start)
         try:
             (directory / "w.json").write_text(json.dumps({"name": "w", "tasks": {"t": TASK}}))
-            ffd("submit", str(directory / "w.json"))
-            eventually(lambda: ffd("why", "w/t"), lambda text: "is running" in text)
-            with frozen(eventually(task_pid)):
-                ffd("restart", "w/t")
-                eventually(lambda: ffd("why", "w"), lambda text: "succeeded" in text, timeout_s=120)
-                daemon.kill()
-                anyio.run(daemon.start)
-                assert "rank 0 of a stopped task cannot be killed" in ffd("nodes", "-o", "json")
-            eventually(lambda: ffd("nodes"), lambda text: "cordoned" not in text)
-            check_returning_nodes()
+            scenarios = {"restart": check_restart, "returning-nodes": check_returning_nodes}
+            scenarios[(directory / "scenario").read_text()]()
         finally:
             daemon.stop()
 

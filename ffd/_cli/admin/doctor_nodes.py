@@ -1,0 +1,38 @@
+"""The part of `ffd doctor` that lists the problems of a running daemon's nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ffd._cli.lifecycle import embedded
+from ffd._cli.session import Session, run_async
+from ffd._portable.contexts import Config
+from ffd.core._text import counted
+from ffd.errors import FfdError
+from ffd.plugins.ports import Finding
+
+if TYPE_CHECKING:
+    from ffd.core.pages import NodePage
+
+
+def check_nodes(session: Session, config: Config) -> list[Finding]:
+    """Return a warning for each kind of problem, with the first node that has it."""
+
+    async def fetch() -> list[NodePage]:
+        async with session.client(config) as client:
+            return await client.nodes()
+
+    try:
+        nodes = run_async(fetch) if embedded.is_listening(config.address.text) else []
+    except FfdError:  # The check of the daemon reports connection errors.
+        return []
+    by_kind: dict[str, dict[str, str]] = {}
+    for node in nodes:
+        for problem in node.problems:
+            by_kind.setdefault(problem.kind, {}).setdefault(node.name, problem.evidence)
+    findings = []
+    for kind, evidence in by_kind.items():
+        first, *others = evidence
+        detail = f"on {first}, {evidence[first]}" + (f" (and {counted(len(others), 'more node')})" if others else "")
+        findings.append(Finding(kind, "warn", detail, "see `ffd nodes` and `ffd docs node-maintenance#node-problems`"))
+    return findings
