@@ -72,6 +72,7 @@ def test_a_gpu_task_waits_while_cuda_fails_until_an_operator_overrides_that(user
     assert user._ffd("wait", "@latest").returncode == 0
     result = user._ffd("run", "--gpus", "1", "--", "true")
     assert result.returncode == 0 and "warning: GPU driver problem" in result.stdout, result.stdout
+    assert "GPU driver problem" in user._ffd("why", "@latest").stdout
     assert "warning" not in user._ffd("run", "--", "true").stdout
 
 

@@ -68,11 +68,13 @@ def test_tasks_avoid_a_host_whose_cuda_has_stopped_working_or_wait_for_it():
         user.start_daemon()
         until(lambda: f"ffd nodes uncordon {node}" in " ".join(user.ffd("why", "forced").split()), "the advice")
         user.ffd("nodes", "uncordon", node)
-        assert user.wait("forced") == "succeeded" and "GPU driver problem" in user.ffd("get", "forced")
+        assert user.wait("forced") == "succeeded" and "GPU driver problem" in user.ffd("why", "forced")
         until(lambda: not user.jobs(), "the end of the allocation")
 
         submit("patient", 4)
         until(sick_nodes, "the problem")
+        jobs_count = user.jobs_count()
         fault.unlink()
         assert user.wait("patient") == "succeeded" and user.causes("patient")["t", 0] == [""]
+        assert user.jobs_count() == jobs_count, "the gang must keep its allocation"
         assert first_host in user.ffd("nodes", "--failures")

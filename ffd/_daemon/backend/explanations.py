@@ -29,6 +29,7 @@ from ffd.core._explain.activity import (
 from ffd.core._explain.after import retry_action
 from ffd.core._explain.answers import active_answer, cannot_start_answer, storage_answer, with_details
 from ffd.core._explain.cache_misses import MissLine, miss_lines
+from ffd.core._explain.driver_warning import driver_warnings
 from ffd.core._explain.earlier_stops import interrupted_items, with_stops
 from ffd.core._explain.sentences import sentence, shell_ref
 from ffd.core._explain.unset_outputs import UnsetOutput, unset_outputs, with_unset_output
@@ -112,7 +113,7 @@ async def complete(
 
 
 def _warnings(live: LiveWorkflow, task: str, item: int) -> list[str]:
-    return [*live.warnings(task, item), *stuck_warnings(live, task, item)]
+    return [*live.warnings(task, item), *stuck_warnings(live, task, item), *driver_warnings(live, task, item)]
 
 
 def _runtime_problems_of(term: LoadedTerm, workflow: int) -> str:

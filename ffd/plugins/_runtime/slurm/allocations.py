@@ -120,9 +120,12 @@ class Allocations:
             self.health.on_cuda_recovery(job, worker.host)
         self._on_change()
 
-    def _is_replaced(self, worker: Worker) -> bool:
-        """Return whether to request another node, because CUDA fails on this one. Without any, tasks wait for it."""
-        return bool(worker.cuda_failure) and self.health.has_other_hosts(self.jobs[worker.token])
+    def _awaits_cuda(self, job: Job) -> bool:
+        """Return whether tasks should wait for an unused job on which CUDA fails, because no other host can be had."""
+        workers = job.workers.values()
+        if not any(each.cuda_failure and each.is_open for each in workers) or any(each.replicas for each in workers):
+            return False
+        return not self.health.has_other_hosts(job)
 
     async def run(self) -> None:
         while True:
@@ -184,7 +187,7 @@ class Allocations:
             self.wake()
 
     def _plan(self, demand: Sequence[Waiting]) -> planner.Plan:
-        held = [_holding(job, time.monotonic(), self._is_replaced) for job in self._active_jobs()]
+        held = [_holding(job, time.monotonic(), self._awaits_cuda(job)) for job in self._active_jobs()]
         groups = [each for each in demand if isinstance(each, _BatchWaiting)]
         self._held_nodes = {name for each in groups for name in each.held_nodes} | self.promised_nodes()
         unprepared = {planner.key_of(each) for each in groups if not self.is_prepared(each.images)}
@@ -366,14 +369,15 @@ class Allocations:
                 await self._end(job)
             return
         may_block = self._is_blocked and not job.is_coming(now_s)
-        unneeded = [each for each in job.workers.values() if not self._is_needed(each, plan, may_block)]
+        awaits_cuda = bool(self.demand) and self._awaits_cuda(job)
+        unneeded = [each for each in job.workers.values() if not self._is_needed(each, plan, may_block, awaits_cuda)]
         if len(unneeded) == len(job.workers):
             await self._judge(job)
             await self._end(job)
         elif job.status is not None and len(job.workers) == job.request.size.nodes_count:
             await self._shrink(job, job.status, unneeded)
 
-    def _is_needed(self, worker: Worker, plan: planner.Plan, may_block: bool) -> bool:
+    def _is_needed(self, worker: Worker, plan: planner.Plan, may_block: bool, awaits_cuda: bool = False) -> bool:
         """Return whether to keep a node. `may_block` says whether it may keep Slurm from granting another job."""
         if not worker.is_alive or worker.is_revoked:
             return False
@@ -381,10 +385,9 @@ class Allocations:
             return True
         if worker.stuck:
             return not self._slurm_withholds
-        if worker.name in self._held_nodes and not self._is_replaced(worker):
+        if worker.name in self._held_nodes and (awaits_cuda or not worker.cuda_failure):
             worker.busy_at_s = time.monotonic()
         idle_s, limit_s = time.monotonic() - worker.busy_at_s, self._settings.idle_ms / 1000
-        awaits_cuda = worker.cuda_failure and self.demand and not self._is_replaced(worker)
         if worker.name in plan.claimed or awaits_cuda:
             limit_s *= HOLD_FACTOR
         elif may_block and not worker.cuda_failure:  # CUDA gets time to recover.
@@ -498,16 +501,15 @@ def _dismiss(worker: Worker) -> None:
     worker.send(protocol.Quit())
 
 
-def _holding(job: Job, now_s: float, is_replaced: Callable[[Worker], bool]) -> Holding:
+def _holding(job: Job, now_s: float, awaits_cuda: bool) -> Holding:
     size = job.granted_size
     left_ms = int(1000 * (job.ends_at_s - now_s)) - protocol.END_MARGIN_MS
     gone_count = sum(not each.is_alive or each.is_revoked for each in job.workers.values())
-    kept = [each for each in job.workers.values() if not is_replaced(each)]
-    idle = [(each.name, each.hello.node, left_ms) for each in kept if each.hello and _is_idle(each)]
+    idle = [(each.name, each.hello.node, left_ms) for each in job.workers.values() if each.hello and _is_idle(each)]
     return Holding(
         job.token,
         replace(size, nodes_count=size.nodes_count - gone_count),
-        job.is_coming(now_s),
+        job.is_coming(now_s) or awaits_cuda,
         tuple(idle),
         is_queued=job.is_queued and not _is_stuck(job.status),
         is_old=now_s - job.submitted_at_s > KEEP_QUEUED_S,
@@ -516,7 +518,7 @@ def _holding(job: Job, now_s: float, is_replaced: Callable[[Worker], bool]) -> H
 
 
 def _is_idle(worker: Worker) -> bool:
-    return worker.is_open and not worker.replicas
+    return worker.is_open and not worker.replicas and not worker.cuda_failure
 
 
 def _needs_successor(job: Job) -> bool:
