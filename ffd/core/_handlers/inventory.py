@@ -18,18 +18,6 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
     _record(work, tuple(nodes))
 
 
-def override_problems(work: StepContext, names: tuple[str, ...]) -> frozenset[str]:
-    """Override the problems of these nodes that an operator may override. Return the names of the changed nodes."""
-    changed: dict[str, Node] = {}
-    for name in names:
-        known = work.state.capacity.nodes.get(name)
-        if known is not None and (node := node_problems.overridden(known.node)) != known.node:
-            changed[name] = node
-    if changed:
-        _record(work, tuple([changed.get(each.name, each) for each in work.state.nodes]))
-    return frozenset(changed)
-
-
 def _as_stored(work: StepContext, reported: Node) -> Node:
     return node_problems.continued(reported, _known_problems(work, reported.name), work.now_ms)
 

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Mapping
 
 from ffd.core import effects
 from ffd.core import events as ev
+from ffd.core._cluster import node_problems
 from ffd.core._cluster.node_capacity import condition_text
 from ffd.core._cluster.node_health import UNMARKED, PlannedDrain, quarantine_timer
 from ffd.core._handlers.drain import drain_now
-from ffd.core._handlers.inventory import override_problems
 from ffd.core._handlers.preconditions import key_scope, refuse_reuse
 from ffd.core._handlers.quarantine import review_node, set_node_timer
 from ffd.core._handlers.step_context import StepContext
@@ -45,11 +45,23 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
     names = _select_or_respond(work, command)
     if names is None:
         return
-    overridden = override_problems(work, names)
+    overridden = _override_problems(work, names)
     for name in names:
         if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes or name in overridden:
             work.emit(ev.NodeUncordoned(name, command.by))
     _respond_done(work, command, names)
+
+
+def _override_problems(work: StepContext, names: tuple[str, ...]) -> frozenset[str]:
+    """Override the problems of these nodes that an operator may override. Return the names of the changed nodes."""
+    changed = []
+    for name in names:
+        known = work.state.capacity.nodes.get(name)
+        if known is not None and (node := node_problems.overridden(known.node)) != known.node:
+            changed.append(node)
+    if changed:
+        work.emit(ev.NodesUpdated(tuple(changed), ()))
+    return frozenset(each.name for each in changed)
 
 
 def drain(work: StepContext, command: Drain) -> None:
