@@ -32,7 +32,7 @@ pytestmark = [
     pytest.mark.anyio,
     pytest.mark.skipif(not shutil.which("cc"), reason="needs cc"),
 ]
-STOPPED = "CUDA has stopped working: cuInit returned error 803, as the stand-in was told"
+STOPPED = "CUDA has stopped working: cuInit returned error 803, injected fault"
 
 
 @pytest.fixture(autouse=True)

@@ -57,7 +57,7 @@ int cuMemsetD8_v2(unsigned long long address, unsigned char value, size_t size) 
     return fclose(fopen(path, "w"));
 }
 
-int cuGetErrorString(int error, const char **text) { *text = "as the stand-in was told"; return OK; }
+int cuGetErrorString(int error, const char **text) { *text = "injected fault"; return OK; }
 int cuDeviceGetCount(int *count) { *count = visible_count; return OK; }
 int cuDeviceGet(int *device, int number) { *device = number; return OK; }
 int cuDevicePrimaryCtxRetain(void **context, int device) { *context = visible[device]; return OK; }
