@@ -120,9 +120,9 @@ def test_two_deepspeed_launchers_each_get_their_own_gpus(user, gpus):
 
 @pytest.mark.server
 @pytest.mark.full
-@pytest.mark.timeout(660)
+@pytest.mark.timeout(780)
 def test_the_gpu_check_passes_on_the_stand_ins():
     command = [sys.executable, ROOT / "tests/gpu_check.py", "--stand-ins", "--python", programs() / "python"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode == 0 and result.stdout.count("\nok ") == 5, result.stdout + result.stderr
+    assert result.returncode == 0 and result.stdout.count("\nok ") == 6, result.stdout + result.stderr
     assert "The stand-ins cannot show" in result.stdout
