@@ -19,6 +19,7 @@ from support.e2e.hang_scenario import check_hang
 from support.e2e.harness import RealDaemon
 from support.e2e.incident_scenario import Site
 from support.forked_cli import run_ffd
+from support.pytorch import programs
 from support.pytorch import pytorch_env as pytorch_env
 from support.waiting import eventually
 
@@ -66,7 +67,7 @@ def test_the_one_line_job_leaves_a_sick_node_and_ends_with_the_same_weights(
     env = {
         **pytorch_env,
         "XDG_CACHE_HOME": site.mount,
-        "PYTHONPYCACHEPREFIX": site.mount,
+        "PYTHONPYCACHEPREFIX": str(programs().parent / "bytecode"),
         "PYTHONDONTWRITEBYTECODE": "",
     }
     options = ["--nodes", "2", "--gpus", "2", "--launcher", "torchrun", "--checkpoint", "out"]
@@ -84,6 +85,8 @@ def test_the_one_line_job_leaves_a_sick_node_and_ends_with_the_same_weights(
 
         orders = site.shared / name
         orders.mkdir()
+        shutil.rmtree(project / "out", ignore_errors=True)
+        (project / "out").mkdir()
         result = site.run("submit", "--name", name, *options, "--", "train.py", orders, "--watchdog", "5", cwd=project)
         assert result.returncode == 0, result
         attempts = eventually(follow, timeout_s=400)
