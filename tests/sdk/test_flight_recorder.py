@@ -66,9 +66,9 @@ def test_the_state_in_a_dump(tmp_path: Path, case: str) -> None:
 
 
 def test_a_large_dump_is_not_read_and_secrets_are_hidden(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "0").write_bytes(dump(entry(7, "hunter-22")))
+    (tmp_path / "0").write_bytes(dump(entry(7, "secret-22")))
     monkeypatch.setenv("FFD_SECRET_NAMES", "KEY")
-    monkeypatch.setenv("KEY", "hunter-22")
+    monkeypatch.setenv("KEY", "secret-22")
     assert read_dump(str(tmp_path / "0"), JOB).operation == "***SECRET:KEY***"
     monkeypatch.setattr(dumps, "MAX_DUMP_BYTES", 100)
     assert read_dump(str(tmp_path / "0"), JOB) == UNKNOWN
