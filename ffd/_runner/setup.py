@@ -15,6 +15,7 @@ from ffd.errors import FfdError
 from ffd.sdk.errors import Superseded
 
 if TYPE_CHECKING:
+    from ffd._runner.flight_recorder.watch import DumpWatch
     from ffd._runner.inputs.shared_inputs import SharedInputs, SharingPlan
     from ffd._runner.python_env.setup import PythonHost
     from ffd._runner.service_role import ServicePlan
@@ -112,6 +113,7 @@ class Setup:
         directory: The private directory, which holds the code snapshot, or "".
         copies: The signature of each file that was copied from the snapshot or an input, by absolute path.
         shared_inputs: The read-only inputs, or None if all inputs are copied.
+        dump_watch: What reports a distributed program's flight recorder dumps, or None.
         s3_python: The interpreter that copies from and to S3, or "" if the task needs none.
         checkpoint: The link from a relative `checkpoint.path` to the checkpoint directory, or None.
         fills_checkpoint: Whether this replica provides the checkpoint directory's initial files.
@@ -130,6 +132,7 @@ class Setup:
         self.daemon = daemon
         self.directory = plan["directory"] and os.path.realpath(plan["directory"])
         self.shared_inputs: SharedInputs | None = None
+        self.dump_watch: DumpWatch | None = None
         self.s3_python = ""
         self.copies: dict[str, tuple[int, ...]] = {}
         self.checkpoint: CheckpointLink | None = None

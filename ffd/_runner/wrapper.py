@@ -24,6 +24,7 @@ import resource
 import shutil
 import signal
 import sys
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -37,7 +38,6 @@ from ffd._portable.report_lines import FAILURE_PREFIX, RECORD_PREFIX, Failure, L
 from ffd._runner.artifacts.failure_store import FailureStore
 from ffd._runner.checkpoint_watch import reporting_checkpoints
 from ffd._runner.daemon_link import DaemonLink
-from ffd._runner.flight_recorder.watch import DumpWatch
 from ffd._runner.keepalive import sending_keepalives
 from ffd._runner.processes import wait_for_filters
 from ffd._runner.progress_watch import ProgressWatch
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from ffd._runner.artifacts.leftovers import Leftovers
     from ffd._runner.artifacts.store import Artifact
     from ffd._runner.curves.launcher import MetricsReader
+    from ffd._runner.flight_recorder.watch import DumpWatch
     from ffd._runner.function_files import FunctionFiles
     from ffd._runner.kept.watch import CheckpointReporter
 
@@ -76,14 +77,12 @@ def main(command: Sequence[str]) -> NoReturn:
     # These stay None if SIGTERM or an error comes before they are created.
     setup = None
     failure_store = None
-    dumps = None
     try:
         signal.signal(signal.SIGTERM, _raise_stopped)
         setup = Setup(plan, env, DaemonLink())
         failure_store = FailureStore(setup)
-        dumps = DumpWatch(setup)
         with ExitStack() as cleanup:
-            code = _stage_and_run(setup, command, cleanup, failure_store, dumps)
+            code = _stage_and_run(setup, command, cleanup, failure_store)
     except Stopped:
         code = -signal.SIGTERM
         if failure_store is not None:
@@ -93,8 +92,8 @@ def main(command: Sequence[str]) -> NoReturn:
         _report_failure(error, output)
 
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # A stop must not interrupt the cleanup.
-    if dumps is not None:
-        dumps.finish(has_failed=code != 0)
+    if setup is not None and setup.dump_watch:
+        setup.dump_watch.finish(has_failed=code != 0)
     if code != 0 and failure_store is not None:
         failure_store.store(code)
     if setup is not None and setup.shared_inputs:
@@ -138,9 +137,7 @@ def _raise_stopped(number: int, frame: object) -> None:
     raise Stopped
 
 
-def _stage_and_run(
-    setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore, dumps: DumpWatch
-) -> int:
+def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore) -> int:
     """Run the setup steps and the program, then pass on its outputs and store its artifacts.
 
     Return the code with which the wrapper must exit. `cleanup` closes the helpers that run beside the program.
@@ -160,7 +157,7 @@ def _stage_and_run(
     _verify_checkpoint(setup, when="after it was saved")
     checkpoint_reporter = _checkpoint_reporter(setup)
     redirections = metrics_reader.redirections if metrics_reader else []
-    run_program = partial(_run, setup, program, command, artifacts, failure_store, dumps, redirections)
+    run_program = partial(_run, setup, program, command, artifacts, failure_store, redirections)
 
     if "service" not in setup.plan:  # A service starts without waiting for the other replicas.
         setup.daemon.wait_for_gang("ready")
@@ -352,13 +349,13 @@ class _SignalHandler:
         was_stopped: Whether SIGTERM has arrived.
     """
 
-    def __init__(self, failure_store: FailureStore, dumps: DumpWatch, forwards_signals: bool) -> None:
-        self._dumps = dumps
+    def __init__(self, failure_store: FailureStore, forwards_signals: bool) -> None:
         self._failure_store = failure_store
         self.forwards_signals = forwards_signals
         self.pid: int | None = None
         self.processes: ProgramProcesses | None = None
         self.was_stopped = False
+        self.dump_watch: DumpWatch | None = None
 
     def handle(self, number: int, frame: object) -> None:
         """Record a SIGTERM as a request to stop. Forward any signal that the program does not get by itself."""
@@ -367,7 +364,8 @@ class _SignalHandler:
             self._failure_store.note_stop()
             if self.processes is not None:
                 self.processes.note_sigterm()
-            self._dumps.note_stop()
+            if self.dump_watch is not None:
+                self.dump_watch.note_stop()
         if self.forwards_signals and self.pid is not None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
@@ -379,7 +377,6 @@ def _run(
     command: Sequence[str],
     artifacts: list[Artifact],
     failure_store: FailureStore,
-    dumps: DumpWatch,
     redirections: Sequence[tuple[int, int, int]],
 ) -> tuple[int, bool]:
     """Run the program once. Return its exit code, and whether it was asked to stop.
@@ -389,14 +386,15 @@ def _run(
     Uploading the `artifacts` with `store_on_failure` takes time. If there are any, `failure_store` therefore kills a
     stopped program that outlasts its grace period.
     """
-    signals = _SignalHandler(failure_store, dumps, forwards_signals=setup.plan.get("forwards_stop", False))
+    signals = _SignalHandler(failure_store, forwards_signals=setup.plan.get("forwards_stop", False))
     for number in GROUP_SIGNALS:
         signal.signal(number, signals.handle)
+    started_s = time.time()
     pid = signals.pid = _spawn(program, command, setup.env, redirections)
     processes = signals.processes = ProgramProcesses(pid)
     if signals.was_stopped:  # SIGTERM may have arrived before the program existed.
         os.kill(pid, signal.SIGTERM)
-    dumps.start(processes)
+    setup.dump_watch = signals.dump_watch = _watch_dumps(setup, processes, started_s)
 
     with failure_store.watching(processes, artifacts):
         code = _wait_for_program(pid, processes, signals)
@@ -410,6 +408,17 @@ def _run(
     if failure_store.has_killed:  # Report an ordinary stop instead of the wrapper's own SIGKILL.
         code = -signal.SIGTERM
     return code, signals.was_stopped
+
+
+def _watch_dumps(setup: Setup, processes: ProgramProcesses, started_s: float) -> DumpWatch | None:
+    """Watch a distributed program for flight recorder dumps. It is already running, so this delays no start."""
+    if setup.env.get("WORLD_SIZE", "1") == "1" or "service" in setup.plan:
+        return None
+    from ffd._runner.flight_recorder.watch import DumpWatch
+
+    watch = DumpWatch(setup)
+    watch.start(processes, started_s)
+    return watch
 
 
 def _wait_for_program(pid: int, processes: ProgramProcesses, signals: _SignalHandler) -> int:

@@ -56,7 +56,9 @@ def torchrun_exit(rank: int, printed: str, depth: int = 3) -> ReplicaExited:
 def test_the_exception_changes_only_the_explanation_in_any_order(status: dict[str, int]) -> None:
     exits = [WAITED, ReplicaExited(T, 1, tail=BUG, at_ms=20, **status), replace(WAITED, rank=2, at_ms=11)]
     plain = cause_of([exits[0], replace(exits[1], tail=""), exits[2]])
-    expected = replace(plain, message=f"exit code 1: {SYMPTOM}; rank 1 reported {BUG}", tail=BUG, tail_rank=1)
+    expected = replace(
+        plain, message=f"exit code 1: {SYMPTOM}; rank 1 reported {BUG}", tail=BUG, tail_rank=1, hang=None
+    )
     assert (plain.rank, plain.exit_code) == (0, 1)
     assert {cause_of(order) for order in itertools.permutations(exits)} == {expected}
 

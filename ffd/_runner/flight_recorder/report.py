@@ -19,7 +19,7 @@ from ffd.sdk.lines import notice
 PREFIX_VARIABLES = ("TORCH_FR_DUMP_TEMP_FILE", "TORCH_NCCL_DEBUG_INFO_TEMP_FILE")  # The first that is set applies.
 OLD_PREFIX = "/tmp/nccl_trace_rank_"  # the default of older PyTorch versions
 MAX_AGE_S = 300.0  # PyTorch aborts about a minute after it has written the dumps.
-START_MARGIN_S = 0.25  # The program starts just before its watch does.
+START_MARGIN_S = 0.05  # File times come from a coarser clock.
 MAX_LOCAL_RANKS_COUNT = 256
 READ_S = 6.0  # for all of a replica's dumps
 READER = "import sys; sys.path.append(sys.argv[1]); from ffd._runner.flight_recorder.dumps import main; main()"

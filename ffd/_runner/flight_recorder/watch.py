@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import os
 import threading
-import time
-from _queue import Empty, SimpleQueue  # Importing `queue` would slow every task's start.
 from contextlib import suppress
+from queue import Empty, SimpleQueue
 
 from ffd._portable.process_tree import ProgramProcesses, environment_of
 from ffd._runner.setup import Setup
@@ -30,13 +29,11 @@ class DumpWatch:
         self._rank_directory = ""
         self._was_stopped = False
 
-    def start(self, program: ProgramProcesses) -> None:
-        """Start to watch a program that has just been started, if it is distributed."""
-        if self._setup.env.get("WORLD_SIZE", "1") != "1" and "service" not in self._setup.plan:
-            thread = threading.Thread(target=self._run, args=(program, time.time()), daemon=True)
-            with suppress(RuntimeError):  # The program has used up the limit on threads.
-                thread.start()
-                self._thread = thread
+    def start(self, program: ProgramProcesses, started_s: float) -> None:
+        thread = threading.Thread(target=self._run, args=(program, started_s), daemon=True)
+        with suppress(RuntimeError):  # The program has used up the limit on threads.
+            thread.start()
+            self._thread = thread
 
     def note_stop(self) -> None:
         """Report the dumps that exist now. A signal handler may call this."""
