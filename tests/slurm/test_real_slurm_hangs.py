@@ -13,12 +13,13 @@ from support.slurm.slurm_user import slurm_user
 
 pytestmark = pytest.mark.full
 
+SETTINGS = settings("main").replace('idle_ms = "10s"', 'idle_ms = "5m"')  # keeps the spare node
 FIELDS = {"resources": {"gpus": 1, "cpus": 20}}  # too large for two on a node
 
 
 @pytest.mark.timeout(600)
 def test_the_awaited_node_is_replaced() -> None:
-    with slurm_user(settings("main")) as user:
+    with slurm_user(SETTINGS) as user:
         user.start_daemon()
         run = partial(user.cluster.run, "ffd", env=user.env, check=False)
         for ending in ENDINGS:
