@@ -35,8 +35,9 @@ def print_failures(session: Session, since_at_ms: int | None, form: str) -> None
         Column("QUARANTINES", lambda row: str(row.quarantine_count), right=True),
         Column("LAST", lambda row: f"{terminal.since(row.last_at_ms)} ago", right=True),
         Column("CAUSES", lambda row: failures_text(row.failures)),
-        Column("PROBLEMS", lambda row: failures_text(row.problems)),
     ]
+    if any(row.problems for row in report.nodes):
+        columns.append(Column("PROBLEMS", lambda row: failures_text(row.problems)))
     output.emit_list(report.nodes, columns, form, lambda row: str(row.node))
     summary = f"{counted(len(report.nodes) + report.omitted_count, 'node')} failed since {local_time(start_ms)}"
     if report.omitted_count:
