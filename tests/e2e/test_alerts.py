@@ -132,7 +132,7 @@ async def faults(site):
         await site.ffd("cancel", "stalled.1")
         await site.resolves("FfdStartsStalled")
 
-    with site.only("FfdStopStuck", "FfdDegraded", "FfdDaemonProblem", "FfdNodeProblem"):
+    with site.only("FfdStopStuck", "FfdDegraded", "FfdDaemonProblem", "FfdNodeProblem", "FfdManyClosedNodes"):
         await site.submit("stuck", Life(waits=True, is_unkillable=True))
         await site.until('ffd_allocated_gpus{phase="running"} == 8')
         await site.ffd("cancel", "stuck.1")
@@ -144,10 +144,12 @@ async def faults(site):
             await site.fires("FfdDaemonProblem", "log-directory")
             assert re.search("cannot be killed.*log directory", await site.ffd("daemon", "status"))
         await site.resolves("FfdDaemonProblem", "log-directory")
+        await site.fires("FfdManyClosedNodes")  # The stuck pod closes a quarter of this cluster.
         await site.fires("FfdNodeProblem", "stuck-replica")
         await site.world.nodes.finish(list(site.world.nodes.started)[-1])
         await site.resolves("FfdDegraded")
         await site.resolves("FfdStopStuck")
+        await site.resolves("FfdManyClosedNodes")
         await site.resolves("FfdNodeProblem")
 
     with site.only("FfdNodeProblem"):
