@@ -38,4 +38,5 @@ def stateful_tasks(shared: Path | None = None, mount: str = "") -> dict[str, Any
     if shared is not None:
         torch, extras = (Path(mount, name) for name in share([torch, extras], shared))
     env = {"PATH": f"{torch}/bin:{os.defpath}", "PYTHONPATH": f"{extras}/lib/python3.11/site-packages"}
+    env["TMPDIR"] = "/dev/shm"  # The pods' image has no writable /tmp.
     return {name: {"run": shlex.join(["python", "-c", PROGRAM, name]), "env": env} for name in ("fork", "forkserver")}
