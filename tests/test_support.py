@@ -44,6 +44,22 @@ def test_a_renamed_case_does_not_leave_ci_unnoticed():
         full_except({"old"}, ["new"])
 
 
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize(
+    "is_full",
+    [
+        False,
+        pytest.param(True, marks=pytest.mark.full),
+        pytest.param(False, marks=pytest.mark.slow),
+        pytest.param(True, marks=pytest.mark.slow),
+        pytest.param(False, marks=[pytest.mark.slow, pytest.mark.safety]),
+        False,
+    ],
+)
+def test_ci_keeps_quick_cases_the_first_slow_one_and_the_first_safety_one(request, is_full):
+    assert bool(request.node.get_closest_marker("full")) == is_full
+
+
 def test_eventually_returns_or_reports_the_last_value():
     assert eventually(itertools.count().__next__, lambda number: number > 1) == 2
     with pytest.raises(AssertionError, match="waiting for the leader; the last value was 'standby'"):

@@ -6,7 +6,7 @@
 | `ci`    | 100 fixed ones  | 0 to 7                            |
 | `full`  | 300 new ones    | 0 to 7, and 50 from a random base |
 
-A test that depends on the effort needs the marker `scaled`, or CI would only run its quick form. Tests that use
+A test that depends on the effort needs the marker `scaled`, or only its quick form would ever run. Tests that use
 `@given` or `@each_seed` get it automatically. To repeat the seeds of a full run, set FFD_TEST_SEED to the base that it
 printed.
 """

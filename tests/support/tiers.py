@@ -3,7 +3,7 @@
 | Marker | Runs in           | Meant for                                                                     |
 |--------|-------------------|-------------------------------------------------------------------------------|
 | none   | `./dev test`      | Tests under half a CPU second that need no root, server or download           |
-| `slow` | CI                | Heavier tests, and a success and a failure scenario for each real system      |
+| `slow` | CI                | Safety tests, other tests of about a second, and a scenario per real system   |
 | `full` | `./dev test-full` | The remaining combinations, long runs and mutation tests                      |
 
 pyproject.toml describes the other markers. The plugin deselects nothing, so a test that is named always runs.
@@ -12,6 +12,7 @@ pyproject.toml describes the other markers. The plugin deselects nothing, so a t
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from fnmatch import fnmatch
 from functools import cache, wraps
@@ -63,21 +64,41 @@ def _markers_of_file(path: str) -> set[str]:
     return {name for pattern, names in BY_PATH.items() if fnmatch(path, pattern) for name in names}
 
 
+def _markers_of(item: pytest.Function) -> set[str]:
+    """Return a test's own markers, and those that follow from them, its fixtures and its location."""
+    names = {marker.name for marker in item.iter_markers()} | _markers_of_file(item.nodeid.partition("::")[0])
+    names |= {BY_FIXTURE[fixture] for fixture in item.fixturenames if fixture in BY_FIXTURE}
+    if "hypothesis" in names or is_hypothesis_test(item.obj):
+        names.add("scaled")
+    if "check" in item.fixturenames and SAFETY_CHECKS.search(item.name.partition("[")[2]):
+        names.add("safety")
+    for name, implied in IMPLIED:
+        if name in names:
+            names.add(implied)
+    if "slow" in names and not names & {"server", "full"}:
+        names.add("long")
+    return names
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, object, object]:
+    """Apply `ci_cases` to all cases of a function. Count `safety` cases separately, so that CI keeps one of them."""
+    cases = yield
+    counts: Counter[bool] = Counter()
+    for case in cases if isinstance(cases, list) else ():
+        limit = case.get_closest_marker("ci_cases")
+        if limit and "slow" in (names := _markers_of(case)) and "full" not in names:
+            counts["safety" in names] += 1
+            if counts["safety" in names] > limit.args[0]:
+                case.add_marker("full")
+    return cases
+
+
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
     for item in items:
         own = {marker.name for marker in item.iter_markers()}
-        names = own | _markers_of_file(item.nodeid.partition("::")[0])
-        names |= {BY_FIXTURE[fixture] for fixture in item.fixturenames if fixture in BY_FIXTURE}
-        if "hypothesis" in names or is_hypothesis_test(item.obj):
-            names.add("scaled")
-        if "check" in item.fixturenames and SAFETY_CHECKS.search(item.name.partition("[")[2]):
-            names.add("safety")
-        for name, implied in IMPLIED:
-            if name in names:
-                names.add(implied)
-        if "slow" in names and not names & {"server", "full"}:
-            names.add("long")
+        names = _markers_of(item)
         for name in names - own:
             item.add_marker(name)
         if "postgres" in names and _postgres.programs() is None:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 from shlex import quote, split
 from typing import Any
 
 from tools.stages.runner import Stage
-from tools.steps import REPOSITORY
+from tools.steps import REPOSITORY, USER_CACHE
 
 
 def background(name: str, command: str, **options: Any) -> Stage:
@@ -25,18 +24,18 @@ def without(*paths: str) -> list[str]:
     return [f"--ignore={path}" for path in paths]
 
 
-# CI runs the slow tests of these directories only on the compiled core.
-CORE = ("tests/compat", "tests/core", "tests/daemon", "tests/golden", "tests/sim", "tests/simulate")
-# The exceptions, which patch modules that would be compiled.
-UNCOMPILED = ("tests/core/test_search_rate.py", "tests/daemon/test_batching.py")
+# The tests that also run on the compiled core: the quick ones of CORE in CI, and both groups in `./dev test-full`.
+CORE = ("tests/core", "tests/golden")
+CORE_USERS = ("tests/compat", "tests/daemon", "tests/sim", "tests/simulate")
 
 BIN = quote(str(Path(sys.executable).parent))
-SLOW = "./dev pytest --effort ci -m '(slow or scaled) and not full and not server'"
+MYPY_CACHE = quote(str(USER_CACHE / "ffd-tests/mypy"))  # A new clone can use it too.
+# A file's tests share their daemons and servers, so one worker runs them all. xdist would give a test that crashed its
+# worker to every replacement, each of which leaks its servers.
+BY_FILE = "--dist loadfile --no-loadscope-reorder --max-worker-restart 0"
+SLOW = f"./dev pytest {BY_FILE} --effort ci -m '(slow or scaled and safety) and not full and not server'"
 FULL = "./dev pytest --effort full -m '(full or scaled) and not server'"
-# A file's tests share their servers. They mostly wait, and their data is too large for /dev/shm.
-# With loadfile, xdist would give a test that crashed its worker to every replacement, each of which leaks its servers.
-SERVERS = "./dev test -q -n 3 --dist loadfile --no-loadscope-reorder --max-worker-restart 0"
-CI_SERVERS = f"{SERVERS} --effort ci -m 'server and not full'"
+SERVERS = f"./dev test -q -n 3 {BY_FILE}"  # These tests mostly wait, and their data is too large for /dev/shm.
 INSTALL = f"env PYTHONPATH=tests {BIN}/python -m support.install"
 
 WHEEL = background("wheel", "./dev wheel")
@@ -48,8 +47,9 @@ VOLCANO = background("volcano", f"{INSTALL} volcano")
 TEST = [
     background("ruff", f"{BIN}/ruff check ."),
     background("format", f"{BIN}/ruff format --check ."),
-    background("mypy", f"{BIN}/mypy"),
+    background("mypy", f"{BIN}/mypy --cache-dir {MYPY_CACHE}"),
     background("imports", f"{BIN}/lint-imports"),
+    background("shell", "./dev lint-shell"),
     pytest("pytest", "./dev pytest -m 'not slow'"),
 ]
 
@@ -58,18 +58,14 @@ CI = [
     background("packages", ".ci/install-packages"),
     background("downloads", f"{INSTALL} kubernetes kubelet helm python39 pytorch", after=["packages"]),
     WHEEL,
-    replace(IMAGE, after=["packages"]),
     Stage("test", ["./dev", "test"], is_gate=True),
-    pytest("slow", SLOW, without(*CORE), after=["packages"]),
-    pytest("uncompiled", SLOW, UNCOMPILED, may_be_empty=True),
-    pytest("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE, after=["wheel"]),
+    pytest("slow", SLOW, after=["packages"]),
     # These use the CPU while the server tests wait.
-    replace(BINARY, command=["nice", *BINARY.command], after=["packages"]),
+    pytest("compiled", "nice ./dev test-compiled -n 0", CORE, after=["wheel"], in_background=True),
     background("docs", "nice ./dev docs"),
     background("web", "nice ./dev lint-web"),
     background("floors", "nice ./dev floors ffd run config/examples/pipeline.yaml"),
-    pytest("servers", CI_SERVERS, without("tests/install"), after=["downloads", "image"]),
-    pytest("executable", CI_SERVERS, ["tests/install"], after=["binary"]),
+    pytest("servers", f"{SERVERS} --effort ci -m 'server and not full'", after=["downloads"]),
 ]
 
 # The build that the tests in each file or directory need.
@@ -97,9 +93,10 @@ def full(paths: Sequence[str]) -> list[Stage]:
     # Fresh seeds find most of their failures in the scheduler, so its tests run first.
     core = pytest("core", FULL, ["tests/core"])
     tests = pytest("full", FULL, without("tests/core"))
+    compiled = pytest("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE + CORE_USERS)
     floors = pytest("floors", "./dev test-floors")
     newest = pytest("newest", "./dev newest pytest -m 'not slow'", in_background=True)
-    return [*builds, core, tests, floors, servers, newest]
+    return [*builds, core, tests, compiled, floors, servers, newest]
 
 
 def select(stages: Sequence[Stage], names: Sequence[str]) -> list[Stage]:
