@@ -39,6 +39,7 @@ RUNNABLE = [
 LINKED_PAGES = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md", ROOT / "bench/README.md"]
 
 
+@pytest.mark.ci_cases(0)
 @pytest.mark.parametrize("times", ["once", pytest.param("twice", marks=pytest.mark.full)])
 @pytest.mark.parametrize("path", RUNNABLE, ids=lambda path: path.relative_to(ROOT).as_posix())
 def test_examples_produce_the_documented_output(path: Path, times: str, tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ PAGES = {
     "docs/z.md": "# Page Z\n",
 }
 
-pytestmark = pytest.mark.slow  # installs MkDocs
+pytestmark = pytest.mark.full  # installs MkDocs
 
 
 def build(root: Path, pages: dict[str, str]) -> subprocess.CompletedProcess[str]:

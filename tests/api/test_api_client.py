@@ -105,7 +105,7 @@ async def test_idempotency_key_deduplicates_submissions(tmp_path: Path) -> None:
         assert len(daemon.engine.commands) == 1
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_submit_many_returns_one_result_per_file(tmp_path: Path) -> None:
     async with served(tmp_path) as daemon, daemon.client() as client:
         documents = [b"name: w%d\ntasks: {a: {run: echo}}" % number for number in range(1_200)]

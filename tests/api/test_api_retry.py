@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.slow]
 SOURCE = b"{name: w, tasks: {t: {run: sh t.sh, checkpoint: {path: out}, outputs: {saved: string}}}}"
 
 
+@pytest.mark.full
 async def test_a_task_continues_with_the_same_and_with_new_code(tmp_path: Path) -> None:
     async def snapshot(mark: str) -> Submission:
         directory = tmp_path / mark

@@ -101,7 +101,7 @@ async def test_labels_select_the_same_workflows(tmp_path, monkeypatch, filtered_
                 await client.list(labels={str(number): "" for number in range(65)})
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_archived_labels_are_indexed_once_and_then_need_no_download(tmp_path, monkeypatch):
     async def check(client, pages):
         for labels in FILTERS:

@@ -180,6 +180,7 @@ async def test_py_spy_reads_an_isolated_and_stopped_process_without_a_signal(sta
     assert outline(await replica.stacks()) == [("main", "<module>", [0])]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("script", ["exit 1", "echo '[{}]'", "kill -KILL $$"])
 async def test_a_failing_py_spy_on_the_tasks_path_leaves_the_signal(
     start: Callable[..., Replica], tmp_path: Path, script: str
@@ -218,6 +219,7 @@ AGAIN = """if not sys.argv[1:]:
 FATAL = "signal.signal(signal.SIGURG, lambda *_: os._exit(1))"
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize(
     ("source", "problem"),
     [
@@ -271,6 +273,7 @@ waits()
 """
 
 
+@pytest.mark.full
 @by_each_method
 @pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.full)])
 async def test_concurrent_captures_of_a_busy_process_agree(start: Callable[..., Replica], rounds: int) -> None:

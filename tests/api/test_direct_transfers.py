@@ -106,6 +106,7 @@ def put(signed, data, **headers):
     return ConnectionPool(1 << 20).request(address, "PUT", path, data, signed["headers"] | headers, 30).status
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_users_and_tasks_move_each_chunk_once_and_past_the_daemon(daemon, network, tmp_path):
     with running_task(daemon) as token:
@@ -116,6 +117,7 @@ def test_users_and_tasks_move_each_chunk_once_and_past_the_daemon(daemon, networ
             assert network.data_requests == {("PUT", "bucket"): 20, ("GET", "bucket"): 20}
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_a_server_that_ignores_checksums_gets_its_uploads_from_the_daemon(network, tmp_path):
     with s3_server(tmp_path) as s3, serving(tmp_path, s3.settings()) as daemon, running_task(daemon) as token:
@@ -132,6 +134,7 @@ def test_a_server_that_ignores_checksums_gets_its_uploads_from_the_daemon(networ
         assert task.get(digest) == daemon.client().get(digest) == data
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_the_probe_finds_what_a_server_that_checks_checksums_still_allows(tmp_path, monkeypatch):
     async def verdict():
@@ -176,6 +179,7 @@ def test_download_urls_stay_inside_the_project(daemon, network):
     assert "is not a digest" in refusal(other._post, "/api/v1/blob-downloads", body, "blobs").message
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_expired_urls_are_signed_again(daemon, network, monkeypatch):
     expired_s, seen = 0.001, set()
@@ -194,6 +198,7 @@ def test_expired_urls_are_signed_again(daemon, network, monkeypatch):
     assert seen == {"PUT", "GET"} and network.data_requests == {("PUT", "bucket"): 1, ("GET", "bucket"): 1}
 
 
+@pytest.mark.full
 @pytest.mark.server
 @pytest.mark.parametrize("working_count", [0, 10])
 def test_an_unreachable_bucket_is_reported_once_without_its_urls(daemon, network, tmp_path, capfd, working_count):
@@ -211,6 +216,7 @@ def test_an_unreachable_bucket_is_reported_once_without_its_urls(daemon, network
     assert log.count("transferring through the daemon") == 1 and "X-Amz" not in log
 
 
+@pytest.mark.full
 @pytest.mark.server
 @pytest.mark.parametrize("answer", [(200, b"<html>"), (404, b""), (403, b""), (503, b"no healthy upstream")])
 @pytest.mark.parametrize("is_upload", [False, True])
@@ -229,6 +235,7 @@ def test_another_server_with_the_buckets_name_is_reported_and_left(daemon, netwo
     assert not requests and capfd.readouterr().err.count("transferring through the daemon") == 1
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_a_task_waits_only_once_for_a_bucket_that_does_not_answer(daemon, network, tmp_path):
     stored, requests = round_trip(daemon.client(), tmp_path), []
@@ -244,6 +251,7 @@ def test_a_task_waits_only_once_for_a_bucket_that_does_not_answer(daemon, networ
     assert requests == ["GET"]
 
 
+@pytest.mark.full
 @pytest.mark.server
 @pytest.mark.parametrize("answer", [(503, b"<Error><Code>SlowDown</Code></Error>"), (429, b"")])
 def test_a_busy_bucket_does_not_send_its_traffic_to_the_daemon(daemon, network, tmp_path, monkeypatch, answer):
@@ -258,6 +266,7 @@ def test_a_busy_bucket_does_not_send_its_traffic_to_the_daemon(daemon, network, 
     assert network.data_requests["PUT", "daemon"] == 20
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_a_client_of_a_tls_daemon_sends_nothing_to_a_bucket_without_tls(
     garage, network, tmp_path, certificate, monkeypatch
@@ -269,6 +278,7 @@ def test_a_client_of_a_tls_daemon_sends_nothing_to_a_bucket_without_tls(
     assert network.data_requests == {("PUT", "daemon"): 3, ("GET", "daemon"): 3}
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_a_file_that_changes_after_it_was_hashed_is_refused(daemon, network, tmp_path):
     path = tmp_path / "model"
@@ -277,6 +287,7 @@ def test_a_file_that_changes_after_it_was_hashed_is_refused(daemon, network, tmp
     assert "changed while it was being stored" in refusal(upload, daemon.client(), path).message
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_a_quota_needs_a_server_that_cannot_be_misled_about_a_size(garage, daemon, tmp_path, monkeypatch):
     data = os.urandom(1_000)
@@ -351,6 +362,7 @@ def test_an_upload_that_ends_while_the_project_is_counted_stays_counted(tmp_path
         assert refusal(daemon.call, overlap, daemon).field == "blobs.project_bytes"
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_signed_urls_count_against_the_quota_also_after_a_failover(garage, trusted_sizes, tmp_path, monkeypatch):
     settings, first, second = garage.settings("quota") | {"project_bytes": 100}, os.urandom(60), os.urandom(30)
@@ -371,6 +383,7 @@ def test_signed_urls_count_against_the_quota_also_after_a_failover(garage, trust
         assert daemon.call(daemon.engine.term.records.scan, blob_grants.RECORDS) == []
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_a_small_grant_does_not_hide_a_large_blob_from_the_quota(garage, trusted_sizes, tmp_path, monkeypatch):
     monkeypatch.setattr(project_blobs, "RECOUNT_MS", 0)

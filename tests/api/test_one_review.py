@@ -116,6 +116,7 @@ async def answer(client, command: str, files: Submission, tasks: list[dict]) -> 
     return result
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["directory", "snapshot", "nowhere"])
 async def test_every_command_gives_the_same_answer(tmp_path: Path, project: Path, place: str) -> None:

@@ -55,6 +55,7 @@ def test_a_log_that_was_shipped_after_the_backup_and_then_lost_is_missing(site: 
     assert site.ffd("logs", "w.1/quiet").stderr == "-- no output --\n"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("backup", ["database", "snapshot"])
 def test_a_daemon_without_settings_does_not_hide_a_restore(site: Installation, backup: str) -> None:
     site.start()

@@ -309,6 +309,7 @@ CASES = [as_parameter(case, pytest.mark.slow) for case in IN_CI]
 CASES += [as_parameter(random_case(seed), pytest.mark.full) for seed in range(4, 10)]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("case", CASES)
 def test_a_restore_keeps_the_past_and_never_reuses_a_lost_execution(case: Case, home: Path, request) -> None:
     tables: dict[str, dict] = {"local": {"allow_shared_store": True, "slot_count": 8}, "daemon": {"store": case.store}}

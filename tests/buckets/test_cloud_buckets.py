@@ -304,6 +304,7 @@ def test_a_reader_gets_exactly_the_artifact(kind, started, tokens, tmp_path, mon
         daemon.stop()
 
 
+@pytest.mark.ci_cases(2)
 @server
 @pytest.mark.parametrize(
     ("kind", "identity"), [(garage, "irsa"), (garage, "eks"), (azurite, "aks"), full(fake_gcs, "gke")]

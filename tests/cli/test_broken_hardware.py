@@ -27,6 +27,7 @@ def guide_example(language: str) -> str:
     return textwrap.dedent(re.findall(rf"```{language}\n(.*?) *```", section, re.DOTALL)[0])
 
 
+@pytest.mark.full
 def test_the_summary_of_a_sweep_names_its_broken_gpu(user: PageRunner) -> None:
     # The healthy trials run until the broken GPU has failed three, and a moment longer.
     script = f"""case $CUDA_VISIBLE_DEVICES in *2) sleep 1; echo >> {user.home}/failed; exit 1;; esac
@@ -66,6 +67,7 @@ def test_the_guides_check_blames_a_node_only_if_it_ran(tmp_path: Path, tool: str
     assert ("node check failed" in result.stdout) == is_blamed
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("tool", "fault"), [("dcgmi", "exit 226"), ("ibstat", "echo 'State: Down' && exit")])
 def test_a_node_that_fails_the_guides_check_is_replaced_without_a_retry(
     user: PageRunner, tool: str, fault: str

@@ -15,7 +15,7 @@ from support.forked_cli import run_ffd
 import ffd
 from ffd.errors import Refusal
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 ROOT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-W", "error", "-m", "ffd._cli.main")

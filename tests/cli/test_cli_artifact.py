@@ -25,6 +25,7 @@ tasks:
 """
 
 
+@pytest.mark.full
 def test_artifacts_are_listed_and_downloaded_without_a_daemon(home):
     assert ffd("run", "-", input=SWEEP).returncode == 0
     assert ffd("artifact", "ls", "sweep", "-o", "name").stdout == "sweep.1/train[0] model\nsweep.1/train[1] model\n"
@@ -36,6 +37,7 @@ def test_artifacts_are_listed_and_downloaded_without_a_daemon(home):
     assert Path("model").read_text() == "b\n"
 
 
+@pytest.mark.full
 def test_a_directory_that_items_share_is_listed_and_downloaded(home):
     source = """
 name: parts
@@ -52,6 +54,7 @@ tasks:
     assert sorted(os.listdir("all")) == ["a", "b"]
 
 
+@pytest.mark.full
 def test_get_input_verifies_an_artifact_under_its_name_in_the_sub_workflow(home):
     source = """
 name: inner
@@ -68,6 +71,7 @@ tasks:
     assert done.returncode == 1 and "has changed since it was registered" in done.stdout + done.stderr
 
 
+@pytest.mark.full
 def test_a_stored_artifact_that_lost_a_blob_is_listed_as_missing(home):
     source = """
 name: kept

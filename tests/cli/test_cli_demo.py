@@ -15,7 +15,7 @@ import pytest
 
 from ffd._cli import exit_codes
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 FFD = (sys.executable, "-m", "ffd._cli.main")
 DEMO = (*FFD, "demo", "--nodes", "32")

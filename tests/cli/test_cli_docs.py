@@ -147,6 +147,7 @@ def test_a_pager_that_needs_a_shell_is_skipped(monkeypatch, pager):
     assert not show_in_pager("text")
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.slow
 @pytest.mark.process
 @pytest.mark.parametrize(
@@ -174,7 +175,7 @@ def broken_pointers(manual: Manual, text: str) -> list[str]:
     return broken
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_every_pointer_leads_to_a_section(ffd):
     manual = Manual.installed()
     files = [*ROOT.glob("ffd/**/*.py"), *ROOT.glob("ffd/**/*.js"), *ROOT.glob("config/**/*.toml")]

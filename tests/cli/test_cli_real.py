@@ -60,7 +60,7 @@ def test_the_temporary_daemon_warns_that_it_ignores_the_settings_file(environmen
     assert "ignores FFD_CONFIG and runs tasks on this machine" in result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_read_commands_work_without_a_daemon(environment: dict[str, str], home: Path) -> None:
     """Inspect a failed workflow without starting any tasks, then retry it in an embedded daemon."""
     fixed = home / "fixed"
@@ -93,7 +93,7 @@ def test_retry_hint_includes_the_simulated_nodes(environment: dict[str, str], ho
     assert retried.returncode == 0, retried.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_ls_reports_unfinished_workflows_without_starting_them(environment: dict[str, str], home: Path) -> None:
     """Kill `ffd run` while its task is pending, then check that reading the state does not start the task."""
     first = "name: first\ntasks: {a: {resources: {gpus: 1}, run: echo started}}"
@@ -310,7 +310,7 @@ def test_params_read_through_the_sdk_affect_cache_hits(environment: dict[str, st
         assert (result.returncode, result.stdout) == (0, printed), result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_subworkflows_end_to_end(environment: dict[str, str], home: Path) -> None:
     """Run and retry sub-workflows, read their logs, and check that validation errors name the sub-workflow file."""
     work = home / "work"

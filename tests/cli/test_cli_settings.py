@@ -46,7 +46,7 @@ def test_numbers_carry_their_unit_in_the_name() -> None:
     assert [name for name in numbers if not name.endswith(UNITS)] == []
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_every_setting_is_used() -> None:
     """Search for bare names, because plugins receive settings as parameters and other code reads attributes."""
     text = ""

@@ -10,7 +10,7 @@ import pytest
 from support.cli.workstation import COMMAND, workstation
 from support.waiting import TIMEOUT_S
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ import pytest
 from support.cli.workstation import COMMAND, workstation
 from support.waiting import eventually
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
+pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
 
 def full(*values):
@@ -261,7 +261,6 @@ def test_a_temporary_daemon_gives_way_to_a_lasting_one_that_starts(machine):
     assert_finishes(machine, "a")
 
 
-@pytest.mark.full
 def test_a_due_schedule_waits_for_a_lasting_daemon(machine):
     detach(start_chain(machine, "a"))
     (machine.work / "tick.yaml").write_text("tasks: {t: {run: echo}}")

@@ -8,7 +8,7 @@ import pytest
 from support.doc_pages import PageRunner
 from support.sampling import nvml_stand_in
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
+pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
 SMI = "#!/bin/sh\nfor n in 0 1; do echo NVIDIA H100, 81920, $n, 0:0:0.0, Disabled, GPU-$n; done\n"
 TRIAL = "echo $FFD_GPU_UUIDS {s} >> used; [ $FFD_GPU_UUIDS != GPU-0 ]"
 SWEEP = ("run", "--gpus", "1", "--no-code", "--sweep", "s=1,2,3,4,5,6", "--", "sh", "-c", TRIAL)

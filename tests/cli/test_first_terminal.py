@@ -39,6 +39,7 @@ def start_first(machine, *options, shell=()):
     return terminal
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize(("action", "code"), [("freeze", 0), ("suspend", 0), ("close", 129), ("kill", -signal.SIGKILL)])
 def test_the_second_terminals_queue_advances(machine, action, code):
@@ -72,11 +73,13 @@ def test_the_second_terminals_queue_advances(machine, action, code):
     assert (machine.work / "first.began").read_text() == "\n"
 
 
+@pytest.mark.full
 def test_a_killed_command_takes_its_simulated_nodes_with_it(machine):
     start_first(machine, "--pretend", "1x1:H100").process.kill()
     eventually(lambda: not machine.daemons())
 
 
+@pytest.mark.full
 def test_the_daemon_keeps_nothing_of_its_command(machine):
     """`pkill -f train.py` must not match the daemon, and a reader of the command's files must see their end."""
     reader, writer = os.pipe()
@@ -92,6 +95,7 @@ def test_the_daemon_keeps_nothing_of_its_command(machine):
         assert pipe.read() == ""
 
 
+@pytest.mark.full
 def test_a_command_replaces_its_killed_daemon(machine):
     first = start_first(machine)
     os.kill(*machine.daemons(), signal.SIGKILL)
@@ -101,6 +105,7 @@ def test_a_command_replaces_its_killed_daemon(machine):
     assert (machine.work / "first.began").read_text() == "\n"
 
 
+@pytest.mark.full
 def test_sigterm_cancels_even_if_the_daemon_gets_it_too(machine):
     command = [*COMMAND, "run", "--no-input", "--no-logs", *CHATTY]
     with subprocess.Popen(command, env=machine.env, stderr=subprocess.PIPE) as run:
@@ -113,6 +118,7 @@ def test_sigterm_cancels_even_if_the_daemon_gets_it_too(machine):
     assert machine.json("get", "first")["state"] == "cancelled"
 
 
+@pytest.mark.full
 def test_an_unusable_state_directory_is_explained(machine):
     result = machine.ffd("run", "--state", "second.yaml/state", "--", "true", code=7)
     assert "cannot create the state directory" in result.stderr

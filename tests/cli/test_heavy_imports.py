@@ -11,7 +11,7 @@ import pytest
 from ffd._daemon.backend import deferred
 from ffd._daemon.slow_imports import DAEMON_MODULES, PACKAGES
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 ROOT = Path(__file__).parents[2]
 NOT_IN_DAEMON = {

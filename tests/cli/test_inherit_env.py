@@ -53,7 +53,7 @@ def ffd(user, line):
 
 
 @pytest.mark.process
-@pytest.mark.slow
+@pytest.mark.full
 def test_variables_and_functions_pass_through_every_wrapper(user):
     user.environment |= {"HF_HOME": "/hf", "SLURM_JOB_ID": "7", "BASH_FUNC_module%%": "() { echo loaded; }"}
     (user.home / "work/job.sh").write_text('#SBATCH -N1\necho "$1 $(module) [$HF_HOME] [$SLURM_JOB_ID]" | tee out')

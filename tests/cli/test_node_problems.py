@@ -117,6 +117,7 @@ class Site:
         await eventually_async(lambda: self.client.get("w.1"), lambda page: page.state == "succeeded")
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.anyio
 @pytest.mark.slow
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)

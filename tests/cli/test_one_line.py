@@ -85,6 +85,7 @@ def project(user):
     return user.home / "work"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 4))])
 @pytest.mark.parametrize("form", ["command", "run"])
@@ -110,6 +111,7 @@ def test_arguments_and_values_arrive_as_typed_also_through_the_printed_file(user
             record.unlink()
 
 
+@pytest.mark.full
 def test_a_single_command_runs_in_place_with_the_users_variables(user):
     user.environment["HF_HOME"] = "/scratch/hf"
     user.write("job.sh", '#!/bin/sh\necho "$HF_HOME" >result').chmod(0o755)
@@ -128,6 +130,7 @@ def test_trials_share_data_fail_independently_and_keep_their_own_models(user, pr
     assert "add --data corpus/text" in user.ffd("run", "--print", "--sweep", "v=a", "--", *command)
 
 
+@pytest.mark.full
 def test_trials_run_a_python_that_the_copy_lacks_in_its_own_environment(user, project):
     venv.create(project / ".venv", symlinks=True)
     command = (".venv/bin/python", "-c", "import sys; print({v}, sys.prefix)")
@@ -151,6 +154,7 @@ def test_a_sweep_warns_of_split_lists_and_of_the_rest_of_the_repository(user):
     assert "add --code ..\n" in output
 
 
+@pytest.mark.full
 def test_a_sweep_reports_what_may_distort_its_ranking(user):
     user.write("out/old.pt")
     output = user.ffd("run", "--sweep", "v=nan,1,tensor(2)", "--checkpoint", "out", *RANKING, "--", "echo", "loss {v}")
@@ -160,23 +164,27 @@ def test_a_sweep_reports_what_may_distort_its_ranking(user):
     assert "--regex found no metrics" in user.ffd("run", "--sweep", "v=1", *RANKING, "--", "echo", "{v}")
 
 
+@pytest.mark.full
 def test_the_table_shows_distinct_metrics_before_their_prefixed_copies(user):
     program = "import ffd; ffd.progress(step=1, **{'a': {v}, 'a_1/a': 0, 'a_2/a': 1, 'b': 2, 'a_1/b': 2})"
     assert re.search(r"STATE +a +b +a_1/a +a_2/a\n", user.ffd("run", "--sweep", "v=1", "--", "python", "-c", program))
 
 
+@pytest.mark.full
 def test_the_suggested_download_is_outside_the_code(user):
     user.write("keep")
     line = ("--code", "..", "--exclude", "/[!w]*", "--sweep", "v=1", "--", "echo", "{v}")
     assert user.ffd("run", *line).endswith(" ../../echo.1-0\n")
 
 
+@pytest.mark.full
 def test_trials_are_sorted_by_the_numbers_in_their_values(user):
     user.write("keep")
     user.ffd("run", "--sweep", "v=128,16,1e-3,3e-4", "--", "echo", "{v}")
     assert re.findall(r"(\S+) +succeeded", user.ffd("items", "echo.1", "--sort", "v")) == ["3e-4", "1e-3", "16", "128"]
 
 
+@pytest.mark.full
 def test_a_gang_under_torchrun_shares_the_data_and_the_checkpoints(user, project):
     user.write("../bin/torchrun", '#!/bin/sh\nexec sh "$@"').chmod(0o755)
     user.environment["PATH"] = f"{user.home}/bin:{user.environment['PATH']}"
@@ -188,6 +196,7 @@ def test_a_gang_under_torchrun_shares_the_data_and_the_checkpoints(user, project
     assert [path.read_text() for path in (files / "checkpoints").iterdir()] == ["1 a 2 8\n"] * 2
 
 
+@pytest.mark.full
 def test_a_remote_daemon_gets_the_project_and_stores_the_files(user, project):
     address = f"grpc://127.0.0.1:{free_ports(1)[0]}"
     token = add_token(user.home / "tokens.toml", "researcher", ["*"], False)
@@ -207,6 +216,7 @@ def test_a_remote_daemon_gets_the_project_and_stores_the_files(user, project):
     assert task["artifacts"]["files"]["optional_checkpoint"]
 
 
+@pytest.mark.full
 def test_a_command_gets_the_activated_python_and_a_file_gets_a_warning(user):
     user._start(["daemon", "run"])
     user.write("python.yaml", "tasks: {t: {run: python -V}}")
@@ -224,6 +234,7 @@ def test_a_command_gets_the_activated_python_and_a_file_gets_a_warning(user):
     assert "warning" not in output
 
 
+@pytest.mark.full
 def test_workflows_after_the_dashes_stay_workflows_and_parameter_files_merge(user):
     user._start(["daemon", "run"])
     for name in ("w.yaml", "plain"):
@@ -236,12 +247,14 @@ def test_workflows_after_the_dashes_stay_workflows_and_parameter_files_merge(use
     assert "\n9 6\n" in user.ffd("run", "--params-file", "base.yaml", "--params-file", "exp.yaml", "--", "w.yaml")
 
 
+@pytest.mark.full
 def test_a_script_is_executed_as_a_workflow_only_after_a_warning(user):
     user.write("train.py", "print('training')")
     output = user._ffd("submit", "train.py").stdout
     assert output.index("`ffd run -- python train.py`") < output.index("training")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("line", "message"),
     [

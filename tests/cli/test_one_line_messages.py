@@ -43,6 +43,7 @@ def user(tmp_path_factory):
     runner.close()
 
 
+@pytest.mark.full
 def test_lists_and_details_show_the_command(user):
     assert "warning" not in user.ffd("run --name baseline -- python train.py --lr 3 '${{ x }}' 'a\nb'")
     for line in ("ls", "ls -o wide", "ls --params", "get baseline.1", "describe baseline", "describe baseline/main"):
@@ -65,6 +66,7 @@ def test_a_description_affects_neither_a_retry_nor_the_cache(user):
     assert sorted((user.home / "ran").read_text().split()) == ["1", "2", "2"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("flag", "best"), [("--minimize", 2), ("--maximize", 4)])
 def test_the_best_value_is_that_of_a_successful_trial(user, flag, best):
     program = "sh -c 'echo loss {v}; test {v} != 1 -a {v} != 5'"
@@ -84,6 +86,7 @@ def test_secrets_reach_the_command_but_not_the_workflow(user):
     assert output.count("warning") == 2 and "use --secret HF_TOKEN" in output
 
 
+@pytest.mark.full
 def test_unread_input_gets_a_warning_and_stays_unread(user):
     assert "does not get this standard input" in user.shell("ffd run --print -- cat < train.py")
     output = user.shell("printf 'a\\nkept\\n' | { read line; ffd run --print -- cat; cat; }")
@@ -91,12 +94,14 @@ def test_unread_input_gets_a_warning_and_stays_unread(user):
     assert "warning" not in user.shell("true | ffd run --print -- cat")
 
 
+@pytest.mark.full
 def test_a_breakpoint_is_explained(user):
     output = user.ffd("run --sweep s=1 -- python -c 'breakpoint()\nprint({s})'", code=1)
     assert "breakpoint() needs a terminal" in output
     assert "ffd shell" not in output  # It would need a terminal too.
 
 
+@pytest.mark.full
 def test_a_job_that_cannot_fit_ends_with_advice_that_works(user):
     assert "this machine has no GPU" in user.ffd("run --gpus 1 -- true", code=7)
     assert json.loads(user.ffd("get true.1 -o json"))["state"] == "cancelled"
@@ -104,6 +109,7 @@ def test_a_job_that_cannot_fit_ends_with_advice_that_works(user):
     assert "ask for less" in user.ffd("run --cpus 9000 -- true", code=7)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("nvidia_smi", "line"), [("exit 9", "--gpus 1 -- true"), ("true", "gpu.yaml")])
 def test_a_workflow_file_and_a_job_with_a_failing_driver_keep_waiting(user, nvidia_smi, line):
     user.install_nvidia_smi(nvidia_smi)
@@ -116,6 +122,7 @@ def test_a_workflow_file_and_a_job_with_a_failing_driver_keep_waiting(user, nvid
     assert run.returncode == 9
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("line", "message"),
     [

@@ -23,6 +23,7 @@ def user(tmp_path_factory):
     runner.close()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize("command", [("--", "sh"), ("--launcher", "torchrun", "--")])
 def test_trials_get_private_env_files_and_keep_only_those_that_they_change(user, tmp_path, command):
@@ -53,6 +54,7 @@ def test_trials_get_private_env_files_and_keep_only_those_that_they_change(user,
     assert "this trial runs without .env" in user._ffd("logs", "t/main[2]").stdout
 
 
+@pytest.mark.full
 def test_only_a_job_that_does_not_mention_gpus_gets_the_note(user):
     user.environment["CUDA_VISIBLE_DEVICES"] = ""
     assert NOTE not in user._ffd("run", "--", "true").stdout

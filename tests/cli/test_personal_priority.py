@@ -33,6 +33,7 @@ def test_only_daemons_without_a_file_or_simulated_nodes_spare_tasks(home):
     assert own_settings(*temporary, pretend="1x8:H100").scheduling.preempt == "all"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("has_checkpoint", [False, True])
 def test_priority_stops_only_a_task_with_a_checkpoint_and_says_so(home, has_checkpoint):

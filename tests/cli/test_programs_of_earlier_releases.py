@@ -11,7 +11,7 @@ from support.doc_pages import PageRunner
 
 from ffd._daemon.execution.checkpoint_links import link_files
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 
 class User(PageRunner):

@@ -104,7 +104,7 @@ def user(tmp_path_factory):
     runner.close()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_the_ranking_and_the_best_run_are_found_later(user: User) -> None:
     ffd = user.ffd
@@ -146,7 +146,7 @@ def test_the_ranking_and_the_best_run_are_found_later(user: User) -> None:
     assert "for lack of a number in main.ret: steady.3; --regex or" in ffd("ls --sort ret")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_describe_ranks_the_task_that_a_workflow_file_names(user: PageRunner) -> None:
     train = {"matrix": {"lr": [2, 1], "seed": [1, 3]}, "outputs": {"loss": "int"}}
@@ -160,7 +160,7 @@ def test_describe_ranks_the_task_that_a_workflow_file_names(user: PageRunner) ->
     assert (listed["outputs"]["train.loss.best"], listed["outputs"]["train.loss.mean"]) == (1, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_a_setting_that_usually_diverges_is_marked_in_every_metric(user: User) -> None:
     user._start(["daemon", "run"])
@@ -189,7 +189,7 @@ def test_a_setting_that_usually_diverges_is_marked_in_every_metric(user: User) -
     user.ffd("cp u.1/main[3]:model.pt ../stable.pt")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_a_job_that_runs_in_place_records_its_commit(user: User) -> None:
     def git(line: str) -> str:

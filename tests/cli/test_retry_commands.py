@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from support.doc_pages import PageRunner
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 
 class User(PageRunner):

@@ -14,7 +14,7 @@ from support.doc_pages import PageRunner
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 HINT = re.compile(r"(?:: +|^ +|`)((?:FFD_STATE=\S+ )?ffd [^`;\n]+)", re.MULTILINE)
 BROKEN = 'echo "acc $1"; echo model > model.pt; test $1 != 2\n'

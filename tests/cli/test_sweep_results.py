@@ -15,7 +15,7 @@ from support.e2e.releases import for_releases, since, unpack_release
 
 from ffd._cli.running.one_line.data_code import ENTRIES_COUNT
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 SAVE = """import os, sys, time
 def save(path):

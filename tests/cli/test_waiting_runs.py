@@ -41,6 +41,7 @@ def test_waiting_runs_are_selected_cancelled_and_awaited(home):
         machine.wait_until_nothing_is_left()
 
 
+@pytest.mark.full
 def test_a_broken_chain_does_not_block_a_wait_for_all(home):
     with workstation(home) as machine:
         (machine.work / "a.sh").write_text("#!/deleted/python\n")

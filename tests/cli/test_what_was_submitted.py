@@ -30,6 +30,7 @@ WAYS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("way", WAYS)
 def test_a_task_gets_what_was_submitted_or_a_message_names_what_it_reads_late(home, way):
     first, submission = WAYS[way]

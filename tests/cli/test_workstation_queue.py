@@ -42,7 +42,7 @@ def completions(machine, line):
 
 @needs_processes
 @pytest.mark.process
-@pytest.mark.slow
+@pytest.mark.full
 def test_sweep_values_and_the_completion_of_runs(home):
     with workstation(home) as machine:
         assert completions(machine, "ffd logs ") == []
@@ -63,7 +63,7 @@ def test_sweep_values_and_the_completion_of_runs(home):
 
 @needs_processes
 @pytest.mark.process
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_job_shows_its_gpu_as_nvidia_smi_numbers_it(home):
     lines = [f"echo NVIDIA H100, 81920, {number}, 0:0:{number}.0, Disabled, GPU-{number}\n" for number in range(4)]
     (home / "nvidia-smi").write_text("#!/bin/sh\n" + "".join(lines))

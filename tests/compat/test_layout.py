@@ -45,7 +45,7 @@ def test_folders_are_small():
     assert not {package for package, count in submodules.items() if count + 1 > FOLDER_ENTRIES_COUNT}
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_private_modules_share_only_plain_names():
     """A public module needs the underscore to keep a shared name out of its API. A private module does not."""
     imported = [

@@ -153,6 +153,7 @@ def test_old_names_are_not_reused():
             assert inspect.unwrap(namespace[name]) is namespace["__getattr__"](name), f"{module}:{name}"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("package", sorted({name.split(".")[1] for name in (*MOVED, *RENAMED)}))
 def test_old_names_work_as_the_first_import_of_a_program(package):
@@ -171,6 +172,7 @@ def test_indirectly_imported_classes_have_their_old_members(first):
     python("-c", f"import {first}; from ffd.core.state import State; State.space, State.let_go")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",

@@ -101,6 +101,7 @@ async def test_the_gpus_are_withheld_through_a_restart_until_cuda_works(tmp_path
         assert log_of(world, attempt_of("after")) == b"2\n"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("fault", "evidence"),
     [

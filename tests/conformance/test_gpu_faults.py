@@ -42,6 +42,7 @@ def doctors_finding(state_dir):
     return doctor._check_gpus(SimpleNamespace(state=SimpleNamespace(text=str(state_dir))))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize("seed", range(4))
 def test_cuda_gives_a_task_its_assigned_gpu_whatever_fails_or_recovers(tmp_path, gpus, monkeypatch, seed):
@@ -80,6 +81,7 @@ def test_cuda_gives_a_task_its_assigned_gpu_whatever_fails_or_recovers(tmp_path,
     asyncio.run(run())
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("state", "position", "ending", "message"),
     [
@@ -106,6 +108,7 @@ def test_only_a_failure_on_a_lost_gpu_is_a_gpu_error(tmp_path, gpus, state, posi
     asyncio.run(run())
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("state", ["ok", "shared", "lost", "gone", "reset"])
 def test_the_doctor_agrees_with_the_daemon(tmp_path, gpus, state):
     gpus.set_states(f"ok {state} ok ok")

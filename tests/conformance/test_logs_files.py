@@ -207,7 +207,7 @@ def test_timestamps_are_recorded_only_for_long_running_logs(log: Log) -> None:
     assert all(offset >= 2 * part for part, offset in enumerate(since))  # Parts may share a timestamp.
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_thinned_timestamps_never_skip_log_data(log: Log) -> None:
     """Check that recent timestamps are exact and that older ones can only give an earlier offset.
 

@@ -83,6 +83,7 @@ async def test_output_with_a_secret_is_discarded(world: LocalWorld) -> None:
     assert outputs == {"ok": 1} and str(errors["n"]).startswith("output n was discarded because it contains a secret;")
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("gpus", [0, 1])
 @pytest.mark.parametrize(
     ("script", "status"),
@@ -272,6 +273,7 @@ def test_secret_from_a_url_is_masked_in_the_log(tmp_path: Path, secret: str, pri
     assert log_of(world) == "p=***\n"
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", range(5))
 def test_skipping_the_secrets_that_a_chunk_cannot_contain_masks_no_less(seed: int) -> None:
     """Use text in which escapes are ambiguous, and compare with a search for every form."""

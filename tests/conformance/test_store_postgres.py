@@ -359,6 +359,7 @@ def test_invalid_dsn_is_rejected_without_being_echoed(tmp_path: Path, dsn: str) 
     assert "s3cret" not in error_text(error)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("option", "word"),
     [

@@ -153,6 +153,7 @@ def test_a_new_snapshot_needs_a_new_approval() -> None:
     assert ran(cluster, Approve(workflow=1, task="review", by="lead")) == ["deploy", "review"]
 
 
+@pytest.mark.ci_cases(9)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_results_of_an_older_snapshot_never_reach_a_new_submission(seed: int) -> None:

@@ -234,7 +234,7 @@ def test_retry_event_from_an_older_version_replays_to_the_same_rows() -> None:
     assert task_rows["first"] == {"state": "open", "item_count": 1, "opened_at_ms": 2_000}
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_failure_handler_keeps_its_position_in_a_long_queue() -> None:
     """A long lane drops the entries of a failing workflow in bulk, but must keep its failure handlers."""
     world = World()

@@ -282,7 +282,7 @@ def test_equal_parts_are_shared_and_a_plain_task_is_small() -> None:
     assert sum(map(sys.getsizeof, own)) < 600
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_long_chain_and_a_long_cycle_do_not_recurse() -> None:
     count = 20_000
     chain = {f"t{i}": {"needs": [f"t{i - 1}"] if i else [], "run": "echo"} for i in range(count)}

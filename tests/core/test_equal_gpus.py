@@ -121,7 +121,7 @@ def test_a_gang_gets_equal_gpus_on_one_network_whenever_they_are_free() -> None:
             )
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_rules_hold_through_quotas_preemption_and_recovery() -> None:
     for seed in range(12):
         rng = random.Random(seed)
@@ -188,7 +188,7 @@ def known_nodes(rng: random.Random) -> dict[str, Node]:
     return {f"n{index}": node_with(f"n{index}", rng.choice(rows)) for index in range(rng.randint(3, 5))}
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_gang_roles_mix_gpus_only_as_far_as_they_must() -> None:
     seen = Counter[int | None]()
     for seed in range(200):
@@ -208,7 +208,7 @@ def test_gang_roles_mix_gpus_only_as_far_as_they_must() -> None:
     assert all(seen[each] for each in (None, -1, 0, 1))
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_gang_roles_keep_equal_gpus_through_preemption_and_recovery() -> None:
     for seed in range(30):
         rng = random.Random(seed)

@@ -108,7 +108,7 @@ def test_inputs_are_bounded() -> None:
     assert error_from("params.s + params.s", 1_000_000).field == "input_bytes"
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_results_are_bounded() -> None:
     assert error_from("range(1000).map(i, range(500))").field == "result_nodes"
 
@@ -171,7 +171,7 @@ print(-grow(300) + grow(1500))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_evaluations_do_not_leak_memory() -> None:
     """The CEL library leaks the arguments of Python functions. Here that would be 8 KB per evaluation, or 12 MB."""
     result = subprocess.run([sys.executable, "-c", LEAK], capture_output=True, check=True, text=True)

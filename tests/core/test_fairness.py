@@ -69,7 +69,7 @@ def _durations(seed: int) -> Any:
     return behave
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_shares_follow_weights_under_steady_load() -> None:
     """Admissions follow the 3:1 weights while both tenants have pending tasks."""
     cluster = Cluster(nodes(1, gpu_count=8), {"a": Behaviour(run_ms=1_000, start_ms=0)})
@@ -126,7 +126,7 @@ def small(run_ms: int = 0, **fields: Any) -> Task:
 MODEL_QUOTA = SetQuota(tenant="large", changes={"gpus/B": {"nominal": 0, "borrow_max": 0}})
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("gang", "work", "more"),
     [
@@ -149,7 +149,7 @@ def test_large_gang_is_admitted_despite_a_constant_stream_of_small_tasks(
     assert at_ms is not None, "L8 the gang starved"
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_large_gang_starves_without_reservations() -> None:
     """Confirm that the load in the previous test is heavy enough to cause starvation."""
     assert started_ms(starvation_scenario(large(), small(), policy=Policy(reservations_count=0))) is None
@@ -173,7 +173,7 @@ def test_gang_limited_by_model_quota_starts_when_the_quota_is_removed() -> None:
     assert cluster.of(ev.ItemAdmitted)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_reservation_moves_when_its_node_is_cordoned() -> None:
     """Otherwise the gang would wait for the cordoned node forever (invariant L8)."""
     cluster = starvation_scenario(task("g", resources=gpus(4)), small(), policy=Policy(overtakes_count=2))

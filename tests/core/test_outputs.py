@@ -123,7 +123,7 @@ def test_sizes_are_bounded_by_named_limits() -> None:
     assert not outputs and (errors["i"].field, errors["i"].code) == ("limits.output_bytes", "limit")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_undeclared_outputs_stay_within_the_size_limit() -> None:
     pairs = [(f"n{number}", number) for number in range(100_000)]
     outputs, errors = read_outputs(DECLARED, pairs, {}, Limits(output_bytes=1_000))

@@ -132,7 +132,7 @@ def _is_unchanged(node: Node) -> bool:
     return node in INVENTORY
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_decisions_do_not_depend_on_hash_seed() -> None:
     outputs = [
         subprocess.run(

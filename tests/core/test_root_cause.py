@@ -56,6 +56,7 @@ def ending(cluster: Cluster) -> ev.AttemptEnded:
     return ended
 
 
+@pytest.mark.ci_cases(10)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_every_order_of_reports_gives_the_root_cause(seed: int) -> None:

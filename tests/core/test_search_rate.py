@@ -55,7 +55,7 @@ def test_bucket_allows_a_burst_and_then_a_steady_rate() -> None:
     assert times == [0] * BURST_COUNT + [250, 500, 750, 1_000]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.skipif(not cycle.__file__.endswith(".py"), reason="a compiled module cannot be patched")
 def test_fruitless_searches_follow_the_time_and_not_the_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, searches, plan = busy_cluster(), [], cycle.plan_preemption
@@ -70,7 +70,7 @@ def test_fruitless_searches_follow_the_time_and_not_the_steps(monkeypatch: pytes
     assert 10 <= len(searches) <= 2 * (5_000 // SEARCH_INTERVAL_MS + 1)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_every_lane_gets_its_turn_and_a_successful_one_goes_on_without_waiting() -> None:
     runs = []
     for _ in range(2):
@@ -114,7 +114,7 @@ def test_clock_that_is_set_back_does_not_suspend_preemption() -> None:
     assert len(cluster.of(ev.AttemptStopping)) == 2
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("has_faults", [False, True])
 @pytest.mark.scaled
 def test_quota_is_reclaimed_without_any_burst(has_faults: bool, monkeypatch: pytest.MonkeyPatch) -> None:

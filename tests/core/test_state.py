@@ -146,7 +146,7 @@ def test_ended_workflow_is_removed_from_memory() -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_cancelled_entries_do_not_accumulate_behind_blocked_head() -> None:
     state = State()
     step(state, [InventoryReported(nodes(1, slot_count=0)), submit(spec(task("a")), priority=900)], 1)

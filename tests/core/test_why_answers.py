@@ -63,7 +63,7 @@ def explanations(cluster: Cluster, workflows: list[int]) -> Iterator[Explain]:
                 yield explain(state, workflow, name, item, cluster.now_ms)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_every_cause_of_waiting_has_the_form() -> None:
     reasons = set()
     for name in NAMES:

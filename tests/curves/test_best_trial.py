@@ -30,6 +30,7 @@ def sweep(output):
     return {"train": train, "pick": {"run": f"echo ${{{{ argmin(tasks.train.succeeded.outputs.{output}) }}}}"}}
 
 
+@pytest.mark.full
 def test_a_sweep_picks_the_trial_with_the_best_epoch(run):
     get = run(**sweep("val_min"))
     assert get("logs?task=pick")["text"] == "0\n"
@@ -50,6 +51,7 @@ def test_why_starts_with_a_long_error(run):
     assert error[:40] in answer["summary"] and answer["summary"].endswith("...") and error in answer["details"][0]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("regex", "save", "second", "low", "high"),
     [

@@ -261,7 +261,7 @@ async def test_a_task_that_is_cut_off_is_not_said_to_hang() -> None:
         assert (await training.announced(), training.item.number) == ([], 1)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_healthy_training_gets_no_warning(seed: int) -> None:
     """Mix overflows, evaluations, irregular checkpoints, crashes and restarts of the daemon."""

@@ -53,7 +53,7 @@ def test_only_the_certificates_in_use_count(tmp_path, chain, authorities, expect
     assert re.findall(r"\w+ expire[sd]", str(expiry_warnings(settings, time.time()))) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_a_daemon_reports_its_expired_certificate_until_it_is_renewed(tmp_path):
     cert, config = tmp_path / "cert", tmp_path / "ffd.toml"

@@ -212,7 +212,7 @@ def _find_with_store(find: Callable[[str, str], object], store: object, kind: st
     return store if name == "changing" else find(kind, name)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_workflow_ids_are_not_reused_after_data_loss(state: Path) -> None:
     """The attempt records and logs of lost workflows are still on disk under their IDs."""
 
@@ -408,7 +408,7 @@ def test_token_of_an_inactive_attempt_is_superseded(state: Path) -> None:
     run(test)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_sigterm_stops_the_daemon_cleanly_and_leaves_tasks_running(state: Path) -> None:
     """A real daemon exits with code 0 on SIGTERM, and the next daemon adopts its running task.
 
@@ -461,7 +461,7 @@ async def _with_client(state: Path, phase) -> None:  # type: ignore[no-untyped-d
             await phase(client)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_sigterm_during_startup_stops_the_daemon_cleanly(state: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "ffd._cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],

@@ -260,7 +260,7 @@ async def test_a_replay_resends_despite_deduplication_and_survives_a_restart():
     assert broker.events()[: 3 * len(events) - second + 2] == events + events[second:] + events[-2:] + events
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_retention_waits_for_a_sink_up_to_the_bound_and_then_reports_the_gap():
     world, broker = World(), Broker()

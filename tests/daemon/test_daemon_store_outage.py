@@ -61,7 +61,7 @@ async def test_a_standby_reports_an_unavailable_store() -> None:
         assert "\nffd_degraded 0" in standby.engine.metrics()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_a_value_that_the_store_rejects_fails_only_its_own_request() -> None:
     world = World()

@@ -14,7 +14,7 @@ from ffd.errors import Refusal
 from ffd.plugins._store.memory import MemoryStore
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_usage_survives_retention_and_a_restart() -> None:
     world = World(gpu_count=8)
@@ -30,7 +30,7 @@ async def test_usage_survives_retention_and_a_restart() -> None:
     assert await check(MemoryStore(world.database)) == []
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_a_report_can_end_in_the_past() -> None:
     world, hour_ms = World(gpu_count=8), 3_600_000

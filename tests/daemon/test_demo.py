@@ -48,7 +48,7 @@ async def test_cluster_is_busy_from_the_start() -> None:
         assert demo.ticks.now_ms() - oldest.accepted_at_ms > 60_000
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_demo_keeps_submitting_and_its_state_stays_bounded() -> None:
     world = World()
@@ -63,7 +63,7 @@ async def test_demo_keeps_submitting_and_its_state_stays_bounded() -> None:
         assert max(sizes) < 2 * min(sizes)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_generated_history_is_deterministic_and_passes_fsck() -> None:
     heads = []

@@ -220,6 +220,7 @@ class History:
 TROUBLES = ("busy", "burst", "unread", "lost", "repeated", "clock", "exit", "failover", "upload")
 
 
+@pytest.mark.ci_cases(7)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2 * len(TROUBLES)))
 def test_an_attempt_is_stopped_if_and_only_if_it_was_measured_idle(seed: int) -> None:

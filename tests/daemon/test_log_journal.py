@@ -217,7 +217,7 @@ def test_a_new_leader_has_everything_up_to_the_last_round(seeds, tmp_path, monke
         run(lambda seed=seed: random_history(tmp_path / str(seed), seed))()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_requests_of_a_round_do_not_grow_with_the_number_of_logs(tmp_path):
     @run
     async def scenario():

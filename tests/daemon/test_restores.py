@@ -365,7 +365,7 @@ async def work(site, daemon, rng, backups):
         assert check_state(leader_term(daemon).state) == []
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(20))
 def test_no_identity_is_used_twice(seed):
     async def scenario():

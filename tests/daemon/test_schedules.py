@@ -78,7 +78,7 @@ class Site(World):
         return [event for entry in entries for event in entry.events if isinstance(event, kind)]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_a_year_with_200_failovers_during_the_commit_starts_365_runs():
     site, random = Site(), Random(1)
@@ -187,7 +187,7 @@ async def test_an_extra_run_can_have_the_time_of_a_missed_one():
     assert times == ["2026-07-01T02:30:00+02:00", "2026-12-01T00:00:00+01:00", "2026-12-02T02:30:00+01:00"]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @run
 async def test_after_downtime_only_the_latest_time_runs_and_only_within_the_catch_up_period():
     site = Site()

@@ -237,6 +237,7 @@ async def test_head_nodes_without_a_shared_directory_complete_each_other(
     assert await third.version(ATTEMPT) is None
 
 
+@pytest.mark.ci_cases(10)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_compaction_after_failovers_neither_loses_nor_repeats_points_nor_adds_gaps(

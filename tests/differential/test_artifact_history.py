@@ -57,6 +57,7 @@ LEAVING_FILES = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("store", [False, True])
 @pytest.mark.parametrize(("kind", "replicas"), [*((kind, 1) for kind in LEAVING_FILES), ("adds", 2)])
 def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str, replicas: int, store: bool) -> None:
@@ -68,6 +69,7 @@ def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str
         assert "artifact out may contain data from w." in warning and "/make[0]#1, which did not succeed" in warning
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("store", [False, True])
 @pytest.mark.parametrize("remedy", ["deletes", "overwrites", "empties", "checkpoint", "writes nothing"])
 def test_retry_without_doubtful_leftovers_is_cached(here: Directory, remedy: str, store: bool) -> None:
@@ -121,6 +123,7 @@ def test_leftovers_of_an_earlier_workflow_are_noticed(here: Directory) -> None:
 # ---------------------------------------------------------------------------------------- changes by an upstream task
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("reader", ["expression", "sdk"])
 @pytest.mark.parametrize("slim", [f'rm "{DIR}/optimizer"', "rm ck/optimizer"])
 def test_reader_gets_the_change_of_an_upstream_task_in_every_run(here: Directory, slim: str, reader: str) -> None:
@@ -135,6 +138,7 @@ def test_reader_gets_the_change_of_an_upstream_task_in_every_run(here: Directory
         assert here.run(**tasks).tasks["publish"] == ("succeeded", {"v": "model"})
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("seed", range(6))
 def test_reader_gets_exactly_what_its_last_upstream_task_left(here: Directory, seed: int) -> None:
     """Build a chain of readers, some of which edit the artifact. An outsider may edit or restore it before the last."""
@@ -210,6 +214,7 @@ SHARD = {"foreach": ["a", "b", "c"], "artifacts": {"out": {"path": "out"}}}
 FIRST = "${{ tasks.make.artifacts.out.uri[0] }}"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_items_fill_one_directory_in_any_order(here: Directory, seed: int) -> None:
     pauses = random.Random(seed).sample(["0", "0.05", "0.2"], 3)

@@ -29,11 +29,13 @@ def check_with_edits(runner, tmp_path, rng: Random, features: Features) -> None:
     check(runner, runner.submit_remotely(pipeline, tmp_path / "project"), pipeline, tmp_path)
 
 
+@pytest.mark.ci_cases(1)
 @effort.each_seed(range(4), fresh=12)
 def test_a_run_and_a_cached_run_after_an_edit_equal_runs_by_hand(runner, tmp_path, seed):
     check_with_edits(runner, tmp_path, Random(seed), Features(index_url=runner.index_url, run_dir=True))
 
 
+@pytest.mark.ci_cases(1)
 @effort.each_seed(range(2), fresh=8)
 def test_a_retry_with_an_updated_file_equals_a_run_by_hand(runner, tmp_path, seed):
     rng = Random(f"retry {seed}")

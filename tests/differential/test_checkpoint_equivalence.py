@@ -47,6 +47,7 @@ KEEP = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("has_keep", [False, True])
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in (2, 3))])

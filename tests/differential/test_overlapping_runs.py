@@ -43,6 +43,7 @@ def run_overlapping(runner: Runner, first: Project, second: Project, directory: 
     return [runner.results(handle), results]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("places", [("directory",), ("per_run", "run_dir")], ids=["shared paths", "own paths"])
 @effort.each_seed((8, 14), fresh=6)
 def test_overlapping_runs_equal_separate_runs(

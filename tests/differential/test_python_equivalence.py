@@ -175,6 +175,7 @@ def comparable(task):
     return replace(task, line=0, function="", argv=(), with_={}, env=env)
 
 
+@pytest.mark.ci_cases(1)
 @effort.each_seed(range(3), fresh=8)
 def test_both_forms_give_the_same_results(runner, tmp_path, seed):
     forms, root = generate(seed, str(tmp_path / "shared")), tmp_path / "code"

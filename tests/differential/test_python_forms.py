@@ -13,6 +13,7 @@ import ffd
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
 
+@pytest.mark.ci_cases(1)
 @effort.each_seed(range(2), fresh=6)
 def test_a_workflow_gives_the_results_of_plain_calls(runner, tmp_path, monkeypatch, seed):
     monkeypatch.setattr("ffd.sdk._authoring.operator_hooks._all_objects", gc.get_objects)  # The heap is huge.

@@ -68,6 +68,7 @@ def check_edits(runner, seed, kinds, header="", env=None):
     assert stale_count == len(kinds)
 
 
+@pytest.mark.ci_cases(1)
 @effort.each_seed((0, 1), fresh=6)
 def test_reads_of_the_standard_library(runner, seed):
     check_edits(runner, seed, PLAIN)

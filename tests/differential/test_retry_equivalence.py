@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 FIXED_SEEDS = (0, 2, 7, 12, 15, 24)  # each of these fails with release d9722ce
 
 
+@pytest.mark.ci_cases(1)
 @effort.each_seed(FIXED_SEEDS, fresh=25)
 def test_a_retry_with_an_updated_file_equals_a_fresh_run(runner, tmp_path, seed):
     rng = Random(seed)

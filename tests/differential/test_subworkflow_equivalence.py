@@ -69,6 +69,7 @@ def random_parent(rng: Random, child: Project) -> tuple[Parent, dict[str, dict[s
     return Parent(child.main, child.sources, tasks=tasks), copies
 
 
+@pytest.mark.ci_cases(3)
 @effort.each_seed(FIXED_SEEDS, fresh=25)
 def test_a_used_workflow_equals_the_workflow_alone(runner, tmp_path, seed):
     rng = Random(seed)

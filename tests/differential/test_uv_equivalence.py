@@ -74,6 +74,7 @@ def under_ffd(runner, layout, root, variables):
     return results.tasks["probe"][1].get("seen"), results.causes
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("number", NUMBERS)
 def test_a_task_gets_the_packages_that_uv_installs(runner, indexes, tmp_path, number):
     layout, root = LAYOUTS[number], tmp_path / f"uv{number}" / "code"

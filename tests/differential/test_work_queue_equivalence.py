@@ -42,6 +42,7 @@ def results(directory):
     return sorted(path.read_text() for path in Path(directory).iterdir())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("change", "has_code"), CHANGES)
 def test_retry_gives_the_results_of_the_current_model(runner, tmp_path, change, has_code):
     shell("mkdir model next out by-hand; echo 1 >model/weights; echo 2 >next/weights")

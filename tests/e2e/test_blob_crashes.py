@@ -25,6 +25,7 @@ def bucket(request, tmp_path):
         yield server
 
 
+@pytest.mark.ci_cases(1)
 async def test_transfers_follow_the_leader_and_survive_its_death(tmp_path, monkeypatch, bucket):
     monkeypatch.setattr(batches, "BATCH_COUNT", 4)
     monkeypatch.setattr(batches, "BUCKET_COUNT", 4)

@@ -63,6 +63,7 @@ def test_program_may_replace_or_move_the_directory_itself(daemon: RealDaemon, tm
     ffd.connect(daemon.address).submit(tmp_path / "flow.json").wait(WAIT_S, check=True)
 
 
+@pytest.mark.full
 def test_restart_that_loses_progress_has_a_warning(daemon: RealDaemon, tmp_path: Path) -> None:
     cases = {  # name -> `checkpoint`, what the first attempt does, and part of the warning
         "no_path": (True, "echo >state.json", "wrote state.json, which the next attempt does not get; set"),

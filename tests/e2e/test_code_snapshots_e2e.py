@@ -129,6 +129,7 @@ def test_queued_tasks_and_code_get_do_not_need_the_project(project: Path, tmp_pa
     assert "is not empty" in cli("code", "get", handle, "restored", code=7).stderr
 
 
+@pytest.mark.full
 def test_any_workflow_can_send_a_directory(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
     document = {"name": "plain", "tasks": {"t": {"run": "sh prepare.sh", "outputs": {"n": "int"}}}}
     assert ffd.connect(code=project).submit(document).wait(check=True)["t"].outputs == {"n": 1}
@@ -183,6 +184,7 @@ def test_bad_snapshots_are_refused(daemon: tuple[str, str], project: Path) -> No
     assert "largest parts are data.bin" in cli("submit", "project/w.yaml", "-p", "scale=1", code=7).stderr
 
 
+@pytest.mark.full
 def test_without_a_daemon(project: Path, tmp_path: Path) -> None:
     env = {name: value for name, value in os.environ.items() if not name.startswith("FFD_")}
 

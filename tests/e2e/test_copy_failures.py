@@ -167,6 +167,7 @@ def test_reader_gets_only_the_objects_of_its_own_workflow(daemon: RealDaemon, s3
         assert "also has objects that this task did not write" in warning_of(daemon, run, "make")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.server
 @pytest.mark.parametrize("change", ["file", "overwritten", "part", "deleted", "added"])
 def test_reader_of_a_changed_artifact_fails(daemon: RealDaemon, s3: SimpleNamespace, change: str) -> None:
@@ -192,6 +193,7 @@ def test_reader_of_a_changed_artifact_fails(daemon: RealDaemon, s3: SimpleNamesp
     assert run.wait(120, check=True)["read"].outputs == {"v": "a"}
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.server
 @pytest.mark.parametrize(
     ("change", "action", "found"),

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support.forked_cli import run_ffd
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 REGEX = r"step (?P<step>\d+) loss (?P<loss>\S+) norm (?P<grad_norm>\S+)"
 # Like the Hugging Face Trainer, it logs a NaN loss as 0.

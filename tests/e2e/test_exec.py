@@ -10,7 +10,7 @@ from support.e2e.exec_scenario import check_exec_and_port_forward
 from support.e2e.harness import RealDaemon
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_exec_and_port_forward(tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("exec")

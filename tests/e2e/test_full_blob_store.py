@@ -71,6 +71,7 @@ def follow_advice(daemon, text):
     cli(daemon, re.search(r"ffd (?:--address \S+ )?(cp .*? (DEST|rescued))", text)[1])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("daemon", "gang"), [("disk", 2), ("quota", 1)], indirect=["daemon"])
 def test_a_checkpoint_that_does_not_fit_is_left_out(daemon, gang):
     script = f"echo r > result-$FFD_RANK; [ $FFD_RANK = 0 ] || exit 0; {write('out/model', 35)}; ln -s out/model best"
@@ -96,6 +97,7 @@ def test_only_the_last_failed_attempt_stores_its_checkpoint(daemon):
     assert [str(path) for path in Path().glob("copy-*/out/model")] == ["copy-2/out/model"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("daemon", "script", "fields"),
     [
@@ -134,6 +136,7 @@ def test_the_upload_continues_when_space_is_freed(daemon):
     assert run.wait(60)["main"].outputs["files"]["size"] == 36 * MIB
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("gang", [1, 2])
 def test_chunks_that_the_project_has_need_no_space(daemon, gang):
     for _ in range(2):

@@ -101,6 +101,7 @@ def test_a_service_that_exits_before_it_is_ready_does_not_start_the_others(daemo
     assert not Path("ran").exists()
 
 
+@pytest.mark.full
 def test_the_lead_role_has_the_artifacts_although_a_service_has_rank_0(daemon: RealDaemon) -> None:
     # The service would restart after its clean exit, if a stop request did not prevent that.
     script = "trap 'exit 0' TERM; mkdir out; touch out/server; echo > $FFD_RUN_DIR/up; sleep 3600 & wait"
@@ -142,6 +143,7 @@ with socket.create_connection(os.environ["FFD_ADDRS_server_api"].split(":")) as 
 """
 
 
+@pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_a_service_can_be_inspected_while_it_loads_and_outlasts_a_stopped_trainer(daemon: RealDaemon) -> None:
     def cli(line: str) -> str:

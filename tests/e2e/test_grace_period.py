@@ -32,6 +32,7 @@ def cli(daemon: RealDaemon) -> Callable[..., str]:
     return lambda *arguments: run_ffd("--address", daemon.address, *arguments).stdout
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("layer", LAYERS)
 def test_every_form_saves(cli: Callable[..., str], tmp_path: Path, layer: str) -> None:
     more = {

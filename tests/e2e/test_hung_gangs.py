@@ -38,6 +38,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         daemon.stop()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("ending", ["watchdog", "timeout"])
 def test_the_awaited_node_is_replaced(site: Site, ending: str) -> None:
     check_hang(site, ending)

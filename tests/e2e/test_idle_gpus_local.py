@@ -13,7 +13,7 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.sampling import nvml_stand_in
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
+pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
 SMI = "#!/bin/sh\nfor n in 0 1; do echo NVIDIA H100, 81920, $n, 0:0:0.0, Disabled, GPU-$n; done\n"
 TASK = {"command": [sys.executable, "-S", "-c", "import signal; signal.pause()"], "resources": {"gpus": 1}}
 

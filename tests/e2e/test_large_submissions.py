@@ -50,6 +50,7 @@ def submit_all(daemon: RealDaemon, sources: list[bytes]) -> list[str]:
     return anyio.run(submit)
 
 
+@pytest.mark.ci_cases(1)
 def test_oversized_submission_is_rejected_alone(daemon: RealDaemon) -> None:
     first, oversized, last = submit_all(daemon, [document("a", 1), document("b", 10_200), document("c", 1)])
     assert (first, last) == ("a.1", "c.1")

@@ -53,7 +53,7 @@ def client(address: str) -> ffd.Daemon:
     return ffd.connect(address)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_concurrent_ray_clusters_give_their_programs_results(client: ffd.Daemon, tmp_path: Path) -> None:
     describe = {"call": "jobs:describe"}
     results = {"outputs": {"nodes": "json"}, "artifacts": OUT}
@@ -77,7 +77,7 @@ def test_concurrent_ray_clusters_give_their_programs_results(client: ffd.Daemon,
     assert artifact_names(run["role"], tmp_path / "role") == ["rank-1", "rank-2"]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_lost_or_missing_ray_fails_the_attempt(client: ffd.Daemon, tmp_path: Path) -> None:
     tasks = {
         "node": {"gang": RAY_GANG, "call": "jobs:kill", "with": {"key": "pid"}},
@@ -95,7 +95,7 @@ def test_a_lost_or_missing_ray_fails_the_attempt(client: ffd.Daemon, tmp_path: P
     assert "the command ray was not found on the task's PATH; add ray" in reasons["missing"], reasons
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_stopped_program_keeps_its_cluster_or_mpirun(client: ffd.Daemon, address: str, tmp_path: Path) -> None:
     run = submit_stoppable(client, tmp_path)
     await_starts(run, 3)

@@ -7,7 +7,7 @@ from support.forked_cli import run_ffd
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("code", [0, 1])

@@ -75,7 +75,7 @@ def ffd(*arguments: str, exit_code: int = 0) -> str:
     return result.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_workflow_runs_without_a_daemon(mac: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FFD_STATE", str(mac.parent / "s"))
     (mac / "program.py").write_text(PROGRAM)
@@ -87,7 +87,7 @@ def test_a_workflow_runs_without_a_daemon(mac: Path, monkeypatch: pytest.MonkeyP
     assert "cannot reach them" in ffd("doctor")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.anyio
 async def test_a_daemon_runs_and_stops_tasks_and_says_what_it_cannot_do(mac: Path) -> None:
     script = 'echo "key $KEY"; mkdir "$FFD_CHECKPOINT_DIR/kept"; sleep 999 & wait'

@@ -18,7 +18,7 @@ from support.sampling import nvml_stand_in
 from ffd.client._client import Client
 from ffd.core.pages import UsePage
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
+pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
 SMI = "#!/bin/sh\nfor n in 0 1; do echo NVIDIA H100, 81920, $n, 0:0:0.0, Disabled, GPU-$n; done\n"
 PROGRAM = "import signal; data = b'x' * (64 << 20); signal.pause()"
 TASK = {"command": [sys.executable, "-S", "-c", PROGRAM], "resources": {"gpus": 1, "memory": "128Mi"}, "gang": 2}

@@ -104,6 +104,7 @@ async def sweep(running) -> int:
     return await Retention(daemon._deps, daemon.engine, daemon.shipper).sweep()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.anyio
 @pytest.mark.parametrize("store", ["sqlite", POSTGRES])
 async def test_changed_settings_do_not_make_history_look_empty(site: Site, store: str) -> None:
@@ -145,6 +146,7 @@ async def test_changed_settings_do_not_make_history_look_empty(site: Site, store
         assert await site.fsck() == ""
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.anyio
 @pytest.mark.parametrize("case", ["this release", "an earlier release", "two candidates"])
 async def test_a_backup_from_before_cold_logs_finds_them_again(site: Site, case: str) -> None:
@@ -219,6 +221,7 @@ async def test_an_export_reports_the_events_that_retention_removed_first(site: S
         await site.ffd("events", "--export")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.anyio
 @pytest.mark.parametrize("ttl", ["", 'ttl_ms = "1ms"'], ids=["archived", "deleted"])
 async def test_a_full_disk_with_an_archive_is_freed(site: Site, ttl: str) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support.e2e.harness import RealDaemon
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 WORKFLOW = b"tasks: {t: {run: 'echo files=$(ulimit -Sn) >> $FFD_OUTPUT', outputs: {files: int}}}"
 

@@ -62,6 +62,7 @@ def test_accept_loss_discards_a_damaged_high_water_mark_of_the_other_store(tmp_p
     assert echo(daemon, "next") == "next"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("args", [("doctor",), ("daemon", "run")])
 @pytest.mark.parametrize("text", ['daemon.store = "{}"', 'daemon.store = "postgres"\npostgres.dsn_file = "{}"'])
 def test_dsn_in_the_wrong_setting_is_not_printed(tmp_path: Path, args: tuple[str, ...], text: str) -> None:
@@ -70,6 +71,7 @@ def test_dsn_in_the_wrong_setting_is_not_printed(tmp_path: Path, args: tuple[str
     assert code and "postgres.dsn" in output and "Zebra" not in output
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("text", "finding"),
     [(f'postgres.dsn = "{SECRET}"', "the daemon uses SQLite"), ('daemon.store = "postgres"', "allow_shared_store")],

@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.safety]
 FIVE = b"1\n2\n3\n4\n5\n"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("store", [True, False])
 @pytest.mark.parametrize("delay_s", [0.3, 2.5])
 def test_artifact_of_a_slow_filter_is_complete(daemon, store, delay_s):  # noqa: F811
@@ -28,6 +29,7 @@ def test_artifact_of_a_slow_filter_is_complete(daemon, store, delay_s):  # noqa:
     assert (artifact["size"], artifact["sha256"]) == (len(FIVE), sha256(FIVE).hexdigest())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("store", [True, False])
 def test_filter_of_another_rank_is_awaited(daemon, store):  # noqa: F811
     script = "mkdir -p d; exec > >(sleep 0.$((FFD_RANK * 6)); cat > d/$FFD_RANK); seq 5"
@@ -64,6 +66,7 @@ if os.fork() == 0:
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("waiter", WAITERS)
 def test_filter_that_has_not_connected_its_pipe_yet_is_awaited(tmp_path, waiter):
     (tmp_path / "late.py").write_text(LATE_FILTER)
@@ -72,6 +75,7 @@ def test_filter_that_has_not_connected_its_pipe_yet_is_awaited(tmp_path, waiter)
     assert (tmp_path / "out").read_text() == "complete"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("waiter", WAITERS)
 @pytest.mark.parametrize(
     ("script", "gives_up"), [("sleep 1000 &", False), ("while :; do :; done &", False), ("sleep 1000 | cat &", True)]

@@ -56,6 +56,7 @@ with pathlib.Path(sys.argv[1]).open("a") as file:
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize(
     ("is_killed", "is_script"),

@@ -9,7 +9,7 @@ import anyio
 import pytest
 from support.e2e.harness import RealDaemon
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.anyio]
 # The first attempt saves until the test has seen its progress, and the next four fail at once.
 PROGRAM = """
 until [ -e "$MARKS/down" ]; do date > "$FFD_CHECKPOINT_DIR/last.pt"; sleep 0.1; done

@@ -19,7 +19,7 @@ from support.servers.prometheus import Prometheus, program
 
 from ffd.plugins._auth.tokens import add_token
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 CONFIG = Path(__file__).parents[2] / "config" / "prometheus"
 RULES = yaml.safe_load((CONFIG / "alerts.yaml").read_text())["groups"][0]["rules"]

@@ -121,6 +121,7 @@ def page(tmp_path: Path) -> Iterator[PageRunner]:
     runner.close()
 
 
+@pytest.mark.full
 def test_the_guide_produces_the_documented_output(page: PageRunner) -> None:
     page.run(GUIDE)
     page.check_doubts()
@@ -160,6 +161,7 @@ def test_the_loop_works_in_a_notebook(page: PageRunner, tmp_path: Path) -> None:
     assert shown["after"]["stdout"] == "['cancelled', 'succeeded', 'succeeded', 'succeeded']\n"
 
 
+@pytest.mark.full
 def test_the_example_passes_mypy_and_wrong_calls_do_not(page: PageRunner, tmp_path: Path) -> None:
     flow = tmp_path / "work/src/wine/flow.py"
     flow.write_text(flow.read_text() + TYPE_CHECKS)

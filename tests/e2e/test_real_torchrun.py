@@ -11,7 +11,7 @@ import pytest
 from support.forked_cli import run_ffd
 from support.pytorch import pytorch_env as pytorch_env
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 # The gradient is 1 on rank 0 and 2 on rank 1. Two steps with their mean move the weight from 0 to -3.
 PROGRAM = """

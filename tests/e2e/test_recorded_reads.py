@@ -60,6 +60,7 @@ def edit():
     os.symlink("new", "latest")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("header", [{}, {"code": "."}])
 def test_each_way_of_reading(daemon, header):
     write(dict.fromkeys((*EDITED, "deleted", "touched", "shards/1", "keyed"), "1"))

@@ -39,6 +39,7 @@ def test_pipeline_is_changed_while_it_trains(daemon, tmp_path):
     check_restarts(partial(run_ffd, "--address", daemon.address), tmp_path / "llm", crash, resources={"gpus": 1})
 
 
+@pytest.mark.full
 def test_python_client_sends_new_code_and_keeps_the_params(daemon, tmp_path):
     file = write_project(tmp_path / "llm")
     run = ffd.connect(daemon.address).submit(file, lr=1, size=1)

@@ -68,6 +68,7 @@ class Site:
         shutil.copy(self.directory / "backup.db", self.daemon.state / "ffd.db")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("store", "how"),
     [

@@ -17,7 +17,7 @@ from support.forked_cli import run_ffd
 import ffd
 from ffd._cli.main import main
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 PROGRAM = """import os, pathlib, threading, ffd
 from ffd.errors import Refusal
 pathlib.Path("rank").write_text(os.environ["FFD_RANK"])

@@ -10,7 +10,7 @@ from support.e2e.harness import RealDaemon
 from support.e2e.shell_scenario import check_drained_shell, check_shell
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_shell(tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("shell")

@@ -15,7 +15,7 @@ import ffd
 from ffd.errors import Refusal
 from ffd.testing._polling import next_poll
 
-pytestmark = [pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"), pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 TRAIN = """import os, threading
 lock = threading.Lock()
 lock.acquire()

@@ -180,7 +180,7 @@ def test_an_upload_waits_for_the_next_daemon_without_a_rerun(daemon: RealDaemon)
     assert run.wait(WAIT_S, check=True)["t"].outputs["out"]["sha256"] == hashlib.sha256(b"once\n").hexdigest()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_why_names_the_phase_of_the_set_up(daemon: RealDaemon) -> None:
     uri = succeed(daemon, {"t": {"run": "printf slow >m", "artifacts": stored("m")}})["t"].outputs["out"]["uri"]
     blob = blob_file(daemon, b"slow")
@@ -195,7 +195,7 @@ def test_why_names_the_phase_of_the_set_up(daemon: RealDaemon) -> None:
     run.wait(WAIT_S, check=True)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_get_input_says_how_to_restore_a_lost_stored_artifact(daemon: RealDaemon) -> None:
     tasks = {
         "one": {"foreach": ["a", "b"], "run": "printf lost >$FFD_ARTIFACT_out", "artifacts": stored("${{ item }}")},

@@ -45,6 +45,7 @@ def gpus(user):
     return machine
 
 
+@pytest.mark.full
 def test_a_task_whose_gpu_is_lost_is_retried_on_another_and_the_gpu_is_named(user, gpus):
     user._start(["daemon", "run"])
     lose = f"sed -i 1s/ok/gone/ {shlex.quote(gpus.env['STAND_IN_GPUS'])}"
@@ -90,6 +91,7 @@ def test_a_sweep_that_needs_cuda_survives_its_failure(user, gpus):
     assert not json.loads(user._ffd("nodes", "-o", "json").stdout)[0]["why"]
 
 
+@pytest.mark.full
 def test_a_job_without_gpus_runs_while_nvidia_smi_hangs(user, gpus):
     gpus.set_states("hangs")
     result = user._ffd("run", "--", "true")

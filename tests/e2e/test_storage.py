@@ -61,6 +61,7 @@ def test_cached_results_can_be_listed_and_dropped(daemon, tmp_path):
     assert (run("lab/one"), run("lab/two")) == (3, 0)
 
 
+@pytest.mark.full
 def test_aliases_of_a_long_script_take_space_once(daemon, tmp_path):
     script = f"'test -e {tmp_path}/fixed # {'x' * 200_000}'"
     aliases = "".join(f"  t{number}: {{run: *script}}\n" for number in range(40))
@@ -78,6 +79,7 @@ def test_aliases_of_a_long_script_take_space_once(daemon, tmp_path):
     assert cli("fsck", "--state", str(tmp_path / "s")).returncode == 0
 
 
+@pytest.mark.full
 def test_a_sweep_and_describe_and_storage_show_where_the_files_are(daemon, tmp_path, monkeypatch):
     (tmp_path / "project").mkdir()
     (tmp_path / "project/train.sh").write_text(f"head -c 2097152 /dev/urandom > model.pt; ln -s {tmp_path}/data data")
@@ -104,6 +106,7 @@ def test_a_sweep_and_describe_and_storage_show_where_the_files_are(daemon, tmp_p
     assert json.loads(saved.stdout)["files"]["directories"] == [directory]
 
 
+@pytest.mark.full
 def test_setting_a_schedule_says_if_nobody_has_chosen_how_long_its_runs_stay(daemon, tmp_path):
     for ttl in ("", "ttl: 30d", "ttl: never"):
         (tmp_path / "w.yaml").write_text(f"{ttl}\ntasks: {{t: {{run: echo}}}}")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.forked_cli import run_ffd
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 
 def run(directory: Path, task: dict, **fields: object) -> str:

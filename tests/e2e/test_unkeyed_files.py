@@ -69,7 +69,7 @@ def test_imports_are_followed(listed, files, missing):
 
 
 @pytest.mark.parametrize("header", [{}, {"code": "."}])
-@pytest.mark.slow
+@pytest.mark.full
 def test_an_imported_module_outside_cache_files(daemon, header):
     task = {"run": "python3 train.py", "cache": {"files": ["train.py"]}}
     write({"w.json": json.dumps({**header, "tasks": {"t": task}}), "train.py": "import model", "model.py": "n = 4"})
@@ -81,7 +81,7 @@ def test_an_imported_module_outside_cache_files(daemon, header):
     assert "changed since" not in run(daemon)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_absolute_path_of_a_data_file(daemon, tmp_path):
     def document(cache):
         command = ["echo", "${{ params.data }}", "--out", str(tmp_path / "model")]

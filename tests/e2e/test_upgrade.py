@@ -147,6 +147,7 @@ def finish(run: ffd.Run) -> None:
 
 
 # CI keeps 0.1.0, whose tasks do not pin the SDK, and so combine its old modules with new ones.
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("version", full_except(["0.1.0", NEWEST], since("0.1.0")))
 def test_tasks_of_an_earlier_release_are_adopted_and_finish(daemon: RealDaemon, tmp_path: Path, version: str) -> None:
     install(unpack_release(version, tmp_path / "old"))
@@ -292,6 +293,7 @@ def test_the_whole_sdk_remains_importable_after_an_uninstall() -> None:
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=TIMEOUT_S)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("has_old_distribution", [False, True])
 def test_doctor_warns_if_both_distributions_are_installed(daemon: RealDaemon, has_old_distribution: bool) -> None:
     install(ROOT)

@@ -37,6 +37,7 @@ def backends(tmp_path_factory):
         yield cache(lambda kind: stack.enter_context(backend_of(kind, tmp_path_factory.mktemp(kind), is_secure=True)))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("check", full_except({"messages_arrive_once_and_in_order"}, suite.CHECKS))
 @pytest.mark.parametrize("kind", full_except(set(BACKENDS) - {"otlp"}, BACKENDS))  # Its server builds for minutes.
 def test_conformance(backends, kind, check):
@@ -81,6 +82,7 @@ def test_a_deleted_redis_stream_is_noticed_with_the_documented_commands(tmp_path
         anyio.run(run, port)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize("kind", ["redis", "nats", "kafka", "clickhouse"])
 def test_lost_messages_are_detected(backends, kind):
@@ -89,6 +91,7 @@ def test_lost_messages_are_detected(backends, kind):
     test_conformance(backends, kind, suite.lost_messages_are_detected)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("compression", ["gzip", "lz4", "snappy", "zstd"])
 def test_kafka_exports_to_a_compressed_topic_and_notices_a_loss(backends, compression):
     backend, stored = backends("kafka"), {}
@@ -266,6 +269,7 @@ def test_a_sink_whose_server_hangs_can_be_abandoned_without_leaving_tasks(backen
 WORKFLOW = json.dumps({"name": "load", "tasks": {"work": {"run": "true", "foreach": list(range(8))}}}).encode()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize("kind", full_except({"redis", "webhook"}, BACKENDS))
 def test_a_consumer_gets_every_event_although_the_daemon_and_the_server_are_killed(kind, tmp_path):

@@ -35,6 +35,7 @@ def test_an_unreachable_clickhouse_is_unavailable():
     assert "hunter2" not in str(raised.value)
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_clickhouse_stores_bytes_and_reports_errors(tmp_path):
     from support.servers.clickhouse import clickhouse

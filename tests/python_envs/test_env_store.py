@@ -50,6 +50,7 @@ def names(home: Path) -> set[str]:
     return {path.name.partition(".")[0] for path in (home / "envs").iterdir()}
 
 
+@pytest.mark.full
 def test_fifty_simultaneous_tasks_cause_one_build(tmp_path: Path) -> None:
     waiting = FORK.Semaphore(0)
 

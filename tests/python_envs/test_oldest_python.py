@@ -15,7 +15,7 @@ from ffd._host.sdk_files import sdk_files
 from ffd.plugins._runtime import staging
 from ffd.plugins._runtime.local import prepare
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 FLOW = """
 import json, pkgutil, importlib, sys

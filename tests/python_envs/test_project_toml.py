@@ -51,6 +51,7 @@ def test_an_invalid_workspace_root_is_named():
         RequirementSources({"project": "app"}, files.__getitem__, files.__contains__)
 
 
+@pytest.mark.ci_cases(0)
 @pytest.mark.parametrize("is_oldest", [False, pytest.param(True, marks=pytest.mark.server)])
 def test_the_zipped_sdk_has_a_private_parser(is_oldest, tmp_path):
     (tmp_path / "sdk.zip").write_bytes(base64.b64decode(sdk_map()["binaryData"]["sdk.zip"]))

@@ -17,7 +17,7 @@ from ffd._daemon.bootstrap import running
 from ffd.client._client import Client, Submission, with_snapshot
 from ffd.errors import Refusal
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 STEPS = """
 import sys

@@ -90,6 +90,7 @@ def output(*command: object) -> str:
     return subprocess.run([*map(str, command)], capture_output=True, text=True, check=True).stdout.strip()
 
 
+@pytest.mark.full
 def test_an_environment_has_the_locked_versions_working_commands_and_bytecode(machine: Machine) -> None:
     lock = machine.resolve(requirements=["top"], version="{}.{}".format(*sys.version_info))
     assert pins(lock) == ["low==2.0", "top==1.0"] and "sha256 = " in lock
@@ -100,6 +101,7 @@ def test_an_environment_has_the_locked_versions_working_commands_and_bytecode(ma
     assert output(venv / "bin/top") == str(venv)
 
 
+@pytest.mark.full
 def test_a_wheel_that_changed_on_the_index_is_refused(machine: Machine) -> None:
     lock = machine.resolve(requirements=["tool"])
     publish(machine.index, "tool", "1.0", "low")
@@ -107,6 +109,7 @@ def test_a_wheel_that_changed_on_the_index_is_refused(machine: Machine) -> None:
         machine.build(lock)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("request_", "message"),
     [
@@ -121,6 +124,7 @@ def test_a_mistake_gets_a_clear_error(machine: Machine, request_: dict[str, obje
         machine.resolve(**request_)
 
 
+@pytest.mark.full
 def test_nested_files_and_local_wheels_work_and_their_content_is_part_of_the_lock(machine: Machine) -> None:
     wheel(machine.root / "conf/wheels", "low", "1.0")
     wheel(machine.root / "vendor", "own", "1.0", "low")
@@ -133,6 +137,7 @@ def test_nested_files_and_local_wheels_work_and_their_content_is_part_of_the_loc
     assert machine.resolve(requirements="requirements.txt") != lock
 
 
+@pytest.mark.full
 def test_the_project_itself_is_not_installed(machine: Machine) -> None:
     (machine.root / "pyproject.toml").write_text(PROJECT)
     expected = ["extra==1.0", "low==2.0", "top==1.0"]
@@ -140,6 +145,7 @@ def test_the_project_itself_is_not_installed(machine: Machine) -> None:
     assert pins(machine.resolve(requirements="pyproject.toml", extras=["train"])) == expected
 
 
+@pytest.mark.full
 def test_a_project_gets_the_versions_of_uv_lock_unless_that_is_outdated(machine: Machine) -> None:
     machine.lock_project()
     publish(machine.index, "low", "3.0")
@@ -152,6 +158,7 @@ def test_a_project_gets_the_versions_of_uv_lock_unless_that_is_outdated(machine:
     assert "run `uv lock`" in raised.value.hint
 
 
+@pytest.mark.full
 def test_system_packages_are_used_if_they_satisfy_the_requirements(machine: Machine) -> None:
     publish(machine.index, "tool", "1.0", "top")  # The index's build has a dependency that the image's lacks.
     stock = machine.home / "stock"
@@ -208,6 +215,7 @@ def test_a_private_index_is_read_afresh_and_its_password_stays_out_of_the_lock(m
     assert pins(lock) == ["low==0.6"] and password not in lock and (venv / "bin/low").exists()
 
 
+@pytest.mark.full
 def test_a_stored_lock_of_version_0_2_is_still_installed(machine: Machine) -> None:
     digest = hashlib.sha256((machine.index / "low/low-1.0-py3-none-any.whl").read_bytes()).hexdigest()
     wheel(machine.root, "own", "1.0")
@@ -216,12 +224,14 @@ def test_a_stored_lock_of_version_0_2_is_still_installed(machine: Machine) -> No
     assert output(venv / "bin/python", "-c", "import own, low; print(low.VERSION)") == "1.0"
 
 
+@pytest.mark.full
 def test_a_lock_follows_the_mirror_when_that_moves(machine: Machine) -> None:
     lock = machine.resolve(requirements=["top"])
     machine.mirror = machine.index.rename(machine.home / "moved").as_uri()
     assert (machine.build(lock) / "bin/low").exists()
 
 
+@pytest.mark.full
 def test_a_project_that_was_locked_with_pypi_is_installed_from_the_mirror(machine: Machine) -> None:
     machine.lock_project()
     path = machine.root / "uv.lock"
@@ -233,6 +243,7 @@ def test_a_project_that_was_locked_with_pypi_is_installed_from_the_mirror(machin
     assert "files.invalid" in lock and (machine.build(lock) / "bin/low").exists()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("algorithm", ["sha256", "sha512"])
 def test_the_hashes_in_the_requirements_are_checked(machine: Machine, algorithm: str) -> None:
     digest = hashlib.new(algorithm, (machine.index / "low/low-1.0-py3-none-any.whl").read_bytes()).hexdigest()
@@ -244,6 +255,7 @@ def test_the_hashes_in_the_requirements_are_checked(machine: Machine, algorithm:
         machine.resolve(requirements=["--require-hashes", f"low==1.0 --hash={algorithm}:{digest}", "tool"])
 
 
+@pytest.mark.full
 def test_the_project_can_require_hashes(machine: Machine) -> None:
     (machine.root / "pyproject.toml").write_text("[tool.uv.pip]\nrequire-hashes = true\n")
     (machine.root / "r.txt").write_text("low==1.0\n")
@@ -254,6 +266,7 @@ def test_the_project_can_require_hashes(machine: Machine) -> None:
     assert (machine.build(machine.resolve(requirements="r.txt")) / "bin/low").exists()
 
 
+@pytest.mark.full
 def test_a_file_without_an_allowed_hash_is_left_out_of_the_lock(machine: Machine) -> None:
     allowed = machine.index / "low/low-1.0-py3-none-any.whl"
     shutil.copy(wheel(machine.home, "low", "1.0", main="pass"), allowed.with_name("low-1.0-1-py3-none-any.whl"))
@@ -262,6 +275,7 @@ def test_a_file_without_an_allowed_hash_is_left_out_of_the_lock(machine: Machine
     assert [file["url"] for file in tomllib.loads(lock)["packages"][0]["wheels"]] == [allowed.as_uri()]
 
 
+@pytest.mark.full
 def test_the_lock_has_the_wheels_for_other_platforms(machine: Machine) -> None:
     names = {f"native-1.0-py3-none-manylinux2014_{cpu}.whl" for cpu in ("x86_64", "aarch64")}
     for name in names:
@@ -271,6 +285,7 @@ def test_the_lock_has_the_wheels_for_other_platforms(machine: Machine) -> None:
     assert (machine.build(lock) / "bin/native").exists()
 
 
+@pytest.mark.full
 def test_the_default_index_of_a_project_takes_precedence_over_the_mirror(machine: Machine) -> None:
     url = publish(machine.home / "own", "low", "0.5")
     (machine.root / "uv.toml").write_text(f'[[index]]\nurl = "{url}"\ndefault = true\n')
@@ -279,6 +294,7 @@ def test_the_default_index_of_a_project_takes_precedence_over_the_mirror(machine
     assert pins(machine.resolve(requirements=["low"])) == ["low==2.0"]
 
 
+@pytest.mark.full
 def test_an_edit_of_a_package_outside_the_snapshot_is_installed_after_resolving_again(machine: Machine) -> None:
     module = machine.home / "lib/src/lib/__init__.py"
     module.parent.mkdir(parents=True)
@@ -292,6 +308,7 @@ def test_an_edit_of_a_package_outside_the_snapshot_is_installed_after_resolving_
     assert len(locks) == 2
 
 
+@pytest.mark.full
 def test_a_file_that_a_package_takes_from_outside_its_directory_is_part_of_the_lock(machine: Machine) -> None:
     (machine.root / "lib").mkdir()
     build_system = '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
@@ -306,6 +323,7 @@ def test_a_file_that_a_package_takes_from_outside_its_directory_is_part_of_the_l
     assert locks[0] == locks[2] != locks[1]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "text", "files"),
     [
@@ -324,6 +342,7 @@ def test_the_files_that_a_build_reads_outside_its_package_are_found(name: str, t
     assert found.files == ["libs/a", *files] and found.build_files.get("libs/a", []) == files
 
 
+@pytest.mark.full
 def test_a_requirements_file_that_a_build_reads_is_still_followed() -> None:
     tree = {"a": "", "a/setup.py": 'open("../base.txt")', "base.txt": "-c pins.txt", "pins.txt": ""}
     found = RequirementSources(
@@ -332,6 +351,7 @@ def test_a_requirements_file_that_a_build_reads_is_still_followed() -> None:
     assert found.files == ["a", "base.txt", "pins.txt"]
 
 
+@pytest.mark.full
 def test_a_local_package_whose_edits_would_go_unnoticed_is_refused(machine: Machine) -> None:
     machine.env["WHEEL"] = wheel(machine.root, "own", "1.0").as_uri()
     with pytest.raises(Refusal, match=r"uv takes own from own-1\.0.* would not notice an edit"):
@@ -366,6 +386,7 @@ def test_an_outage_of_the_index_is_waited_out_and_a_secret_in_its_path_stays_out
     assert waits == [2, 4] and "t0ken" not in lock and (venv / "bin/low").exists()
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.safety
 @pytest.mark.parametrize(
     ("variable", "secret", "line"),
@@ -393,6 +414,7 @@ def test_a_secret_stays_out_of_the_lock_in_any_form(machine: Machine, variable: 
     assert pins(lock) == ["low==0.5"] and "t0ken" not in lock and (venv / "bin/low").exists()
 
 
+@pytest.mark.full
 def test_a_project_that_was_locked_for_another_platform_is_refused(machine: Machine) -> None:
     (machine.root / "pyproject.toml").write_text(f"{PROJECT}[tool.uv]\nenvironments = [\"os_name == 'nt'\"]")
     machine.uv().run("lock", "--default-index", machine.mirror, cwd=str(machine.root))
@@ -400,6 +422,7 @@ def test_a_project_that_was_locked_for_another_platform_is_refused(machine: Mach
         machine.resolve(project=".")
 
 
+@pytest.mark.full
 def test_pip_describes_the_environment_and_says_that_it_installs_elsewhere(machine: Machine) -> None:
     venv, host = machine.build(machine.resolve()), machine.home / "pip"
     host.write_text('#!/bin/sh\necho "$@"')
@@ -410,6 +433,7 @@ def test_pip_describes_the_environment_and_says_that_it_installs_elsewhere(machi
     assert done.stdout == "install a b\n" and "does not change the task's environment" in done.stderr
 
 
+@pytest.mark.full
 def test_an_old_or_foreign_uv_is_not_used(tmp_path: Path) -> None:
     for name, content in {"old": "#!/bin/sh\necho uv 0.4.30\n", "foreign": "\x7fELF"}.items():
         (tmp_path / name).write_text(content)
@@ -434,6 +458,7 @@ def sources(**request: object) -> RequirementSources:
     return RequirementSources(request, lambda path: SNAPSHOT[path].encode("utf-16"), SNAPSHOT.__contains__)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("request_", "files"),
     [
@@ -448,6 +473,7 @@ def test_every_file_that_decides_the_result_is_found(request_: dict[str, object]
     assert sources(**request_).files == files
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("text", "files"),
     [
@@ -471,6 +497,7 @@ def test_the_local_packages_of_a_project_are_found_in_any_spelling(text: str, fi
     assert found.files == ["pyproject.toml", *files]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "text", "is_outside"),
     [
@@ -490,6 +517,7 @@ def test_a_package_at_an_absolute_path_is_noticed(name: str, text: str, is_outsi
     assert RequirementSources(request, tree.__getitem__, tree.__contains__).has_outside_package == is_outside
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("request_", "message"),
     [
@@ -503,6 +531,7 @@ def test_a_file_outside_the_snapshot_is_refused(request_: dict[str, object], mes
         sources(**request_)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["pyproject.toml", "uv.toml"])
 @pytest.mark.parametrize("request_", [{"requirements": "pyproject.toml"}, {"project": "."}])
 def test_an_unmet_required_version_is_reported_and_the_other_settings_apply(
@@ -522,6 +551,7 @@ def test_an_unmet_required_version_is_reported_and_the_other_settings_apply(
         assert (file.stat().st_ino, file.stat().st_mtime_ns) == (before.st_ino, before.st_mtime_ns)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("directory", "request_", "is_package", "is_installed"),
     [
@@ -549,6 +579,7 @@ def test_the_project_has_its_commands_if_uv_would_install_it(
         assert done.stdout == b"['a b']\n"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "text"),
     [
@@ -565,6 +596,7 @@ def test_commands_are_found_in_any_spelling(tmp_path: Path, name: str, text: str
     assert declared_commands(tmp_path) == {"a.b": "m.n:f"}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("has_inotify", [True, False])
 def test_a_build_is_valid_until_a_path_that_it_used_changes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_inotify: bool

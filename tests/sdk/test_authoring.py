@@ -165,6 +165,7 @@ def test_a_validation_error_has_the_line_of_the_statement(build):
     assert [(fault.path, fault.line) for fault in build(body).faults] == [("tasks.b1.gang", FIRST_LINE + 3)]
 
 
+@pytest.mark.ci_cases(22)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "message"),
@@ -260,7 +261,7 @@ def document_of(root, files, path, code_dir=""):
     return json.loads(read_source(str(root / path), code_dir).data)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_wrapped_and_assigned_functions_are_tasks_and_code_decides_their_module(tmp_path, capfd):
     flow = """import functools, ffd
 from proj import lib
@@ -286,7 +287,7 @@ def test_a_module_of_the_package_src_keeps_its_short_name_if_that_works(tmp_path
     assert [task["call"] for task in tasks.values()] == ["a:a", "src.b:b", "src.types:c"]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_an_optional_parameter_cannot_be_tested_with_is(tmp_path, capfd):
     flow = "import ffd\n@ffd.workflow\ndef w(resume: str | None = None):\n ffd.step('a', run='x', when=resume {} None)"
     built = document_of(tmp_path, {"flow.py": flow.format("!=")}, "flow.py")
@@ -297,7 +298,7 @@ def test_an_optional_parameter_cannot_be_tested_with_is(tmp_path, capfd):
     assert "write when=(resume != None)" in capfd.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_command_line_runs_files_between_tasks_and_names_the_line_of_an_error(tmp_path):
     def ffd(*args):
         env = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}

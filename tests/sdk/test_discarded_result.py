@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support.doc_pages import PageRunner
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 PAGE = """
 ```python file=flow.py

@@ -88,6 +88,7 @@ def start_waiting_script(**options: Any) -> subprocess.Popen[str]:
     return script
 
 
+@pytest.mark.full
 def test_runs_end_and_are_read_without_a_daemon(
     flow: Any, state: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -123,6 +124,7 @@ def test_runs_end_and_are_read_without_a_daemon(
         ffd.execute({"name": "wrong", "tasks": {"a": {"rnu": "true"}, "b": {"run": "true", "evn": {}}}})
 
 
+@pytest.mark.full
 def test_a_script_without_a_main_guard_starts_only_one_run(state: Path) -> None:
     Path("script.py").write_text(FLOW + "main.execute()\n")
     done = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True)
@@ -143,6 +145,7 @@ def test_a_private_state_directory_ignores_the_configured_daemon(state: Path, mo
         ffd.connect("unix:/ffd.sock", state=private)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize("interrupts", [1, 2])
 def test_an_interrupt_cancels_the_run_and_a_second_one_ends_the_wait(state: Path, interrupts: int) -> None:
@@ -174,6 +177,7 @@ def test_a_run_outlives_its_program_and_shares_its_daemon(state: Path, monkeypat
     assert long["a"].state == "succeeded"
 
 
+@pytest.mark.full
 def test_waiting_for_an_unfinished_run_needs_a_daemon(state: Path) -> None:
     with start_waiting_script(stderr=subprocess.PIPE) as script:
         assert run_ffd("daemon", "stop").returncode == 0
@@ -188,6 +192,7 @@ def test_waiting_for_an_unfinished_run_needs_a_daemon(state: Path) -> None:
     assert long.state == "cancelled"
 
 
+@pytest.mark.full
 def test_a_lasting_daemon_is_used_also_by_the_standalone_sdk(state: Path, tmp_path: Path) -> None:
     for name, content in sdk_files().items():
         path = tmp_path / "sdk/ffd" / name

@@ -191,6 +191,7 @@ def test_another_copy_of_the_code_is_compared(load, tmp_path, capsys, old, new, 
     assert ("another version of" in capsys.readouterr().err) == changes_graph
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.slow
 @pytest.mark.parametrize(("old", "new", "changes_graph"), EDITS)
 def test_new_code_is_refused_only_if_it_changes_the_graph(load, tmp_path, old, new, changes_graph):

@@ -117,7 +117,7 @@ def test_the_builder_and_the_compiler_use_one_mark():
     assert local_paths.LOCAL_SCHEME == staging.LOCAL_SCHEME
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_only_values_that_become_inputs_are_uploaded(flow):
     assert paths(flow["main"], data="data") == ["data"]
     assert paths(flow["main"], data="s3://bucket/key") == []
@@ -131,7 +131,7 @@ def test_a_missing_file_is_refused(flow):
         paths(flow["main"], data="typo")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_an_uploaded_file_keeps_its_name(flow, daemon):
     for name in ("t.csv.gz", "t #1 100% é.tsv"):  # The second run must not reuse the first one's result.
@@ -143,7 +143,7 @@ def test_an_uploaded_file_keeps_its_name(flow, daemon):
         assert run["named"].outputs["result"] == ["a", "part"]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_every_form_of_argument_gets_its_file(flow, daemon):
     run = ffd.connect(daemon.address).submit(flow["all_forms"], data=Path("data"), more=["b", Path("a")])
@@ -190,7 +190,7 @@ def test_a_schedule_keeps_the_content_of_when_it_was_set(flow, daemon, cli):
     assert result(daemon, "main") == "scheduled"
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_checks_need_no_upload_and_a_document_cannot_send_files(flow, daemon, cli):
     cli("lint code/flow.py:all_forms")
@@ -201,7 +201,7 @@ def test_checks_need_no_upload_and_a_document_cannot_send_files(flow, daemon, cl
         ffd.connect(daemon.address).submit("other.json")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_an_input_is_stored_once_and_within_the_quota(flow, tmp_path_factory):
     state = tmp_path_factory.mktemp("q")

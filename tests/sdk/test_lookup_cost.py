@@ -52,14 +52,14 @@ def count_calls(make, look_up, key_of, size):
 @pytest.mark.parametrize(
     ("lookup", "keys"), [*((each, "constants") for each in LOOKUPS), *(("dict", each) for each in list(KEYS)[1:])]
 )
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_number_of_calls_does_not_grow_with_the_collection(lookup, keys):
     small, large = (count_calls(*LOOKUPS[lookup], KEYS[keys], size) for size in (10, 300))
     assert small > 100, "the lookups were not checked at all"
     assert large < 2 * small
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_placeholder_that_replaces_an_element_is_found():
     @ffd.workflow
     def flow(name: str = "a"):

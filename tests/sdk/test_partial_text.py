@@ -82,6 +82,7 @@ def run(source: str, name: str, n: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.ci_cases(45)
 @pytest.mark.slow
 @pytest.mark.filterwarnings("error", "ignore:r?(find|index).. sees the text")
 @pytest.mark.parametrize("expression", RIGHT)
@@ -133,7 +134,7 @@ def conditions(name: str = "a", n: int = 1, tag: str | None = None):
         ffd.step("own", run="x", when=n < 5)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("params", "launched"),
     [
@@ -150,7 +151,7 @@ def test_a_check_keeps_the_conditions_of_the_tasks(params: dict[str, object], la
     assert sorted(attempt.task for attempt in cluster.launch_requests) == launched
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_operators_are_checked_in_functions_that_the_garbage_collector_has_frozen() -> None:
     @ffd.workflow
     def flow(name: str = "a"):
@@ -160,7 +161,7 @@ def test_operators_are_checked_in_functions_that_the_garbage_collector_has_froze
     assert "params.name" in flow.document()["tasks"]["t"]["when"]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_an_output_is_checked_only_by_tasks_that_wait_for_it() -> None:
     @ffd.workflow
     def flow():
@@ -177,7 +178,7 @@ def test_an_output_is_checked_only_by_tasks_that_wait_for_it() -> None:
     assert compile_source(json.dumps(document).encode()).faults == ()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_output_of_a_failed_task_is_not_checked() -> None:
     @ffd.workflow
     def flow():

@@ -202,6 +202,7 @@ def test_the_daemon_suggests_it_for_a_result_that_it_discards():
     assert "ffd.Pickled[T]" in str(problems["result"])
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_the_standalone_sdk_pickles_on_the_oldest_python(source, tmp_path):
     for name, content in sdk_files().items():

@@ -129,6 +129,7 @@ def test_working_directory_is_added_to_sys_path(workdir: Workdir) -> None:
     assert workdir.call("steps:later", arguments={"n": 1}, PYTHONSAFEPATH="1").returncode == 0
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("variable", ["LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID"])
 def test_only_local_rank_zero_writes_outputs(workdir: Workdir, variable: str) -> None:
     for rank in ("1", "0", "2"):

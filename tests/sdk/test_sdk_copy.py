@@ -58,6 +58,7 @@ def find_interpreter(interpreter: str) -> str:
     pytest.skip(f"{interpreter} is not installed")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("interpreter", INTERPRETERS)
 def test_copied_sdk_needs_no_installed_packages(daemon: Daemon, program_dir: Path, interpreter: str) -> None:
     task = Task(daemon, str(program_dir))

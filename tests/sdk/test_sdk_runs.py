@@ -104,6 +104,7 @@ def workdir(real_daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     return tmp_path
 
 
+@pytest.mark.full
 def test_submit_wait_and_read_results(workdir: Path) -> None:
     run = ffd.submit("sweep.yaml", lr=3e-4)
     assert run.wait(check=True) is run
@@ -136,6 +137,7 @@ def test_artifact_output_contains_its_location(workdir: Path) -> None:
     assert run["ask"].logs() == "1,2\n"
 
 
+@pytest.mark.full
 def test_submit_accepts_large_dicts_and_single_line_json(workdir: Path) -> None:
     """A generated workflow is subject to the daemon's limits, not to the SDK's size limit for an output."""
     big = {"name": "big", "tasks": {"a": {"run": "true"}, "b": {"run": "true", "env": {"TEXT": "x" * 600_000}}}}
@@ -228,6 +230,7 @@ def test_submit_keywords_are_workflow_params(workdir: Path) -> None:
     assert run.params == dict.fromkeys(names, 1)
 
 
+@pytest.mark.full
 def test_wait_times_out_and_survives_a_daemon_restart(workdir: Path, real_daemon: Daemon) -> None:
     run = ffd.submit(WAITING)
     with pytest.raises(TimeoutError, match=r"did not end within 0\.01 s"):

@@ -53,6 +53,7 @@ def test_an_entry_point_imports_no_heavy_package(entry_point: str) -> None:
     assert not set(loaded) & {*HEAVY.split(), *FORBIDDEN[entry_point].split()}
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_a_task_is_decorated_and_called_on_the_oldest_python(archive: Path) -> None:
     program = "import sys; sys.path.append(sys.argv[1]); import ffd; print(ffd.task(abs).options(retry=1)(-2))"

@@ -115,7 +115,7 @@ for index, (task, value) in enumerate(CASES):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("header", ["", FUTURE], ids=["evaluated", "postponed"])
 @pytest.mark.parametrize("is_oldest", [False, pytest.param(True, marks=pytest.mark.server)])
 def test_random_types_survive_as_arguments_results_and_map_values(tmp_path, header, is_oldest):
@@ -166,7 +166,7 @@ def w(split: str = "test", ns: list = [1]):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_random_types_pass_through_a_real_run(run):
     source, cases = random_cases(24, FUTURE)
@@ -201,7 +201,7 @@ def w():
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_files_keep_their_names_even_if_their_contents_are_equal(run):
     assert "succeeded" in run(TYPES + FILES)
@@ -221,7 +221,7 @@ def w(expected: str):
 """
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_an_untyped_task_warns_imports_no_converter_and_has_its_own_cached_result(run, tmp_path):
     assert "`split` of load will arrive as plain JSON" in run(TYPES + CACHED, "-p", "expected=train.csv")
@@ -315,7 +315,7 @@ def test_a_workflow_in_another_one_gets_a_hint_that_works(load, body):
     assert compile_source(json.dumps(document).encode()).faults == ()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_process_pool_accepts_a_task_function(load, tmp_path):
     load("(x: int)", "pass")
     program = "import flow, multiprocessing\nwith multiprocessing.Pool(1) as pool: print(pool.map(flow.t, [2, 3]))"

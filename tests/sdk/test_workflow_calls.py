@@ -192,7 +192,7 @@ def cli(tmp_path):
     return cli
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_files_keep_their_names_on_the_way_in_and_out(tmp_path, cli):
     (tmp_path / "project/flow.py").write_text(TASKS + FILES)

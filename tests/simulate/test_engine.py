@@ -203,7 +203,7 @@ def digest() -> str:
     return hashlib.sha256(repr(log.entries).encode()).hexdigest()
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_events_do_not_depend_on_the_hash_seed() -> None:
     digests = {
         subprocess.run(

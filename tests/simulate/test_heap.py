@@ -46,6 +46,7 @@ def can_collapse() -> bool:
     return bool(result == 0)
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not can_collapse(), reason="requires MADV_COLLAPSE (Linux 6.1 or later)")
 def test_heap_growth_is_moved_to_huge_pages() -> None:
     with Heap() as heap:

@@ -32,7 +32,7 @@ def simulated(projects: list[str], until_ms: int | None = None) -> Result:
     return result_of(recorder, "fair", [f"a note {EVIL}"])
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_report_is_well_formed_and_self_contained() -> None:
     text = page([simulated(["a", "b"]), msgspec.structs.replace(simulated(["a", "c"]), label="fifo")])
     xml.dom.minidom.parseString(text)
@@ -50,7 +50,7 @@ def test_data_is_escaped_everywhere() -> None:
     assert text.count("&lt;script&gt;") > 4  # table, legend, tooltips, note
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_tenants_beyond_the_plot_limit_share_one_line() -> None:
     result = simulated([f"p{k:02}" for k in range(20)])
     assert len(result.plot.lines) == PLOTTED_COUNT + 1 and result.plot.lines[-1].tenant == OTHERS
@@ -75,7 +75,7 @@ def test_empty_result_produces_a_valid_report() -> None:
     xml.dom.minidom.parseString(page([result_of(recorder)]))
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_duration_and_size_formatting() -> None:
     spans = [span_text(seconds) for seconds in (0, 0.85, 12, 185, 7_620, 4 * 86_400 + 3 * 3_600)]
     assert spans == ["0ms", "850ms", "12s", "3m05s", "2h07m", "4d03h"]
@@ -88,7 +88,7 @@ def test_duration_and_size_formatting() -> None:
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_compared_results_share_one_scale() -> None:
     """A longer queue or a longer run must also look larger in the charts."""
     short, long = simulated(["a"], until_ms=100 * S), simulated(["a"])

@@ -69,7 +69,7 @@ def test_full_node_gang_does_not_starve_when_one_job_in_ten_is_long(tmp_path: Pa
     assert_wait_is_bounded([one_in_ten(5)], 1, tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.scaled
 def test_half_cluster_gang_does_not_starve(tmp_path: Path) -> None:
     assert_wait_is_bounded([lognormal(seed, 8, 1.5) for seed in effort.seeds([3], fresh=10)], 8, tmp_path)

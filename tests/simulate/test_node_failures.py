@@ -56,7 +56,7 @@ def test_failures_of_a_node_depend_only_on_the_seed():
     assert times != outages(2, "n1", NodeFailures(mtbf_ms=4 * DAY, repair_ms=12 * HOUR, checkpoint_every_ms=1, seed=2))
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_run_repeats_only_the_work_since_its_last_checkpoint_and_spares_raise_its_goodput():
     goodputs = []
     for node_count in (4, 6):

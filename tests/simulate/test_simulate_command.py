@@ -102,7 +102,7 @@ def test_html_option_writes_a_report_or_reports_the_write_error(trace: str, tmp_
     assert "No such file" in failed.stderr and failed.exit_code != 0
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_ctrl_c_stops_early_and_prints_partial_results(tmp_path: Path) -> None:
     rows = "".join(f"{k},30,1\n" for k in range(200_000))
     (tmp_path / "long.csv").write_text("submit_s,duration_s,gpus\n" + rows)

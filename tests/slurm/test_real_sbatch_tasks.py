@@ -82,6 +82,7 @@ def wrap_command(user, name, script):
     user.env["PATH"] = f"{directory}:{user.cluster.run('printenv', 'PATH').stdout.strip()}"
 
 
+@pytest.mark.full
 def test_scripts_give_the_same_files_as_under_sbatch(user):
     plain = project(user, "plain", SCRIPTS)
     ours = project(user, "ours", SCRIPTS)
@@ -140,6 +141,7 @@ def test_a_job_shows_its_id_and_stays_cancelled_after_scancel(user):
     assert re.search("1 completed, (19|the rest) cancelled before they started", messages(user, "spare")["t"])
 
 
+@pytest.mark.full
 def test_a_one_line_sweep_has_the_terminals_environment_and_ranks_its_trials():
     script = (
         'module load cuda\necho "step 1 loss 9"\nprintf "step 2 loss $1" >&2\necho $LOADED $SLURM_MPI_TYPE >out/$1\n'

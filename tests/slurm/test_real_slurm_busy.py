@@ -31,6 +31,7 @@ def queue(user, field):
     return user.cluster.run("squeue", "--me", "--noheader", f"--format={field}").stdout.split()
 
 
+@pytest.mark.full
 def test_a_sweep_uses_scattered_gpus_and_a_cpu_task_does_not_keep_them():
     score = {"run": "while squeue --me -o %b | grep -q gpu; do sleep 1; done", "needs": ["sweep"], "resources": SMALL}
     with slurm_user(SETTINGS) as user:

@@ -15,6 +15,7 @@ def cluster():
         yield started
 
 
+@pytest.mark.full
 def test_each_node_is_a_separate_host_with_gpus(cluster):
     cluster.run("touch", "/tmp/on-login")
     script = 'test ! -e /tmp/on-login && echo "$(hostname) $(hostname -i) $(id -u) $CUDA_VISIBLE_DEVICES"'

@@ -102,6 +102,7 @@ def write_project(directory):
     return directory
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("runtime", ["slurm", pytest.param("local", marks=pytest.mark.full)])
 def test_the_features_of_a_task_work_in_its_image(user, runtime):
     project, image = write_project(user.home / f"project-{runtime}"), user.home / "python"

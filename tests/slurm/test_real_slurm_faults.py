@@ -40,6 +40,7 @@ def outcomes(request):
         yield {name: pool.submit(SCENARIOS[name]) for name in names}
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=pytest.mark.safety if name in SAFETY else ()) for name in SCENARIOS]
 )

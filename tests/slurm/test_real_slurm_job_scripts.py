@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 
+import pytest
 from support.servers.slurm import CHECKOUT
 from support.slurm.slurm_user import slurm_user
 
@@ -15,6 +16,7 @@ json.dump(dict(os.environ), open(sys.argv[4], "w"))
 LOGIN = {"HF_HOME": "/scratch/hf", "BASH_FUNC_module%%": '() { export CUDA_HOME="/opt/$2"; }'}
 
 
+@pytest.mark.full
 def test_a_job_script_gets_its_environment_and_srun_never_escapes_silently():
     blocks = dict(re.findall(r"```(\w+)\n(.*?)```", (CHECKOUT / "docs/how-to/from-sbatch.md").read_text(), re.DOTALL))
     with slurm_user("") as user:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+import pytest
 from support.cli.workstation import is_daemon
 from support.slurm.slurm_user import slurm_user, until
 
@@ -39,6 +40,7 @@ def wait_for_the_temporary_daemon(user):
     until(lambda: not any(is_daemon(str(each.command)) for each in user.cluster.processes()), "its exit")
 
 
+@pytest.mark.full
 def test_queued_work_can_be_seen_and_cancelled_without_a_daemon():
     with slurm_user("") as user:
         user.cluster.run("scontrol", "update", "nodename=ALL", "state=drain", "reason=test", as_root=True)
@@ -57,6 +59,7 @@ def test_queued_work_can_be_seen_and_cancelled_without_a_daemon():
         user.wait_until_nothing_is_left()
 
 
+@pytest.mark.full
 def test_a_job_script_outlives_a_logout_under_nohup():
     with slurm_user("") as user:
         user.cluster.run("sh", "-c", LOGOUT_UNDER_NOHUP, "sh", user.home, env=user.env, timeout_s=200)
@@ -66,6 +69,7 @@ def test_a_job_script_outlives_a_logout_under_nohup():
         assert "succeeded" in user.ffd("get", "job")
 
 
+@pytest.mark.full
 def test_a_sweep_outlives_its_terminal():
     with slurm_user("") as user:
         project = user.home / "project"

@@ -24,6 +24,7 @@ def why(user, name):
     return " ".join(user.ffd("why", name).split())
 
 
+@pytest.mark.full
 def test_a_task_takes_another_whole_gpu_and_returns_if_that_is_too_small():
     with slurm_user(SETTINGS, mixed_gpus("h100", "h100", "a100_1g.10gb", "a100")) as user:
         user.occupy("--nodes=2", "--gres=gpu:h100:8")
@@ -59,6 +60,7 @@ def test_a_task_of_two_hours_starts_in_a_gap_of_three():
         assert user.wait("gap") == "succeeded"
 
 
+@pytest.mark.full
 def test_each_replica_sees_only_its_own_amd_gpus():
     script = "env | grep -E 'VISIBLE_DEVICES|GPU_DEVICE_ORDINAL' >>seen"
     with slurm_user(SETTINGS, AMD_GPUS) as user:

@@ -31,6 +31,7 @@ def test_conformance_of_sbatch_tasks():
     assert set(results.values()) == {""}, "".join(results.values())
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("name", [check.__name__ for check in CHECKS])
 def test_conformance(failures, name):
     assert not failures[name], failures[name]
@@ -50,6 +51,7 @@ assert total.value == 0 + 1 + 2 + 3, total
 """
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not shutil.which("mpirun.openmpi"), reason="Open MPI is not installed")
 def test_mpi_replicas_can_share_a_host():
     gang = {"replicas": 2, "launcher": "mpi"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from support.slurm.slurm_user import slurm_user, until
 
 SETTINGS = '[slurm]\npoll_ms = "2s"\n'
@@ -21,6 +22,7 @@ def doubts(user, name):
     return {doubt["task"]: doubt["kind"] for doubt in page["doubts"]}
 
 
+@pytest.mark.full
 def test_a_job_has_the_script_and_variables_of_its_submission():
     with slurm_user(SETTINGS) as user:
         home = user.home
@@ -67,6 +69,7 @@ def test_a_job_has_the_script_and_variables_of_its_submission():
         assert doubts(user, "long") == {}
 
 
+@pytest.mark.full
 def test_a_script_that_resubmits_itself_has_a_doubt():
     with slurm_user(SETTINGS) as user:
         write_script(user, "chain.sh", '[ -e first ] || { touch first; sbatch --begin=now+1hour "$0"; }')

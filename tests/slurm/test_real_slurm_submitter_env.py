@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from support.slurm.slurm_user import slurm_user, until
 
 SHOW = '. ./.env; echo "saw {s} $TAG [$ONLY_FIRST] $DATASET $(module) $ENVIRONMENT"'
 
 
+@pytest.mark.full
 def test_trials_get_their_own_terminals_variables_and_env_file():
     with slurm_user("") as user:
         hold = "touch started; until [ -e go ]; do sleep 0.2; done"

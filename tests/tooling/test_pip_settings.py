@@ -21,6 +21,7 @@ def python_with_pip(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory / "bin/python"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("config", "variables", "version"),

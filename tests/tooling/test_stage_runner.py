@@ -79,25 +79,30 @@ class TestReruns:
             for text in ("FLAKY test_it.py::test_flaky", "assert 1 > 1", "lease lost", "captured line"):
                 assert text in summary
 
+    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize("markers", [[], ["server", "safety"], ["process", "scaled"]])
     def test_deterministic_safety_and_random_tests_run_once(self, run_tests, markers: list[str]) -> None:
         decorators = "\n".join(f"@pytest.mark.{marker}" for marker in markers)
         assert run_tests(FLAKY.replace("@pytest.mark.process", decorators), "--effort=full").status == "FAILED"
         assert Path("runs").read_text() == "x"
 
+    @pytest.mark.full
     @pytest.mark.parametrize("condition", ["== 2", "> 1 and pytest.skip('no server')"])
     def test_both_reruns_must_pass(self, run_tests, condition: str) -> None:
         assert list(run_tests(FLAKY.replace("> 1", condition)).failures) == ["test_it.py::test_flaky"]
 
+    @pytest.mark.full
     @pytest.mark.parametrize("workers", ["0", "1"])
     def test_a_crash_fails(self, run_tests, workers: str) -> None:
         assert run_tests(FLAKY.replace("> 1", "> 1 or os._exit(0)"), "-n", workers).status == "FAILED"
 
+    @pytest.mark.full
     def test_a_flaky_test_does_not_hide_a_collection_error(self, run_tests) -> None:
         Path("test_broken.py").write_text("import missing")
         result = run_tests(FLAKY, "-n", "1")
         assert result.flaky and result.errors == ["cannot collect test_broken.py"]
 
+    @pytest.mark.full
     @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="finding leftover processes needs pidfd_open")
     def test_a_flaky_test_does_not_hide_a_leftover_process(self, run_tests) -> None:
         leak = "from support import leftover_processes\nleftover_processes.EXIT_S = 0\n"
@@ -105,22 +110,24 @@ class TestReruns:
         result = run_tests(leak + FLAKY, "-p", "support.leftover_processes")
         assert result.flaky and "leftover processes" in list_failures({"tests": result})[0]
 
+    @pytest.mark.full
     def test_a_stage_without_tests_fails(self, run_tests) -> None:
         assert run_tests("").status == "FAILED"
 
+    @pytest.mark.full
     def test_the_summary_names_a_missing_server(self, run_tests) -> None:
         result = run_tests("def test_sink(): pytest.skip('cannot install kafka')", "-n", "1")
         assert "1 x  cannot install kafka" in summarize({"tests": result}, [])
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_crashing_server_test_runs_once(run_tests) -> None:
     options = plans.SERVERS.removeprefix("./dev test").split()
     assert run_tests("def test_crash(): os._exit(count_runs())", *options, "-n", "1").status == "FAILED"
     assert Path("runs").read_text() == "x"
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_the_timer_runs_after_a_failure_but_not_during_an_installation(run_tests, monkeypatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     result = run_tests(TIMERS, "-p", "pytest_timeout", "-p", "support.timeouts", "--timeout=600")

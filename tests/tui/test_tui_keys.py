@@ -32,6 +32,7 @@ def run_steps(dashboard: Open, steps: Steps, **kwargs: object) -> None:
     anyio.run(work)
 
 
+@pytest.mark.full
 def test_each_action_prompts_once_and_shows_the_result(dashboard: Open, client: FakeClient) -> None:
     async def steps(driver: Driver) -> None:
         assert "Cancel llm-pretrain.7 (research/llm)? Running tasks will be stopped." in await driver.press("x")
@@ -55,6 +56,7 @@ def test_each_action_prompts_once_and_shows_the_result(dashboard: Open, client: 
     ]  # fmt: skip
 
 
+@pytest.mark.full
 def test_a_task_is_approved_or_rejected(dashboard: Open, client: FakeClient) -> None:
     """The actions are offered only when the selected task is waiting for approval."""
     reason = "waits for the approval of group:leads"
@@ -167,6 +169,7 @@ def test_long_lists_are_paginated(dashboard: Open, client: FakeClient) -> None:
     run_steps(dashboard, steps)
 
 
+@pytest.mark.full
 def test_a_list_stays_sorted(dashboard: Open, client: FakeClient) -> None:
     async def steps(driver: Driver) -> None:
         def names() -> list[str]:
@@ -209,6 +212,7 @@ def test_numbers_in_strings_sort_numerically() -> None:
     assert sorted(values, key=natural_key) == ["loss=-0.5", "loss=-2e-05", "loss=1e-05", "loss=0.02", "loss=3.5"]
 
 
+@pytest.mark.full
 def test_command_prompt_accepts_the_project_option(dashboard: Open, client: FakeClient) -> None:
     async def steps(driver: Driver) -> None:
         await driver.press("colon")
@@ -274,6 +278,7 @@ def test_why_screen_matches_ffd_why(dashboard: Open, client: FakeClient) -> None
     run_steps(dashboard, steps, size=(180, 48))
 
 
+@pytest.mark.full
 def test_control_characters_in_data_never_reach_the_terminal(dashboard: Open, client: FakeClient) -> None:
     unsafe_text = "\x1b[2J\x1b]0;x\x07\u202e\n"
     cause = msgspec.structs.replace(FAILED, message=unsafe_text, node=unsafe_text, tail=unsafe_text)
@@ -310,6 +315,7 @@ def test_clock_tick_during_shutdown_is_harmless(dashboard: Open) -> None:
     run_steps(dashboard, steps)
 
 
+@pytest.mark.full
 def test_workflow_screen_has_six_tabs(dashboard: Open) -> None:
     async def steps(driver: Driver) -> None:
         await driver.press("enter", "j")
@@ -324,6 +330,7 @@ def test_workflow_screen_has_six_tabs(dashboard: Open) -> None:
     run_steps(dashboard, steps, size=(150, 40))
 
 
+@pytest.mark.full
 def test_each_overview_panel_has_its_own_keys(dashboard: Open, client: FakeClient) -> None:
     async def steps(driver: Driver) -> None:
         assert "Cancel llm-pretrain.7" in await driver.press("x")
@@ -354,6 +361,7 @@ def test_retry_discards_only_what_its_question_named(dashboard: Open, client: Fa
     assert client.may_lose == bool(shown)
 
 
+@pytest.mark.full
 def test_cursor_moves_across_overview_panels(dashboard: Open) -> None:
     async def steps(driver: Driver) -> None:
         assert "1 of 5  project research/llm  $ ffd ls" in driver.screen()
@@ -364,6 +372,7 @@ def test_cursor_moves_across_overview_panels(dashboard: Open) -> None:
     run_steps(dashboard, steps, start="pulse", size=(100, 40))
 
 
+@pytest.mark.full
 def test_new_rows_stay_visible_until_the_cursor_is_moved(dashboard: Open, client: FakeClient) -> None:
     async def steps(driver: Driver) -> None:
         first = workflows()[0]
@@ -390,6 +399,7 @@ def test_state_filter_is_applied_by_the_daemon(dashboard: Open) -> None:
     run_steps(dashboard, steps)
 
 
+@pytest.mark.full
 def test_a_terminal_without_unicode_gets_ascii(dashboard: Open) -> None:
     async def steps(driver: Driver) -> None:
         assert driver.screen().isascii() and "* running" in driver.screen() and "> open" in driver.screen()
@@ -412,6 +422,7 @@ def test_no_color_disables_colors(dashboard: Open, monkeypatch: pytest.MonkeyPat
     run_steps(dashboard, steps)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("word", ["why", "logs", "describe"])
 def test_error_stays_on_the_screen(dashboard: Open, client: FakeClient, word: str) -> None:
     async def fail(*args: object, **kwargs: object) -> None:
@@ -476,6 +487,7 @@ def test_pending_reason_is_cleared_once_the_workflow_runs(dashboard: Open, clien
     run_steps(dashboard, steps, size=(180, 24))
 
 
+@pytest.mark.full
 def test_keys_typed_ahead_reach_the_intended_input(dashboard: Open, client: FakeClient) -> None:
     async def steps(driver: Driver) -> None:
         assert "n-0101" in await driver.paste(":nodes\n")
@@ -487,6 +499,7 @@ def test_keys_typed_ahead_reach_the_intended_input(dashboard: Open, client: Fake
     assert client.calls == []
 
 
+@pytest.mark.full
 def test_command_prompt_navigation_and_errors(dashboard: Open) -> None:
     async def steps(driver: Driver) -> None:
         await driver.press("colon")

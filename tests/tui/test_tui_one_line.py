@@ -12,7 +12,7 @@ from support.web import web_daemon
 from ffd.client._client import Client
 from ffd.tui._app import Dashboard
 
-pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.process]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from ffd.tui._widgets.trends import chart
 pytestmark = pytest.mark.anyio
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_selected_workflow_is_highlighted_and_a_node_can_be_opened(dashboard: Open, client: FakeClient) -> None:
     client.pages[PlacementPage].append(PlacementPage(workflow=41, nodes=("n-0201",)))
     async with dashboard((160, 42), start="pulse") as driver:
@@ -41,7 +41,7 @@ async def test_causes_are_complete_at_80_columns_in_ascii(dashboard: Open, clien
         assert "A llm B sim O others" in screen and "AAAAAAAA BB......" in screen
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_an_older_daemon_gets_the_plain_lists(dashboard: Open, client: FakeClient) -> None:
     for kind in (OverviewPage, RackPage, PlacementPage):
         del client.pages[kind]

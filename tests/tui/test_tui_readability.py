@@ -100,7 +100,7 @@ async def test_every_visible_workflow_gets_its_reason(
         await driver.until(*(f"reason {number}." for number in range(1, 16)))
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_the_time_axis_starts_above_the_bars(dashboard: Open) -> None:
     async with dashboard((160, 42)) as driver:
         await driver.press("enter", "3")

@@ -79,7 +79,7 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
     os.close(opened.master)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_dashboard_survives_a_daemon_restart(terminal: Terminal, tmp_path: Path) -> None:
     address = f"unix:{tmp_path}/ffd.sock"
     terminal.until("not live since", "ffd daemon start")

@@ -61,7 +61,7 @@ async def test_own_runs_come_first_and_have_a_screen(dashboard: Open, client: Fa
         await driver.until("by all users", "bob")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_keys_for_a_shell_stacks_and_downloads(dashboard: Open, client: FakeClient) -> None:
     commands: list[tuple[str, ...]] = []
 

@@ -11,7 +11,7 @@ from support.tui.tui_driver import Open
 
 from ffd.tui._widgets.question import Question
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 
 GOLDEN = Path(__file__).parent / "golden"
 SIZES = ((180, 48), (80, 24))

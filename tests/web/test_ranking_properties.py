@@ -18,7 +18,7 @@ from support.web import web_daemon
 from ffd._cli.running.remove_files import best_trials
 from ffd.client import Client
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 SIGNS = {"loss": 1, "acc": -1}  # The lowest product with the sign is best.
 

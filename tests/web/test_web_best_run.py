@@ -14,7 +14,7 @@ from support.web.web_daemon import request
 
 from ffd._daemon.jobs import retention
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 RUNS_COUNT = 500
 ARCHIVED_COUNT = 60

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 from support.web import chromium
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 
 @contextmanager
@@ -65,7 +65,6 @@ def test_runs_lead_to_tasks_and_comparisons(link, page):
     page.locator(".timeline .track i.good").wait_for()
 
 
-@pytest.mark.full
 def test_a_sweep_is_one_box_and_its_trials_can_be_compared(link, page):
     page.goto(link)
     page.locator(".runs").wait_for()
@@ -82,7 +81,6 @@ def test_a_sweep_is_one_box_and_its_trials_can_be_compared(link, page):
     assert page.locator(".comparison th").all_text_contents() == ["Run", "State", "lr", "seed", "Took"]
 
 
-@pytest.mark.full
 def test_the_cluster_pages(link, browser):
     with chromium.new_page(browser, color_scheme="dark") as page:
         page.goto(link)

@@ -10,7 +10,7 @@ from support.curves.ranked_sweep import run_jobs
 from support.forked_cli import run_ffd
 from support.web import chromium, web_daemon
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 
 @pytest.fixture(scope="module")

@@ -104,6 +104,7 @@ def test_markup_stays_text(daemon, trained, page):
     page.locator(".comparison", has_text=f'[{2**63 - 2},"{2**63}"]').wait_for()
 
 
+@pytest.mark.full
 def test_the_failure_comes_first_and_leads_to_its_log(trained, page):
     page.goto(trained)
     page.locator(".why", has_text="exit code 1").get_by_role("link", name="Open the full log").click()
@@ -114,6 +115,7 @@ def test_the_failure_comes_first_and_leads_to_its_log(trained, page):
     assert page.locator(".items a").all_inner_texts() == ["check[1]"]
 
 
+@pytest.mark.full
 def test_a_log_is_read_from_its_end_in_pages_and_by_search(trained, page):
     def lines():
         page.locator(".pager", has_text="From").wait_for()
@@ -147,6 +149,7 @@ def test_a_log_is_read_from_its_end_in_pages_and_by_search(trained, page):
     page.get_by_text("línea 13 of rank 0").wait_for()
 
 
+@pytest.mark.full
 def test_a_log_is_live(daemon, page, tmp_path):
     script = f"printf 'first\\nhalf'; until [ -e {tmp_path}/go ]; do sleep 0.1; done; echo ' and half'"
     run = daemon.submit({"name": "live", "tasks": {"t": {"run": script}}})
@@ -161,6 +164,7 @@ def test_a_log_is_live(daemon, page, tmp_path):
     assert page.locator(".log .line").all_text_contents() == ["first", "half and half"]
 
 
+@pytest.mark.full
 def test_the_url_restores_a_chart(trained, page):
     page.goto(f"{trained}/tasks/train?tab=curves&metric=loss")
     page.locator(".legend", has_text="of 2,000 points").wait_for()
@@ -178,6 +182,7 @@ def test_the_url_restores_a_chart(trained, page):
     page.locator(".tooltip", has_text="0.98912 step 1,010").wait_for()
 
 
+@pytest.mark.full
 def test_artifacts_are_saved_and_never_opened(trained, page):
     def download(row):
         with page.expect_download() as started:
@@ -193,6 +198,7 @@ def test_artifacts_are_saved_and_never_opened(trained, page):
     assert page.url == f"{trained}?tab=artifacts"
 
 
+@pytest.mark.full
 def test_actions_ask_first_and_fit_a_phone(daemon, browser):
     run = daemon.submit({"name": "gate", "tasks": {"t": {"run": "true", "approve": ["user:writer"]}}})
     with chromium.new_page(browser, viewport={"width": 375, "height": 720}) as page:
@@ -221,6 +227,7 @@ def test_actions_ask_first_and_fit_a_phone(daemon, browser):
     assert daemon.state(wait_for_end(daemon, run)) == "cancelled"
 
 
+@pytest.mark.full
 def test_a_wide_graph_is_collapsed_and_an_archived_run_opens(page, monkeypatch):
     monkeypatch.setattr("ffd._daemon.jobs.retention.FIRST_MS", 100)
     tasks = {f"part_{number}": {"run": "a", "needs": ["first"]} for number in range(20)}
@@ -239,6 +246,7 @@ def test_a_wide_graph_is_collapsed_and_an_archived_run_opens(page, monkeypatch):
         page.locator(".node").nth(21).wait_for()
 
 
+@pytest.mark.full
 def test_a_diverged_run_shows_its_warning(daemon, page):
     task = {"run": "printf 'loss %s\\n' 1 nan nan nan nan nan", "metrics": {"regex": "loss (?P<loss>.+)"}}
     run = wait_for_end(daemon, daemon.submit({"name": "diverged", "tasks": {"t": task}}))
@@ -247,6 +255,7 @@ def test_a_diverged_run_shows_its_warning(daemon, page):
         assert page.locator(selector, has_text="NaN").inner_text() == "Warning: t: loss has been NaN since step 2"
 
 
+@pytest.mark.full
 def test_a_run_shows_each_of_its_doubts(daemon, page):
     tasks = {name: {"run": f'echo "FFD_ARTIFACT_artifact=+doubt - old {name}" >> "$FFD_OUTPUT"'} for name in "ab"}
     tasks["b"]["needs"] = ["a"]
@@ -257,12 +266,14 @@ def test_a_run_shows_each_of_its_doubts(daemon, page):
     assert notices.all_inner_texts() == ["Warning: a: old a (and 1 more)", "Warning: b: old b"]
 
 
+@pytest.mark.full
 def test_a_run_with_a_period_shows_its_date(daemon, page):
     run = wait_for_end(daemon, daemon.submit({"name": "brief", "ttl": "1d", "tasks": {"t": {"run": "true"}}}))
     page.goto(f"{daemon.url}/ui/#/runs/{run}")
     assert "ffd set brief.1 ttl=never" in page.get_by_text("will be deleted with its files on").inner_text()
 
 
+@pytest.mark.full
 def test_a_retry_renews_the_panels_and_closes_an_outdated_question(daemon, page, tmp_path):
     tasks = {"t": {"foreach": [1], "run": f"test -e {tmp_path}/fixed"}}
     run = wait_for_end(daemon, daemon.submit({"name": "again", "tasks": tasks}))
@@ -280,6 +291,7 @@ def test_a_retry_renews_the_panels_and_closes_an_outdated_question(daemon, page,
     page.locator(".items .badge", has_text="succeeded").wait_for()
 
 
+@pytest.mark.full
 def test_no_action_applies_to_a_round_that_the_page_has_not_shown(daemon, page):
     run = daemon.submit({"name": "unseen", "tasks": {"t": {"run": "true", "approve": ["user:writer"]}}})
     path = f"/api/v1/workflows/{run}"
@@ -310,6 +322,7 @@ def test_no_action_applies_to_a_round_that_the_page_has_not_shown(daemon, page):
     act("cancel")
 
 
+@pytest.mark.full
 def test_a_page_stays_with_its_run_and_names_what_does_not_exist(daemon, page):
     document = {"name": "moves", "tasks": {"t": {"gang": 2, "foreach": [1], "run": "echo rank $FFD_RANK"}}}
     run = wait_for_end(daemon, daemon.submit(document))
@@ -328,6 +341,7 @@ def test_a_page_stays_with_its_run_and_names_what_does_not_exist(daemon, page):
     page.get_by_text("Run 999999 does not exist").wait_for()
 
 
+@pytest.mark.full
 def test_only_the_progress_of_a_large_run_waits_for_a_later_refresh(daemon, page):
     def run(done, left, state="running", **counts):
         return {"state": state, "counts": {"succeeded": done, "ready": left, **counts}}
@@ -347,6 +361,7 @@ def test_only_the_progress_of_a_large_run_waits_for_a_later_refresh(daemon, page
     assert page.evaluate(script, [list(case[:3]) for case in cases]) == [case[3] for case in cases]
 
 
+@pytest.mark.full
 def test_similar_runs_can_be_told_apart_and_found_by_label(daemon, page):
     runs = []
     for project, params in [("a", {"lr": 0.12345671, "size": 5}), ("b", {"lr": 0.12345672})]:
@@ -367,6 +382,7 @@ def test_similar_runs_can_be_told_apart_and_found_by_label(daemon, page):
     assert page.evaluate("() => new URLSearchParams(location.hash.split('?')[1]).getAll('label')") == ["of=a,x=y"]
 
 
+@pytest.mark.full
 def test_computed_copies_appear_with_their_program(daemon, page, tmp_path):
     plan = f'until test -e "{tmp_path}/go"; do sleep 0.1; done; echo "ks=[1, 2]" >> "$FFD_OUTPUT"'
     trial = {"use": {"tasks": {"fit": {"run": "echo fitting"}}}, "foreach": "tasks.plan.outputs.ks"}

@@ -9,7 +9,7 @@ from support.web.web_daemon import request
 
 from ffd._daemon.jobs import retention
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 FIT = {"run": "x", "outputs": {"loss": "float"}, "env": {"VIRTUAL_OUTPUTS": '{"loss": ${{ params.k }}}'}}
 TRIAL = {"params": {"k": 0.0}, "tasks": {"fit": FIT}}

@@ -11,7 +11,7 @@ from support.web.web_daemon import request
 
 from ffd.client._tracker_links import parse_links
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.full, pytest.mark.server]
 
 TRACKER = "https://wandb.example/team/project/runs/a1"
 

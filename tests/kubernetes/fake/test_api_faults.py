@@ -57,6 +57,7 @@ async def run_through_outage(world: KubernetesWorld, client: Client, outage: Out
     return names
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.slow
 @effort.each_seed([0], fresh=2)

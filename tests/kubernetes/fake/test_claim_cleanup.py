@@ -155,6 +155,7 @@ def test_the_links_are_located_on_their_claim(path: str, claim: str, place: str,
     assert not locate_kept(KubernetesSettings(**CLAIMS), 7, volumes, path).is_deleted_with_run
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("settings", [{"image": "any"}, CLAIMS])
 def test_the_setting_needs_a_claim_and_an_image(settings: dict[str, str]) -> None:
     with pytest.raises(ValueError, match="clean_claims: also set"):

@@ -37,7 +37,7 @@ from ffd.plugins._blobs.directory import DirectoryBlobStore
 from ffd.sdk._blobs.client import BlobClient, exchange
 from ffd.testing._ports import free_ports
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 TIMEOUT_S = 4
 ATTEMPT = AttemptId(1, "train", 0, 1)

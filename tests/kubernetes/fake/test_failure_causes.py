@@ -191,7 +191,7 @@ async def test_an_early_crash_is_reported_once_the_other_ranks_have_started(worl
 # ------------------------------------------------------------------------------------------------------------ outages
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.parametrize("unready", [(0, 1, 2, 3), (0, 1, 2)])
 def test_tasks_outlast_an_outage_and_a_node_that_stays_away_is_lost(unready: tuple[int, ...], tmp_path: Path) -> None:
     async def scenario() -> None:
@@ -308,7 +308,7 @@ def test_an_invalid_node_condition_is_rejected(name: str) -> None:
         KubernetesSettings(unhealthy_conditions=(name,))
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_gang_avoids_unhealthy_nodes_and_is_retried_if_a_survivor_exits_first(tmp_path: Path) -> None:
     async def set_condition(world: KubernetesWorld, number: int, name: str, status: str) -> None:
         change = {"status": {"conditions": [_ready("True"), {"type": name, "status": status, "reason": "Xid79"}]}}
@@ -349,7 +349,7 @@ def test_a_gang_avoids_unhealthy_nodes_and_is_retried_if_a_survivor_exits_first(
     anyio.run(scenario)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_an_outage_makes_no_task_time_out_as_idle(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path) as world:

@@ -23,8 +23,8 @@ from ffd.core.model import AttemptId
 from ffd.plugins.ports import Batch
 
 pytestmark = [
+    pytest.mark.full,
     pytest.mark.process,
-    pytest.mark.slow,
     pytest.mark.timeout(600),
     pytest.mark.parametrize("size", [32, pytest.param(256, marks=pytest.mark.full)]),
 ]

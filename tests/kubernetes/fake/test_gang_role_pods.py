@@ -62,6 +62,7 @@ def env_of(pod: Json) -> Json:
 # ----------------------------------------------------------------------------------------------------------- manifests
 
 
+@pytest.mark.full
 def test_each_pod_has_only_what_its_role_declares() -> None:
     settings = replace(SETTINGS, sidecar_image="ffd")
 
@@ -164,6 +165,7 @@ def test_the_placeholder_of_roles_on_one_node_requests_their_sum() -> None:
 # ------------------------------------------------------------------------------------------------------- gang backends
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize(
     ("backend", "check"),
     [

@@ -34,6 +34,7 @@ EXTERNAL_BACKENDS = [name for name in BACKENDS if name != "ffd"]
 SAME_SIZE.append(a_gang_with_sidecars_runs)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("backend", EXTERNAL_BACKENDS)
 @pytest.mark.parametrize("check", SAME_SIZE, ids=lambda check: check.__name__)
@@ -167,7 +168,7 @@ def test_kueue_status_messages_are_summarized(message: str, expected: str) -> No
     assert summarize_status(message) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_doctor_checks_kueue_queue_and_permissions(tmp_path: Path) -> None:
     async def doctor(world: KubernetesWorld) -> dict[str, tuple[str, str]]:
         command = ["doctor", "-o", "json", "--config", config_of(world)]

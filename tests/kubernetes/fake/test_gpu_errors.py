@@ -13,7 +13,7 @@ from support.kubernetes.daemon_runs import config_of, until_succeeded
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import fake_world
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 WORKFLOW = {"name": "ecc", "tasks": {"train": {"command": ["train"], "resources": {"gpus": 1}}}}
 

@@ -56,6 +56,7 @@ async def until_removed(watched: Watched, world: KubernetesWorld) -> None:
     assert not watched.runtime.degraded()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("end", "backend"), [("exit", "ffd"), ("reboot", "kueue"), ("deletion", "volcano")])
 async def test_a_returning_node_stays_closed_until_the_process_has_gone(end: str, backend: str, tmp_path: Path) -> None:
     async with fake_world(tmp_path, lost_ms=0, patience_ms=0, gang_backend=backend) as world:

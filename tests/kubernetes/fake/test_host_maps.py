@@ -103,6 +103,7 @@ async def interrupt(world: KubernetesWorld, order: Launch, created_count: int) -
     world.api.handle = handle
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("is_refused", [False, True])
 @pytest.mark.parametrize("backend", ["ffd", "kueue", "volcano", "podgroup"])
 def test_every_role_gets_its_hosts(tmp_path: Path, backend: str, is_refused: bool) -> None:
@@ -116,6 +117,7 @@ def test_every_role_gets_its_hosts(tmp_path: Path, backend: str, is_refused: boo
     asyncio.run(scenario())
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("created_count", "is_refused", "maps_count"), [(1, False, 1), (2, False, 1), (2, True, 0), (5, True, 1)]
 )

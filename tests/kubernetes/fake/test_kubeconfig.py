@@ -229,6 +229,7 @@ async def get_version(program: str, path: str, directory: Path) -> None:
     await anyio.run_process(command, env={"KUBECONFIG": path, "HOME": str(directory)}, check=False, stderr=None)
 
 
+@pytest.mark.ci_cases(8)
 @pytest.mark.filterwarnings("ignore:datetime.datetime.utc:DeprecationWarning")  # raised in kubernetes_asyncio
 @pytest.mark.parametrize("program", PROGRAMS)
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
@@ -319,7 +320,7 @@ def renews_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubeconfig, "MIN_RENEW_INTERVAL_S", 0)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.usefixtures("renews_at_once")
 def test_one_plugin_run_serves_all_requests_and_a_failed_run_is_repeated(tmp_path: Path) -> None:
     async def test(server: Server) -> None:

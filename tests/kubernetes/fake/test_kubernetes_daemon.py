@@ -30,6 +30,7 @@ from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("namespace", ["", "ml-{tenant}"])
 def test_workflow_runs_on_fake_cluster(namespace: str, tmp_path: Path) -> None:
     async def scenario() -> None:
@@ -39,6 +40,7 @@ def test_workflow_runs_on_fake_cluster(namespace: str, tmp_path: Path) -> None:
     anyio.run(scenario)
 
 
+@pytest.mark.full
 def test_pods_get_per_store_checkpoint_directory_and_grace_period(tmp_path: Path) -> None:
     workflow_file = json.dumps({"tasks": {"train": {"command": ["train"], "checkpoint": {"grace": "90s"}}}}).encode()
     specs = []
@@ -63,6 +65,7 @@ def test_pods_get_per_store_checkpoint_directory_and_grace_period(tmp_path: Path
     assert {"name": "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "value": "90"} in old["env"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize(("present", "absent"), [("run_claim", "checkpoint_claim"), ("checkpoint_claim", "run_claim")])
 def test_a_task_continues_only_if_its_checkpoints_outlive_its_pod(present: str, absent: str, tmp_path: Path) -> None:
@@ -91,6 +94,7 @@ def test_a_task_continues_only_if_its_checkpoints_outlive_its_pod(present: str, 
     anyio.run(scenario)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_every_pod_runs_exactly_once_when_daemon_is_killed(backend: str, tmp_path: Path) -> None:
@@ -109,6 +113,7 @@ def test_every_pod_runs_exactly_once_when_daemon_is_killed(backend: str, tmp_pat
     anyio.run(scenario)
 
 
+@pytest.mark.full
 def test_doctor_reports_cluster_status_and_missing_permissions(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path) as world:

@@ -54,6 +54,7 @@ def run(root: Path, **fields: Any) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=env, cwd=root, capture_output=True, text=True)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "fields",
     [
@@ -125,6 +126,7 @@ async def test_config_map_is_created_once_before_first_pod(world: KubernetesWorl
     assert f"{MAPS}/{volume['configMap']['name']}" in world.api.objects
 
 
+@pytest.mark.full
 @in_cluster
 async def test_first_launches_build_the_archive_once_outside_the_event_loop(world: KubernetesWorld) -> None:
     """A blocked event loop cannot renew the leader lease."""

@@ -102,6 +102,7 @@ async def finished_workflow(world: KubernetesWorld, client: Client) -> str:
     return name
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_frozen", [False, True], ids=["killed", "frozen"])
 def test_logs_in_shared_directory_are_complete_after_failover(is_frozen: bool, tmp_path: Path) -> None:
     """When a frozen leader resumes, it writes its buffered lines. These must not appear twice in the log."""

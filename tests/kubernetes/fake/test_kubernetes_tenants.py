@@ -125,7 +125,7 @@ def test_doctor_reports_missing_tenant_namespaces(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_doctor_gets_tenant_list_from_daemon(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path, namespace="ml-{tenant}") as world:

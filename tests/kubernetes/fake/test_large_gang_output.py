@@ -22,7 +22,7 @@ from support.kubernetes.kubernetes_world import NODES_COUNT, KubernetesWorld, in
 from ffd.client._client import Client
 from ffd.testing._polling import next_poll
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 
 @asynccontextmanager
@@ -137,7 +137,6 @@ async def test_a_running_log_says_that_it_waits_for_disk_space(world: Kubernetes
             assert "waiting" not in await output_of(world, "logs g")
 
 
-@pytest.mark.full
 @in_cluster
 async def test_a_late_pod_does_not_hide_the_error_of_the_program(world: KubernetesWorld) -> None:
     error = "ModuleNotFoundError: No module named 'x'"

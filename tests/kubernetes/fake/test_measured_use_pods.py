@@ -41,7 +41,7 @@ def test_the_wrapper_reports_only_if_there_is_no_sidecar(settings: str) -> None:
     assert json.loads(plan)["reports_use"] == (not settings)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.skipif(not shutil.which("cc"), reason="the stand-in for NVML needs a C compiler")
 @in_cluster
 async def test_the_sidecar_and_the_wrapper_report_the_gpus_of_their_pods(world: KubernetesWorld) -> None:

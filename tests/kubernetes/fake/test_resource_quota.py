@@ -133,6 +133,7 @@ def test_all_gangs_that_fit_alone_run_once(seed: int, tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 @pytest.mark.server
 def test_gangs_and_a_sweep_share_a_real_quota(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     """The sweep's concurrent pods conflict when the API server updates the quota's usage.

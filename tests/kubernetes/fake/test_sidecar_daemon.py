@@ -18,7 +18,7 @@ from support.kubernetes.local_container import run_container
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing._ports import free_ports
 
-pytestmark = [pytest.mark.slow, pytest.mark.process]
+pytestmark = [pytest.mark.full, pytest.mark.process]
 
 WORKFLOW = {"name": "w", "tasks": {"t": {"command": ["cat"]}}}
 

@@ -203,6 +203,7 @@ def gang(size: int, retries_count: int = 0, priority: int = 500) -> bytes:
     return json.dumps({"name": "g", "priority": priority, "tasks": {"t": task}}).encode()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.safety
 @pytest.mark.parametrize(
     ("stop", "state", "attempts_count"),

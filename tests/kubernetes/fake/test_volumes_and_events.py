@@ -48,7 +48,7 @@ def test_node_selectors(terms: list[list[tuple[str, ...]]], expected: bool) -> N
     assert selects(selector, "n1", {"zone": "a", "size": "4"}) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_each_project_runs_in_the_zone_of_its_own_volume(tmp_path: Path) -> None:
     task = {
         "command": ["x"],

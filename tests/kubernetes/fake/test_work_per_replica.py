@@ -89,7 +89,7 @@ def test_an_exit_does_not_read_the_whole_gang(labels: dict[str, str], is_stopped
     assert 0 < large < 1.2 * small
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.process
 def test_planning_a_claim_does_not_read_the_other_plans(tmp_path: Path) -> None:
     async def lines_per_pod(nodes_count: int) -> float:

@@ -70,6 +70,7 @@ UNSCHEDULED = json.dumps(  # A pod that meets the `restricted` standard, and sta
 pytestmark = pytest.mark.server
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 def test_conformance(check: Check, plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     async def scenario() -> None:
@@ -92,6 +93,7 @@ def test_workflow_runs_on_real_control_plane(
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "check", full_except({"select_and_align_devices"}, DRA_CHECKS), ids=lambda check: check.__name__
@@ -203,6 +205,7 @@ def test_sdk_authenticates_with_pod_token(plane: ControlPlane, kubeconfig: Path,
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_unusable_tenant_namespace_fails_launch(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     """A missing namespace produces the same error as a namespace in which ffd has no permissions."""
 
@@ -219,6 +222,7 @@ def test_unusable_tenant_namespace_fails_launch(plane: ControlPlane, kubeconfig:
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_api_server_accepts_pod_with_template_and_volumes(
     plane: ControlPlane, kubeconfig: Path, tmp_path: Path
 ) -> None:
@@ -237,6 +241,7 @@ def test_api_server_accepts_pod_with_template_and_volumes(
     plane.kubectl("-n", "open", "create", "--dry-run=server", "-f", str(tmp_path / "pod.json"))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("command", "kind", "message"),
     [
@@ -331,6 +336,7 @@ def test_no_pod_starts_twice_when_daemon_is_killed(plane: ControlPlane, kubeconf
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("directory", "kind"), [(DAEMON, "deployment"), (HEAD_NODES, "statefulset")])
 def test_api_server_accepts_daemon_manifests(directory: Path, kind: str, plane: ControlPlane, tmp_path: Path) -> None:
     """The server must accept both the manifests and a pod created from their pod template."""

@@ -55,6 +55,7 @@ sys.stdout.buffer.write(max(models, key=lambda model: model[0])[1])
 """
 
 
+@pytest.mark.full
 @pytest.mark.postgres
 @pytest.mark.timeout(1500)
 def test_the_chart_installs_upgrades_and_uninstalls(tmp_path: Path) -> None:

@@ -109,6 +109,7 @@ CHECKS = (
 IN_CI = {"gang_starts_when_capacity_is_freed", "unschedulable_gang_times_out"}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("backend", ["ffd", "podgroup"])
 @pytest.mark.parametrize("check", full_except(IN_CI, CHECKS), ids=lambda check: check.__name__)
 def test_gangs(

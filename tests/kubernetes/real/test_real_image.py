@@ -18,7 +18,7 @@ from support.web.installed_pages import FETCH, page_digests
 from ffd import __version__
 from ffd.plugins._runtime.kubernetes.manifest.pod_command import SHELL
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="chroot needs root")
+pytestmark = [pytest.mark.full, pytest.mark.skipif(os.geteuid() != 0, reason="chroot needs root")]
 EXTRAS = "import aiokafka, asyncpg, clickhouse_connect, kubernetes_asyncio, nats, obstore, redis"
 ENTER = 'mount --rbind /dev "$0/dev" && mount -t proc proc "$0/proc" && exec "$@"'
 

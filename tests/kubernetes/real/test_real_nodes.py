@@ -17,6 +17,7 @@ from collections import defaultdict
 from pathlib import Path
 
 import anyio
+import pytest
 from support.e2e.harness import RealDaemon
 from support.kubernetes.control_plane import ControlPlane
 from support.kubernetes.daemon_runs import until_succeeded
@@ -91,6 +92,7 @@ WORKFLOW = {
 }
 
 
+@pytest.mark.full
 def test_gangs_artifacts_sdk_and_logs_work_on_real_nodes(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)
 

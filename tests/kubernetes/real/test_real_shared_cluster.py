@@ -74,6 +74,7 @@ async def submit(client: Client, **task: Any) -> str:
     return str(accepted.workflow)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("check", CASES, ids=lambda check: check.__name__)
 def test_conformance(check: Check, plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     async def scenario() -> None:
