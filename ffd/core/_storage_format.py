@@ -68,6 +68,11 @@ Format versions:
     * Cached results record the files that their task read (`FilesRead`), and the order of their arguments' keys.
     * `WaitChanged` and `DescriptionChanged`, which can follow the end of a workflow. A run can wait for several others.
     * Workflows record their first attempt's start and their submit directory. Tasks can have `accept_doubts`.
+13. Rows in format 12 need no migration. It adds:
+    * Hangs: `StacksJudged` and `DumpsRead`, their fields in attempts, `Cause.hang` and `Item.awaited`.
+    * Attempts and `ReplicaEnded` have `peer_evidence`. Items can need attention for a `slow_restart`.
+    * Node problems: `NodeProblemStarted`, `NodeProblemEnded` and `Node.problems`.
+    * `ReplicaStuck` and `Workflow.stuck_replicas`.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -84,4 +89,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 12
+FORMAT = 13

@@ -566,3 +566,20 @@ def test_format_12_stores_a_work_queue_reads_a_budget_and_changed_waits(tmp_path
             assert [b"p.yaml" in row for name, row in rows.meta.items() if name.startswith("result/")] == [True]
 
     asyncio.run(job())
+
+
+def test_format_13_stores_hangs_a_stuck_replica_and_node_problems(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 13)) as store:
+            assert await check(store) == []
+            state = State.load((await store.load(None)).rows)
+            run = state.workflows[1]
+            item = run.tasks["t"].items[0]
+            assert item.awaited == (("n3", 2),)
+            assert (item.live.stack_verdict.rank, item.live.stack_verdict.node) == (1, "n4")
+            assert [(each.kind, each.earlier_step_s) for each in item.attention] == [("slow_restart", 1.5)]
+            assert [(each.attempt, each.rank, each.node) for each in run.row.stuck_replicas] == [(1, 2, "n3")]
+            problems = [(node.name, each.kind, node.lost_gpus) for node in state.nodes for each in node.problems]
+            assert problems == [("n3", "cuda-failed", (0, 1))]
+
+    asyncio.run(job())
