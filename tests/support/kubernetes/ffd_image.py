@@ -1,4 +1,4 @@
-"""ffd's container image for the tests. CI names the compiled image in $FFD_IMAGE."""
+"""ffd's container image for the tests. `./dev test-full` names the compiled image in $FFD_IMAGE."""
 
 from __future__ import annotations
 
