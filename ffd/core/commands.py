@@ -424,8 +424,8 @@ class NodesMarked(msgspec.Struct, frozen=True):
         stopping_count: The number of attempts that are currently stopping on these nodes.
         duplicate: Whether the idempotency key was already used. If so, nothing changed, and the response describes the
             nodes that match now.
-        closed: After an uncordon, the nodes that are still cordoned outside ffd (e.g. with kubectl), each with a
-            description.
+        closed: After an uncordon, the nodes that are still cordoned outside ffd (e.g. with kubectl) or on which CUDA
+            still fails, each with a description.
     """
 
     nodes: tuple[str, ...]

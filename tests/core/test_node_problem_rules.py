@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core._scheduler.fit.feasibility import gpu_problems_for, missing_gpus_reason
 from ffd.core._workflow.stuck_replicas import stuck_warnings
-from ffd.core.commands import Uncordon
+from ffd.core.commands import Cordon, Uncordon
 from ffd.core.model import Place
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.core.spec import Checkpoint, Resources
@@ -47,6 +47,17 @@ def test_uncordon_overrides_only_cuda_and_only_until_it_recovers(resources: Reso
     for kind in (ev.NodeProblemStarted, ev.NodeProblemEnded):
         assert [event.problem.kind for event in cluster.of(kind)] == ["cuda-failed", "stuck-replica", "cuda-failed"]
     assert not cluster.state.health.marks
+
+
+def test_ending_maintenance_does_not_override_a_cuda_failure() -> None:
+    cluster = Cluster((HEALTHY,))
+    cluster.send(Cordon(nodes=("n",)))
+    cluster.send(InventoryReported((replace(HEALTHY, labels={"rack": "r"}, problems=(CUDA,)),)))
+    for command in (Uncordon(nodes=("n",)), Uncordon(labels={"rack": "r"})):
+        assert "uses the GPUs anyway" in cluster.send(command)[0].closed["n"]
+        assert cluster.state.nodes[0].lost_gpus == (0, 1, 2, 3)
+    assert "error 803 (an operator has" in cluster.send(Uncordon(nodes=("n",)))[0].closed["n"]
+    assert not cluster.state.nodes[0].lost_gpus
 
 
 def test_a_task_hears_only_of_problems_that_withhold_gpus_from_it() -> None:

@@ -45,7 +45,7 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
     names = _select_or_respond(work, command)
     if names is None:
         return
-    overridden = _override_problems(work, names)
+    overridden = _override_problems(work, tuple(sorted(set(command.nodes))))
     for name in names:
         if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes or name in overridden:
             work.emit(ev.NodeUncordoned(name, command.by))
@@ -53,9 +53,15 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
 
 
 def _override_problems(work: StepContext, names: tuple[str, ...]) -> frozenset[str]:
-    """Override the problems of these nodes that an operator may override. Return the names of the changed nodes."""
+    """Override the problems of these nodes that an operator may override. Return the names of the changed nodes.
+
+    Ending a node's maintenance overrides nothing, because the operator may believe that it has been repaired.
+    """
     changed = []
     for name in names:
+        mark = work.state.health.mark(name)
+        if mark.cordoned or mark.planned_drain is not None:
+            continue
         known = work.state.capacity.nodes.get(name)
         if known is not None and (node := node_problems.overridden(known.node)) != known.node:
             changed.append(node)
@@ -167,6 +173,9 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_du
 
     unhealthy: dict[str, str] = {}
     if isinstance(command, Uncordon):
+        for faulty in work.state.capacity.faulty:
+            if faulty.name in nodes and any(node_problems.RULES[each.kind].can_override for each in faulty.problems):
+                unhealthy[faulty.name] = f"degraded: {node_problems.health_text(faulty)}"
         for node_capacity in work.state.capacity.unhealthy:
             node = node_capacity.node
             if node.name in nodes:
