@@ -38,6 +38,7 @@ root=$1; shift 2; exec unshare --root="$root" --wd=/work "$@"
 """
 
 pytestmark = [
+    pytest.mark.full,  # CI does not build the executable.
     pytest.mark.server,
     pytest.mark.skipif(not BINARY, reason="the executable is not built; run ./dev test-binary"),
 ]
@@ -132,7 +133,6 @@ def host(tmp_path_factory: pytest.TempPathFactory, data_home: Path) -> Machine:
 # --------------------------------------------------------------------------------------------------- without Python
 
 
-@pytest.mark.full
 def test_the_core_is_compiled_and_every_library_loads(bare: Machine) -> None:
     assert bare("version").endswith("compiled core\n")
     program = """if True:
@@ -149,13 +149,11 @@ def test_the_core_is_compiled_and_every_library_loads(bare: Machine) -> None:
     assert bare.run(f"{bare.bundle()}/bin/python3", "-I", "-c", program) == f"glibc {GLIBC}\n"
 
 
-@pytest.mark.full
 def test_run(bare: Machine) -> None:
     shutil.copy(ROOT / "config/examples/pipeline.yaml", bare.directory)
     assert "pipeline.1 succeeded" in bare("run", "pipeline.yaml")
 
 
-@pytest.mark.full
 def test_daemons_start_in_the_background(bare: Machine) -> None:
     name = bare.write("night", {"wait": {"run": "until test -e morning; do sleep 0.1; done"}})
     bare("daemon", "start")
@@ -170,7 +168,6 @@ def test_daemons_start_in_the_background(bare: Machine) -> None:
     assert "succeeded" in bare("get", "night")
 
 
-@pytest.mark.full
 def test_the_readme_example(bare: Machine) -> None:
     example = (ROOT / "README.md").read_text().split("```yaml file=train.yaml\n")[1].split("```")[0]
     (bare.directory / "train.yaml").write_text(example)
@@ -178,19 +175,16 @@ def test_the_readme_example(bare: Machine) -> None:
     assert "rank 1 of 2, 1000 rows" in bare("logs", "llm.1")
 
 
-@pytest.mark.full
 def test_the_manual_is_included(bare: Machine) -> None:
     assert "python-workflows" in bare("docs")
     assert bare("docs", "changelog").startswith("# Changelog")
 
 
-@pytest.mark.full
 def test_the_daemon_serves_the_web_interface(bare: Machine) -> None:
     python = f"{bare.bundle()}/bin/python3"
     assert json.loads(bare.run(python, "-I", "-c", FETCH, bare.ffd, *page_digests())) == page_digests()
 
 
-@pytest.mark.full
 def test_the_bundled_python_reads_a_python_workflow(bare: Machine) -> None:
     source = "import ffd\n@ffd.task\ndef train() -> None: pass\n@ffd.workflow\ndef flow(): train.step()\n"
     (bare.directory / "project").mkdir()
@@ -198,7 +192,6 @@ def test_the_bundled_python_reads_a_python_workflow(bare: Machine) -> None:
     assert "train" in bare("graph", "project/flow.py")
 
 
-@pytest.mark.full
 def test_daemon_with_its_python_helpers(bare: Machine) -> None:
     """The compile worker, the task wrapper, the checksum script and the secret filter all start Python."""
     tasks = {
@@ -230,7 +223,6 @@ def test_daemon_with_its_python_helpers(bare: Machine) -> None:
         assert "03:00 JST" in bare("schedule", "ls")
 
 
-@pytest.mark.full
 def test_demo(bare: Machine) -> None:
     with bare.serving("Press ctrl+c", "demo") as demo:
         [socket] = (bare.directory / "tmp").glob("ffd-demo-*/*.sock")
@@ -238,7 +230,6 @@ def test_demo(bare: Machine) -> None:
         demo.send_signal(signal.SIGINT)
 
 
-@pytest.mark.full
 def test_demo_dashboard(bare: Machine) -> None:
     terminal, follower = os.openpty()
     env = bare.env | {"TERM": "xterm-256color", "COLUMNS": "160", "LINES": "50", "PYTHONHOME": "/missing"}
@@ -258,14 +249,12 @@ def test_demo_dashboard(bare: Machine) -> None:
             assert demo.wait(TIMEOUT_S) == 0
 
 
-@pytest.mark.full
 def test_shell_completion(bare: Machine) -> None:
     words = "COMP_WORDS=(ffd dae); COMP_CWORD=1"
     script = f'PATH=/work:$PATH; eval "$(ffd completion bash)"; {words}; _ffd_completion ffd; echo "$COMPREPLY"'
     assert bare.run("/bin/bash", "-c", script) == "daemon\n"
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     "path", ["etc/ssl/certs/ca-certificates.crt", "etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"]
 )
@@ -294,7 +283,6 @@ def test_the_machines_ca_certificates_are_trusted(bare: Machine, tmp_path: Path,
 # ------------------------------------------------------------------------------------------------------ with Python
 
 
-@pytest.mark.full
 def test_tasks_get_the_same_environment_as_from_a_pip_installation(host: Machine) -> None:
     (host.directory / "lib").mkdir()
     host.env |= {"PYTHONPATH": f"{host.directory}/lib", "LD_LIBRARY_PATH": "/opt/cuda/lib"}
@@ -329,7 +317,6 @@ def test_tasks_with_artifacts(host: Machine) -> None:
     check_sdk_task(host, host.directory)
 
 
-@pytest.mark.full
 def test_python_workflows_and_environments(host: Machine) -> None:
     """The user's Python reads the workflow file, and the bundled uv builds an environment from it."""
     (host.directory / "project").mkdir()
@@ -345,7 +332,6 @@ def test_python_workflows_and_environments(host: Machine) -> None:
     assert f"True {sys.base_prefix}\n" in host("logs", "flow/where")
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("task", [{"call": "program:main"}, {"run": "python3 -c 'import program; program.main()'"}])
 def test_tasks_survive_the_daemons_death_and_the_replacement_of_the_file(host: Machine, task: dict[str, str]) -> None:
     (host.directory / "program.py").write_text(

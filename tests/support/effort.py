@@ -60,6 +60,7 @@ def pytest_configure(config: pytest.Config) -> None:
         os.environ.setdefault(SEED_VARIABLE, str(random.randrange(10**5, 10**8)))
     settings.register_profile(
         "ffd",
+        settings.get_profile("default"),  # With $CI set, the active profile would not save and replay failing examples.
         max_examples=examples(100),
         derandomize=level != "full",
         print_blob=True,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -66,6 +67,12 @@ def step(name: str, **options) -> Stage:
     return Stage(name, ["sh", "-c", f'echo {name} >>ran; [ "$(cat fault)" != {name} ]'], **options)
 
 
+def reporting(name: str, result: dict[str, object], **options) -> Stage:
+    """Return a step that records `result` as pytest would."""
+    script = f'echo {name} >>ran; path=${{PYTEST_ADDOPTS##*--record=}}; echo "$0" >"${{path%% -p *}}"'
+    return Stage(name, ["sh", "-c", script, json.dumps({"durations_s": {"a": 1}} | result)], [], **options)
+
+
 def commit() -> str:
     git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com"]
     env = os.environ | {"GIT_CONFIG_GLOBAL": os.devnull}
@@ -89,6 +96,53 @@ def test_a_failed_stage_is_repeated_with_its_builds(run) -> None:
     assert run(stages, "ci --failed", fault="image") == (1, "image servers")
     assert run(stages, "ci --failed") == (0, "image")
     assert run(stages, "ci --failed") == (0, "")
+
+
+@pytest.mark.parametrize("code", [1, os.EX_UNAVAILABLE])
+def test_tests_that_lacked_a_build_run_when_it_is_repaired(run, code: int) -> None:
+    broken = Stage("binary", ["sh", "-c", f"exit {code}"], in_background=True)
+    servers = reporting("servers", {"skips": ["not built"]}, after=["binary"])
+    assert run([broken, servers], "full") == (int(code == 1), "servers")
+    assert run([step("binary"), servers], "full --failed") == (0, "binary servers")
+    assert run([step("binary"), servers], "full --failed") == (0, "")
+
+
+def test_the_static_checks_see_every_fix(run) -> None:
+    assert all(stage.always_runs for stage in plans.TEST if stage.tests is None)
+    assert all(stage.always_runs for stage in plans.CI if stage.is_gate)
+    stages = [step("shell", always_runs=True), step("slow")]
+    assert run(stages, "ci", fault="slow") == (1, "shell slow")
+    assert run(stages, "ci --failed", fault="shell") == (1, "shell slow")
+
+
+def test_too_many_flaky_tests_fail_a_run_in_parts_and_are_repeated(run) -> None:
+    flaky = {"flaky": {"a": "report", "b": "report"}}
+    stages = [reporting("core", flaky), step("floors"), reporting("servers", flaky)]
+    assert run(stages, "full --stage core") == (0, "core")
+    progress = StageProgress(next(Path("progress").glob("*/core")))
+    progress.replace_passed(dict.fromkeys("abc", "1"))
+    assert run(stages, "full") == (1, "floors servers")
+    assert list(progress.passed_tests()) == ["c"]
+    assert run([step(stage.name) for stage in stages], "full") == (0, "core servers")
+
+
+@pytest.mark.slow
+def test_pytest_stops_when_the_runner_has_ended(run) -> None:
+    with subprocess.Popen(["true"]) as ended:
+        stage = Stage("tests", [sys.executable, "-m", "pytest", f"--runner-pid={ended.pid}"], ["."])
+    Path("pytest.ini").touch()
+    Path("test_it.py").write_text(TESTS)
+    assert run([stage], "full") == (1, "a")
+
+
+@pytest.mark.full
+def test_failing_examples_are_saved_on_a_ci_machine(run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CI", "true")
+    monkeypatch.setenv("PYTHONPATH", f"{REPOSITORY}:{REPOSITORY / 'tests'}")
+    Path("pytest.ini").touch()
+    Path("test_it.py").write_text("from hypothesis import settings\ndef test_it(): assert settings().database")
+    stage = Stage("tests", [sys.executable, "-m", "pytest", "-p", "support.effort", "--effort=full"], ["."])
+    assert run([stage], "full") == (0, "")
 
 
 def test_only_a_restart_discards_an_unfinished_full_run(run) -> None:

@@ -170,6 +170,11 @@ def test_a_partial_run_has_only_the_builds_that_it_needs() -> None:
     assert plans.KUEUE not in plans.full([str(REPOSITORY / "tests/core")])
 
 
+@pytest.mark.parametrize("name", ["full", "servers", "floors", "image", "binary"])
+def test_a_full_run_installs_the_packages_that_a_new_machine_lacks(name: str) -> None:
+    assert plans.PACKAGES in plans.select(plans.full([]), [name])
+
+
 def test_at_most_five_existing_tests_are_unexplained() -> None:
     unexplained = tomllib.loads(UNEXPLAINED.read_text())
     assert len(unexplained) <= 5

@@ -15,7 +15,7 @@ import msgspec
 
 from tools.stages import plans
 from tools.stages.progress import StageProgress
-from tools.stages.results import list_failures, summarize
+from tools.stages.results import MAX_FLAKY, Result, count_flaky, list_failures, summarize
 from tools.stages.runner import NESTED_PROGRESS, NESTED_RESULTS, Runner, Stage
 from tools.steps import REPOSITORY, USER_CACHE
 
@@ -61,20 +61,33 @@ def run_remaining(stages: Sequence[Stage], directory: Path) -> int:
     progress = {stage.name: StageProgress(directory / stage.name) for stage in stages}
     done = {name: result for name, stage in progress.items() if (result := stage.result())}
     is_continued = bool(done) or any(stage.passed_tests() for stage in progress.values())
-    remaining = plans.select(stages, [name for name in progress if name not in done])
+    remaining = plans.select(stages, [stage.name for stage in stages if must_run(stage, done)])
     results = Runner(REPORTS, directory).run(remaining)
-    has_failed = bool(list_failures(results))
+    all_results = done | results
+    has_failed = bool(list_failures(all_results))
+    if count_flaky(all_results) > MAX_FLAKY:
+        for name, result in all_results.items():
+            if result.flaky:
+                StageProgress(directory / name).forget(result.flaky)
     if nested:
         Path(nested).write_bytes(msgspec.json.encode(results))
         return int(has_failed)
     if is_continued:
         print_progress(progress)
-    print(summarize(done | results, earlier_reports))
+    print(summarize(all_results, earlier_reports))
     passed_count = sum(result.passed_count for result in results.values())
     minutes = (time.monotonic() - start_s) / 60
     others = ", besides those of earlier runs" if is_continued else ""
     print(f"{'FAILED' if has_failed else 'OK'}: {passed_count} tests passed in {minutes:.1f} minutes{others}")
     return int(has_failed)
+
+
+def must_run(stage: Stage, done: dict[str, Result]) -> bool:
+    """Return whether a run includes a stage. It retries what could not be installed, and the tests that lacked it."""
+    if stage.always_runs or stage.name not in done:
+        return True
+    skipped = {name for name, result in done.items() if result.is_skipped}
+    return bool(done[stage.name].skips) and not skipped.isdisjoint([stage.name, *stage.after])
 
 
 def print_progress(progress: dict[str, StageProgress]) -> None:
@@ -90,7 +103,8 @@ def parse_arguments(argv: Sequence[str]) -> tuple[argparse.Namespace, list[Stage
     commands = parser.add_subparsers(dest="plan", required=True)
     commands.add_parser("test")
     ci = commands.add_parser("ci", prog=".ci/run")
-    full = commands.add_parser("full", prog="./dev test-full", epilog="Without paths, an unfinished run is continued.")
+    notes = "Without paths, an unfinished run is continued. As root, this installs system packages."
+    full = commands.add_parser("full", prog="./dev test-full", epilog=notes)
     only = "run only this stage and those that it waits for: "
     ci.add_argument("names", nargs="*", metavar="STAGE", help=only + ", ".join(stage.name for stage in plans.CI))
     full.add_argument("paths", nargs="*", metavar="PATH", help="run only the tests in this file or directory")
@@ -98,7 +112,7 @@ def parse_arguments(argv: Sequence[str]) -> tuple[argparse.Namespace, list[Stage
     full.add_argument("--stage", dest="names", action="append", default=[], metavar="STAGE", help=only + names)
     for command in (ci, full):
         modes = command.add_mutually_exclusive_group()
-        modes.add_argument("--failed", action="store_true", help="run only what failed or was not reached last time")
+        modes.add_argument("--failed", action="store_true", help="continue with what failed or was not reached")
         modes.add_argument("--status", action="store_true", help="show what is left and what passed, and run nothing")
         if command is full:
             modes.add_argument("--restart", action="store_true", help="discard the progress, and draw new seeds")

@@ -16,6 +16,10 @@ def background(name: str, command: str, **options: Any) -> Stage:
     return Stage(name, split(command), in_background=True, **options)
 
 
+def static_check(name: str, command: str) -> Stage:
+    return background(name, command, always_runs=True)
+
+
 def pytest(name: str, command: str, tests: Sequence[str] = (), **options: Any) -> Stage:
     return Stage(name, split(command), tests, **options)
 
@@ -38,27 +42,30 @@ FULL = "./dev pytest --effort full -m '(full or scaled) and not server'"
 SERVERS = f"./dev test -q -n 3 {BY_FILE}"  # These tests mostly wait, and their data is too large for /dev/shm.
 INSTALL = f"env PYTHONPATH=tests {BIN}/python -m support.install"
 
+PACKAGES = background("packages", ".ci/install-packages")  # It also fetches the package lists that the builds need.
 WHEEL = background("wheel", "./dev wheel")
-IMAGE = background("image", "./dev image", provides={"FFD_IMAGE": str(REPOSITORY / "dist/ffd-image.tar")})
-BINARY = background("binary", "./dev binary", provides={"FFD_BINARY": str(REPOSITORY / "dist/ffd")})
+IMAGE = background(
+    "image", "./dev image", after=["packages"], provides={"FFD_IMAGE": str(REPOSITORY / "dist/ffd-image.tar")}
+)
+BINARY = background("binary", "./dev binary", after=["packages"], provides={"FFD_BINARY": str(REPOSITORY / "dist/ffd")})
 KUEUE = background("kueue", f"{INSTALL} kueue")
 VOLCANO = background("volcano", f"{INSTALL} volcano")
 
 TEST = [
-    background("ruff", f"{BIN}/ruff check ."),
-    background("format", f"{BIN}/ruff format --check ."),
-    background("mypy", f"{BIN}/mypy --cache-dir {MYPY_CACHE}"),
-    background("imports", f"{BIN}/lint-imports"),
-    background("shell", "./dev lint-shell"),
+    static_check("ruff", f"{BIN}/ruff check ."),
+    static_check("format", f"{BIN}/ruff format --check ."),
+    static_check("mypy", f"{BIN}/mypy --cache-dir {MYPY_CACHE}"),
+    static_check("imports", f"{BIN}/lint-imports"),
+    static_check("shell", "./dev lint-shell"),
     pytest("pytest", "./dev pytest -m 'not slow'"),
 ]
 
 CI = [
     # Downloads and builds run beside the first tests, which need none of them.
-    background("packages", ".ci/install-packages"),
+    PACKAGES,
     background("downloads", f"{INSTALL} kubernetes kubelet helm python39 pytorch", after=["packages"]),
     WHEEL,
-    Stage("test", ["./dev", "test"], is_gate=True),
+    Stage("test", ["./dev", "test"], is_gate=True, always_runs=True),
     pytest("slow", SLOW, after=["packages"]),
     # These use the CPU while the server tests wait.
     pytest("compiled", "nice ./dev test-compiled -n 0", CORE, after=["wheel"], in_background=True),
@@ -80,7 +87,7 @@ BUILDS = {
 def full(paths: Sequence[str]) -> list[Stage]:
     """Return the stages of `./dev test-full`. With `paths`, return only the `full` and `scaled` tests in them."""
     selected = [Path(path.partition("::")[0]).resolve() for path in paths] or [REPOSITORY]
-    builds = [
+    builds = [PACKAGES] + [
         stage
         for area, stage in BUILDS.items()
         if any(path.is_relative_to(REPOSITORY / area) or path in (REPOSITORY / area).parents for path in selected)
@@ -89,12 +96,12 @@ def full(paths: Sequence[str]) -> list[Stage]:
     after = [stage.name for stage in builds]
     servers = pytest("servers", f"{SERVERS} --effort full -m '(full or scaled) and server'", after=after, **options)
     if paths:
-        return [*builds, pytest("full", FULL, **options), servers]
+        return [*builds, pytest("full", FULL, after=["packages"], **options), servers]
     # Fresh seeds find most of their failures in the scheduler, so its tests run first.
     core = pytest("core", FULL, ["tests/core"])
-    tests = pytest("full", FULL, without("tests/core"))
+    tests = pytest("full", FULL, without("tests/core"), after=["packages"])
     compiled = pytest("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE + CORE_USERS)
-    floors = pytest("floors", "./dev test-floors")
+    floors = pytest("floors", "./dev test-floors", after=["packages"])
     newest = pytest("newest", "./dev newest pytest -m 'not slow'", in_background=True)
     return [*builds, core, tests, compiled, floors, servers, newest]
 

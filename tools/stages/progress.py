@@ -16,7 +16,7 @@ import random
 import shutil
 import subprocess
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -61,6 +61,11 @@ class StageProgress:
 
     def replace_passed(self, passed: dict[str, str]) -> None:
         (self.directory / "passed").write_bytes(b"\n".join(map(msgspec.json.encode, passed.items())))
+
+    def forget(self, tests: Container[str]) -> None:
+        """Make the next run repeat these tests."""
+        self.set_result(None)
+        self.replace_passed({test: commit for test, commit in self.passed_tests().items() if test not in tests})
 
     def set_selected(self, tests: Iterable[str]) -> None:
         self._write("selected", list(tests))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from tools.stages.progress import StageProgress
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--progress", type=Path, help="the directory with the stage's progress")
+    parser.addoption("--runner-pid", type=int, help="stop after the current test if this process has ended")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -26,6 +28,7 @@ class RemainingTests:
         self._passed_earlier = config.workerinput["passed"] if self._is_worker else self._progress.passed_tests()
         self._commit = "" if self._is_worker else self._progress.commit
         self._passed_calls: set[str] = set()
+        self._runner_pid = config.getoption("runner_pid")
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
@@ -44,3 +47,11 @@ class RemainingTests:
             self._passed_calls.add(report.nodeid)
         elif report.when == "teardown" and report.nodeid in self._passed_calls:
             self._progress.add_passed(report.nodeid, self._commit)
+
+    def pytest_runtest_logfinish(self) -> None:
+        """Stop if the runner was killed. The session would otherwise go on for hours, beside the continued run."""
+        if self._runner_pid and not self._is_worker:
+            try:
+                os.kill(self._runner_pid, 0)
+            except OSError:
+                pytest.exit("the stage runner has ended")

@@ -40,6 +40,10 @@ class Result(Struct):
         return "skipped" if self.is_skipped else "FLAKY" if self.flaky else "passed"
 
 
+def count_flaky(results: dict[str, Result]) -> int:
+    return sum(len(result.flaky) for result in results.values())
+
+
 def list_failures(results: dict[str, Result]) -> list[str]:
     """Return a line for each reason why the run fails."""
     lines = []
@@ -48,7 +52,7 @@ def list_failures(results: dict[str, Result]) -> list[str]:
         for test, failure in result.failures.items():
             message = next((line[:200] for line in failure.traceback.splitlines() if line.startswith("E  ")), "")
             lines.append(f"FAILED {stage}: {test}\n    {message}".rstrip())
-    if (count := sum(len(result.flaky) for result in results.values())) > MAX_FLAKY:
+    if (count := count_flaky(results)) > MAX_FLAKY:
         lines.append(f"FAILED: {count} tests were flaky, and the limit is {MAX_FLAKY}")
     return lines
 

@@ -40,6 +40,7 @@ class Stage:
     may_be_empty: bool = False  # whether pytest may select no test
     in_background: bool = False
     is_gate: bool = False  # whether a failure keeps all further stages from starting
+    always_runs: bool = False  # whether a continued run repeats it even if it has passed
     after: Sequence[str] = ()  # earlier stages that must end first, whatever their result
     provides: Mapping[str, str] = field(default_factory=dict)  # variables for later stages, if this one passes
 
@@ -65,8 +66,7 @@ class Runner:
                 self._is_stopped = True  # Ctrl+C ends the running commands, and the waiting ones must not start.
 
     def _run_stage(self, stage: Stage) -> dict[str, Result]:
-        for name in stage.after:
-            self._started[name].result()
+        builds = [self._started[name].result() for name in stage.after]
         if self._is_stopped:
             return {}
         print(f"== {stage.name}: {shlex.join([*stage.command, *(stage.tests or ())])}\n", end="", flush=True)
@@ -86,7 +86,9 @@ class Runner:
 
         if result.status == "passed":
             self._env |= stage.provides
-        if result.status != "FAILED":
+        # The tests that need a failed build are skipped, and must run when it is repaired.
+        has_tests_left = bool(result.skips) and any(map(list_failures, builds))
+        if result.status != "FAILED" and not has_tests_left:
             progress.set_result(result)
         elif FINAL_CHECK_FAILED in result.errors and not self._is_stopped:
             progress.replace_passed(passed_earlier)  # Any test of this session can be the cause.
@@ -108,6 +110,7 @@ class Runner:
                 options = ["-p", "tools.stages.recorder", f"--record={record}"]
                 if progress:
                     options += ["-p", "tools.stages.remaining_tests", f"--progress={progress.directory}"]
+                    options += [f"--runner-pid={os.getpid()}"]
                     env.setdefault("FFD_TEST_SEED", str(progress.seed()))
                 env["PYTEST_ADDOPTS"] = f"{env.get('PYTEST_ADDOPTS', '')} {shlex.join(options)}"
             with log.open("w") as file:  # not a pipe, which a leftover process would keep open
