@@ -12,9 +12,10 @@ from ffd.core import events as ev
 from ffd.core._hangs.dump_rule import judge_dumps
 from ffd.core._hangs.stack_rule import RankStack, judge_stacks
 from ffd.core._row_parts.rank_states import RankState, ReplicaDumps
+from ffd.core.commands import Restart
 from ffd.core.model import Cause, Hang
 from ffd.core.pages import AttemptPage, ItemPage
-from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead, _StacksJudged
+from ffd.core.reports import ReplicaExited, ReplicaStarted, _CheckpointFound, _DumpsRead, _StacksJudged
 from ffd.testing._builders import attempt, from_yaml, nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster
 from ffd.tui._screens.describe import Describe
@@ -190,6 +191,41 @@ def test_a_verdict_changes_no_wait_or_retry_on_a_full_cluster(busy_count: int, r
         return times
 
     assert starts("ww ww wi") == starts("iw ww ww") == starts("-- -- --")
+
+
+@pytest.mark.parametrize("spare", ["taken during the backoff", "avoided"])
+def test_a_spare_node_that_the_retry_does_not_get_costs_no_retry(spare: str) -> None:
+    def starts(layout: str) -> list[int]:
+        gang = Gang(5, "retry: 2, checkpoint: {path: out}", busy_count=1)
+        cluster, times = gang.cluster, []
+        cluster.run(1_000)
+        gang.start()
+        if spare == "avoided":
+            cluster.send(Restart(workflow=1, task="t", without=("n4",)))
+            gang.fail("- - -")
+            gang.start()
+        cluster.run(700_000)
+        cluster.send(_CheckpointFound(gang.id, 0))
+        cluster.run(700_000)
+        gang.fail(layout)
+        if spare != "avoided":
+            cluster.send(submit(from_yaml("tasks: {b: {run: x, resources: {gpus: 2}}}")))
+        while len(times) < 4 and gang.start():
+            times.append(cluster.now_ms)
+            gang.fail(layout)
+        return times
+
+    without_verdict = starts("-- -- --")
+    assert len(without_verdict) == 4 and starts("ww ww wi") == without_verdict
+
+
+@pytest.mark.parametrize(("printer", "tail_rank"), [(1, None), (2, 2)])
+def test_only_the_exception_of_the_awaited_replica_replaces_the_log(printer: int, tail_rank: int | None) -> None:
+    gang = Gang(3)
+    gang.start()
+    cause = gang.fail("ww ww wi", gang.exit(0), ReplicaExited(gang.id, printer, signal=15, tail="ImportError: apex"))
+    assert cause.message.endswith(f"rank {printer} reported ImportError: apex")
+    assert (brief(cause.hang), cause.tail_rank) == ("awaited 5 n3", tail_rank)
 
 
 @pytest.mark.parametrize(

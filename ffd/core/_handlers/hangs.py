@@ -48,6 +48,8 @@ def explained(cause: Cause, gang: Gang, item: Item, attempt: Attempt) -> Cause:
     """Return an attempt's final cause with another rank's exception, and with the verdict if the gang hung."""
     result = with_evidence(cause, attempt.peer_evidence) or cause
     hang = _verdict(cause, gang, item, attempt)
+    if hang is not None and hang.node and result.tail_rank != hang.replica:
+        result = replace(cause, message=result.message)  # A rank that only waited may have handled its exception.
     if hang is None and result == cause:
         hang = _no_evidence(cause, attempt)
     return result if hang is None else replace(result, hang=hang)

@@ -13,7 +13,7 @@ from ffd.core import reports
 from ffd.core._cluster.failure_history import item_key
 from ffd.core._handlers.quarantine import review_node, set_node_timer
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._scheduler.retry_placement import fits_now_without
+from ffd.core._scheduler.retry_placement import fits_now_without, listed_nodes
 from ffd.core._workflow.avoided_nodes import NONE_AVOIDED, avoided_after
 from ffd.core._workflow.progress import progress_after, progress_at_ms
 from ffd.core._workflow.retry_rules import PROGRESS_MS
@@ -111,9 +111,10 @@ def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: I
         has_progressed = progress_at_ms(item, attempt, state.policy, state.now_ms) > 0
         counted = cause
         has_only_waited = cause.node != cause._failed_node
-        if has_only_waited:
+        if has_only_waited and avoided is not None and cause.node in avoided.failed:  # It would make a suspect.
             spec = state.workflows[attempt_id.workflow].spec_of(attempt_id.task, attempt_id.item)
-            if fits_now_without(state, spec, len(attempt.places), cause.node):
+            unusable = [cause.node, *listed_nodes(state, spec, item, state.now_ms)]
+            if fits_now_without(state, spec, len(attempt.places), unusable):
                 counted = replace(cause, node="")
         avoided = avoided_after(avoided or NONE_AVOIDED, attempt, counted, state.now_ms, has_progressed=has_progressed)
         if avoided == NONE_AVOIDED:

@@ -287,10 +287,10 @@ def _in_former_order(former_nodes: Sequence[str], awaited: str, places: Sequence
     return tuple(sorted(places, key=lambda place: ranks.get(place.node, awaited_rank)))
 
 
-def fits_now_without(state: State, task: Task, replicas_count: int, node: str) -> bool:
-    """Return whether a gang fits on the resources that are free now, without `node`."""
+def fits_now_without(state: State, task: Task, replicas_count: int, nodes: Sequence[str]) -> bool:
+    """Return whether a gang fits on the resources that are free now, without `nodes`."""
     with state.capacity.trial():
-        _exclude(state.capacity, (node, WHOLE_NODE))
+        close_nodes(state, nodes, LISTED_REASON)
         return find_places(state.capacity, ask_of(task), task.gang, replicas_count) is not None
 
 

@@ -13,7 +13,7 @@ There is only one suspect between one progress and the next, so a broken program
 cluster. Ten minutes of work without the suspect count as progress here, because a second node can break before the next
 checkpoint. `ffd restart` clears the suspicion, and its option `--without` adds to the same list.
 
-A hang whose verdict names a rank (`ffd.core._hangs`) does not count here while the cluster has a free node. On a full
+A hang whose verdict names a rank (`ffd.core._hangs`) makes no suspect while the gang can use a free node. On a full
 cluster it counts like any failure, so that a verdict neither adds nor removes a wait or a free retry. But the suspect
 is then the node that the gang waited for, if the verdict has one.
 """
