@@ -86,6 +86,11 @@ class Process(NamedTuple):
         ranks = [self.env.get(name, "") for name in RANK_VARIABLES]
         return next((int(rank) for rank in ranks if re.fullmatch(r"[0-9]{1,9}", rank)), -1)
 
+    @property
+    def identity(self) -> tuple[int, str | None, str | None]:
+        """What a rank shares with its children, but not with torchrun, which can inherit the same RANK from ffd."""
+        return self.rank, self.env.get("LOCAL_RANK"), self.env.get("TORCHELASTIC_RUN_ID")
+
 
 def main(budget_s: float, is_container: bool, py_spy: str = "") -> None:
     """Print the stacks.
@@ -190,9 +195,7 @@ def classify(processes: dict[int, Process]) -> dict[int, str]:
     for pid, process in pythons.items():
         above = [pythons[ancestor] for ancestor in _ancestors(pid, parents) if ancestor in pythons]
         is_child = any(
-            (each.rank, each.env.get("LOCAL_RANK")) == (process.rank, process.env.get("LOCAL_RANK"))
-            and (each.is_program or not process.is_program)
-            for each in above
+            each.identity == process.identity and (each.is_program or not process.is_program) for each in above
         )
         kinds[pid] = "child" if is_child else "main"
         launchers.update(each.pid for each in above if not is_child and not each.is_program)
