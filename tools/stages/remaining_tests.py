@@ -49,7 +49,7 @@ class RemainingTests:
             self._progress.add_passed(report.nodeid, self._commit)
 
     def pytest_runtest_logfinish(self) -> None:
-        """Stop if the runner was killed. The session would otherwise go on for hours, beside the continued run."""
+        """Stop if the runner was killed. The session would otherwise run for hours, beside the continued run."""
         if self._runner_pid and not self._is_worker:
             try:
                 os.kill(self._runner_pid, 0)
