@@ -37,10 +37,10 @@ from ffd.core._handlers import (
 from ffd.core._handlers.cancel_item import cancel_item
 from ffd.core._handlers.checkpoints.lost_progress import progress_unsaved
 from ffd.core._handlers.checkpoints.readers import checkpoints_scanned
-from ffd.core._handlers.driver_problems import warn_running_attempts
 from ffd.core._handlers.drop_results import drop_results
 from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
-from ffd.core._handlers.hangs import dumps_read, stacks_judged
+from ffd.core._handlers.faults.driver_problems import warn_running_attempts
+from ffd.core._handlers.faults.hangs import dumps_read, stacks_judged
 from ffd.core._handlers.idle_gpus import gpus_idle
 from ffd.core._handlers.nvlink_warning import nvlink_unavailable
 from ffd.core._handlers.pause_schedule import pause_schedule

@@ -125,7 +125,7 @@ class Hang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The reason why an attempt, task or workflow did not succeed.
 
-    For a gang, the cause describes the replica whose failure explains the others (see `_handlers.root_cause`).
+    For a gang, the cause describes the replica whose failure explains the others (see `_handlers.faults.root_cause`).
 
     Attributes:
         message: A human-readable explanation. It may change in any release, so decide by `kind` and `reason`.

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core._scheduler.fit.feasibility import gpu_problems_for, missing_gpus_reason
-from ffd.core._workflow.stuck_replicas import stuck_warnings
+from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.core.commands import Cordon, Uncordon
 from ffd.core.model import Place
 from ffd.core.reports import InventoryReported, ReplicaExited

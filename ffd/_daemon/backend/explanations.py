@@ -38,8 +38,8 @@ from ffd.core._state.apply import State
 from ffd.core._text import counted
 from ffd.core._views.gang_roles import watched_ranks
 from ffd.core._views.workflows import item_pages
+from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core._workflow.stuck_replicas import stuck_warnings
 from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import ActivityPage, AnswerPage, Check, Explain, ItemPage
 from ffd.errors import FfdError, Refusal

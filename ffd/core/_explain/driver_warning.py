@@ -1,4 +1,4 @@
-"""Find the warning that a run's task ran during a problem of the GPU driver (see `_handlers.driver_problems`)."""
+"""Find a run's warning about the GPU driver (see `_handlers.faults.driver_problems`)."""
 
 from __future__ import annotations
 

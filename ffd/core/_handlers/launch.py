@@ -24,7 +24,7 @@ from ffd.core._cache.work_digest import work_digest
 from ffd.core._cluster.node_health import longest_ms, quarantine_timer
 from ffd.core._expr import ExprError
 from ffd.core._handlers.claimed_inputs import with_claimed_paths
-from ffd.core._handlers.driver_problems import is_cuda_failure_overridden
+from ffd.core._handlers.faults.driver_problems import is_cuda_failure_overridden
 from ffd.core._handlers.quarantine import set_node_timer
 from ffd.core._handlers.queue_timeouts import check_workflow_feasibility, queue_until_ms, recheck_feasibility, watch_all
 from ffd.core._handlers.role_launch import join_launches

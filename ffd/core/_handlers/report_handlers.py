@@ -26,18 +26,18 @@ from ffd.core._cluster.node_health import blamed_node, gpu_error_line, proven_no
 from ffd.core._handlers.cache_lookup import note_reads
 from ffd.core._handlers.checkpoints.lost_progress import with_lost_progress
 from ffd.core._handlers.doubts import raise_for_item
-from ffd.core._handlers.driver_problems import warn_started_replica
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
-from ffd.core._handlers.hangs import explained, note_missing_dumps
-from ffd.core._handlers.peer_errors import new_evidence
+from ffd.core._handlers.faults.driver_problems import warn_started_replica
+from ffd.core._handlers.faults.hangs import explained, note_missing_dumps
+from ffd.core._handlers.faults.peer_errors import new_evidence
+from ffd.core._handlers.faults.root_cause import add_program_error, is_root_cause, keep_program_error
+from ffd.core._handlers.faults.stuck_replicas import record_stuck_replica
 from ffd.core._handlers.quarantine import review_hardware
 from ffd.core._handlers.result_doubts import crash_doubts, discarded_output_doubts, exit_doubts
 from ffd.core._handlers.role_exits import failure_of, has_succeeded, ignored_outputs_warning
 from ffd.core._handlers.role_start import unstarted_cause, with_unready_log
 from ffd.core._handlers.role_stop import stop_spared_services
-from ffd.core._handlers.root_cause import add_program_error, is_root_cause, keep_program_error
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._handlers.stuck_replicas import record_stuck_replica
 from ffd.core._handlers.work_queue import worker_outcome
 from ffd.core._program_error import error_line
 from ffd.core._roles import role_task

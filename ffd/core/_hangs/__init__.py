@@ -4,7 +4,7 @@
     ffd's timeout          the Python stacks          `_daemon.execution.idle_stacks`  `stack_rule`
     PyTorch's watchdog     the flight recorder dumps  `_runner.flight_recorder`        `dump_rule`
 
-`_handlers.hangs` adds the verdict to the attempt's cause, and `_scheduler.retry_placement` moves the retry. The rules
+`_handlers.faults.hangs` adds the verdict to the cause, and `_scheduler.retry_placement` moves the retry. The rules
 would also name a healthy rank that is merely busy, so they judge only an attempt that is already ending.
 
 Here, a *rank* is one process of the distributed program. A replica has several under a launcher such as torchrun.

@@ -1,4 +1,4 @@
-"""The part of an attempt's stored row that can explain why a rank lost a peer (see `_handlers.peer_errors`)."""
+"""The part of an attempt's row that explains why a rank lost a peer (see `_handlers.faults.peer_errors`)."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from ffd.core import events as ev
 from ffd.core._cluster.failure_history import item_key
 from ffd.core._row_parts.item_progress import Saves
 from ffd.core._state.persistence import PersistentState
-from ffd.core._workflow.stuck_replicas import MAX_RECORDS_COUNT, record_of
+from ffd.core._workflow.checkpoints.stuck_replicas import MAX_RECORDS_COUNT, record_of
 from ffd.core.model import Attempt, AttemptId, Item, Recovery
 
 NO_SAVES: Final = Saves()

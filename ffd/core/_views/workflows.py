@@ -26,6 +26,7 @@ from ffd.core._views.gang_roles import role_pages, workflow_gpu_millis
 from ffd.core._views.gpu_numbers import held_numbers
 from ffd.core._views.measured_use import last_uses
 from ffd.core._workflow.checkpoints.kept import MAX_CHECKPOINTS_COUNT, is_released
+from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.doubts import concerning, doubts_text
 from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
@@ -37,7 +38,6 @@ from ffd.core._workflow.retry_plan import RetryPlan
 from ffd.core._workflow.retry_review import review_retry
 from ffd.core._workflow.same_work import visible_params
 from ffd.core._workflow.skipped_attempts import attempt_numbers
-from ffd.core._workflow.stuck_replicas import stuck_warnings
 from ffd.core._workflow.subworkflows import failed_inner_task
 from ffd.core._workflow.work_queue.owners import done_count
 from ffd.core.commands import Retry

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from ffd.core import events as ev
 from ffd.core import reports
-from ffd.core._handlers.driver_problems import driver_warning
+from ffd.core._handlers.faults.driver_problems import driver_warning
 from ffd.core._handlers.nvlink_warning import nvlink_warning
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._text import LOST_PROGRESS, NEEDS_ATTENTION

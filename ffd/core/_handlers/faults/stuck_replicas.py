@@ -1,11 +1,11 @@
-"""Record a replica that could not be killed with its run (see `_workflow.stuck_replicas`)."""
+"""Record a replica that could not be killed with its run (see `_workflow.checkpoints.stuck_replicas`)."""
 
 from __future__ import annotations
 
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._workflow.stuck_replicas import record_of
+from ffd.core._workflow.checkpoints.stuck_replicas import record_of
 
 
 def record_stuck_replica(work: StepContext, report: reports.ReplicaExited) -> None:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core import reports
-from ffd.core._handlers.peer_errors import with_evidence
+from ffd.core._handlers.faults.peer_errors import with_evidence
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._hangs.dump_rule import judge_dumps
 from ffd.core._hangs.verdicts import judged_replicas, only_verdict
