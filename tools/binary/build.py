@@ -42,7 +42,8 @@ def main() -> None:
     makeself = find_makeself(CACHE)
     wheel = build_wheel(toolchain)
     bundle = cached("bundle", [wheel / "stamp", runtime / "stamp"], assemble, toolchain, runtime, wheel)
-    packed = cached("packed", [bundle / "stamp", HERE / "header.sh"], pack, makeself, bundle / "root")
+    scripts = [HERE / "header.sh", HERE / "launcher.sh"]
+    packed = cached("packed", [bundle / "stamp", *scripts], pack, makeself, bundle / "root")
 
     OUTPUT.parent.mkdir(exist_ok=True)
     Path(shutil.copy(packed / "ffd", OUTPUT.with_suffix(f".{os.getpid()}"))).replace(OUTPUT)
@@ -117,7 +118,7 @@ def pack(directory: Path, makeself: Path, root: Path) -> None:
     """Write `directory/ffd`, which unpacks `root` and runs its `bin/python3`."""
     options = ["--quiet", "--gzip", "--complevel", "6", "--sha256", "--nomd5", "--header", HERE / "header.sh"]
     tar = ["--tar-format", "gnu", "--tar-extra", "--owner=0 --group=0 --numeric-owner"]
-    env = os.environ | {"FFD_MACHINE": platform.machine(), "FFD_GLIBC": GLIBC}
+    env = os.environ | {"FFD_MACHINE": platform.machine(), "FFD_GLIBC": GLIBC, "FFD_LAUNCHER": str(HERE / "launcher.sh")}
     run(makeself, *options, *tar, root, directory / "ffd", __version__, "bin/python3", env=env)
 
 
