@@ -165,6 +165,13 @@ async def test_a_program_needs_no_import(start: Callable[..., Replica], launcher
     assert outline(await replica.stacks()) == [("child", "worker", [2, 3]), ("main", "train", [2, 3])]
 
 
+async def test_torchrun_is_not_taken_for_a_worker_with_the_same_rank(start: Callable[..., Replica]) -> None:
+    """A replica with at most one GPU gets RANK from ffd, and torchrun gives its worker the same value."""
+    launcher = 'if "TORCHELASTIC_RUN_ID" not in os.environ: launch({"TORCHELASTIC_RUN_ID": "none"}); os.wait()'
+    replica = start(f"{UNCHANGED}{launcher}\ntrain()", ready_count=2, options="", RANK="1", LOCAL_RANK="0")
+    assert outline(await replica.stacks()) == [("child", "worker", [1]), ("main", "train", [1])]
+
+
 async def test_a_launcher_that_imports_ffd_is_shown(start: Callable[..., Replica]) -> None:
     source = TORCHRUN.replace("launch(", "import ffd; launch(")
     groups = await start(f"{UNCHANGED}{source}\ntrain()", ready_count=4, options="").stacks()
