@@ -411,11 +411,12 @@ def test_the_scores_of_checkpoints_are_listed_by_step(daemon, page):
 
 @pytest.mark.full
 def test_a_running_task_shows_its_speed(daemon, page, tmp_path):
-    script = f'until [ -e "{tmp_path}/go" ]; do step=$((step + 1)); echo "step $step loss 1"; sleep 0.2; done'
+    script = f'step=0; until [ -e "{tmp_path}/go" ]; do step=$((step + 1)); echo "step $step loss 1"; sleep 0.2; done'
     train = {"run": script, "metrics": {"regex": r"step (?P<step>\d+) loss (?P<loss>\S+)"}}
     run = daemon.submit({"name": "timed", "tasks": {"train": train}})
     try:
         page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/train?tab=details")
-        page.get_by_text(re.compile(r"[\d.]+s per step now, [\d.]+s at the attempt's start")).wait_for(timeout=60_000)
+        speed = page.get_by_text("per step now").inner_text(timeout=60_000)
+        assert re.fullmatch(r"[\d.]+s per step now, [\d.]+s at the attempt's start", speed)
     finally:
         (tmp_path / "go").touch()

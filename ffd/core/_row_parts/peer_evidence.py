@@ -8,7 +8,7 @@ import msgspec
 class PeerEvidence(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What the exits of a failing gang's replicas have shown so far."""
 
-    error: str = ""  # an exception that is no symptom of another failure
+    error: str = ""  # an exception that is not a symptom of another failure
     error_rank: int = -1  # the replica that printed it
     tail: str = ""  # the end of that replica's log
     may_be_handled: bool = False  # an uncaught symptom follows it in that log
