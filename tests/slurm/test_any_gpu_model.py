@@ -51,6 +51,11 @@ def job_for_any_model():
     return Job("job", "", Request(after_a_poll().next_job, 1, 1, 1, host_groups=POOL.any_model.groups), waiting=OPEN)
 
 
+def test_a_cordoned_host_stays_excluded_when_all_others_have_failed():
+    options = sbatch.options(job_for_any_model(), POOL, "job", {"a0"}, {"h0", "h1", "h2"})
+    assert "--exclude=a0,partly,sliced,two" in options
+
+
 def test_a_job_for_any_model_stays_off_slices_mixed_hosts_and_closed_hosts():
     options = sbatch.options(job_for_any_model(), POOL, "job", {"a0"})
     assert {"--gres=gpu:1", "--exclude=a0,partly,sliced,two"} <= set(options)

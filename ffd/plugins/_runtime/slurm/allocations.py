@@ -319,7 +319,7 @@ class Allocations:
         # A node's name is new in every job, so its host is excluded to honor a cordon or quarantine.
         groups = [waiting] if waiting else self.demand or ()
         closed = {name.rpartition(".")[0] for each in groups for name in each.closed_nodes}
-        options = sbatch.options(job, pool, f"{self._prefix}{token}", closed | self.health.failed_hosts())
+        options = sbatch.options(job, pool, f"{self._prefix}{token}", closed, self.health.failed_hosts())
         self._count_call()
         try:
             if job.is_on_login_node:

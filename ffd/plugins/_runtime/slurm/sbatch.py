@@ -16,10 +16,10 @@ from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, Pool
 from ffd.plugins._runtime.slurm.protocol import Size
 
 
-def options(job: Job, pool: Pool, name: str, closed: set[str]) -> list[str]:
-    """Return the options of sbatch. The `closed` hosts are excluded if the pool has enough others."""
+def options(job: Job, pool: Pool, name: str, *avoided: set[str]) -> list[str]:
+    """Return the options of sbatch. Each set of `avoided` hosts in turn is excluded if the pool has enough others."""
     size, node = job.request.size, job.request.size.node
-    excluded = sorted(_excluded_hosts(size, pool, closed))
+    excluded = sorted(_excluded_hosts(size, pool, avoided))
     excluded += [each.partition("=")[2] for each in pool.options if each.startswith("--exclude=")]
     memory_mib = _memory_mib(size, pool)
     return [
@@ -68,14 +68,16 @@ def _memory_mib(size: Size, pool: Pool) -> int:
     return min(size.node.memory_bytes + WORKER_BYTES, pool.offer.node.memory_bytes) >> 20
 
 
-def _excluded_hosts(size: Size, pool: Pool, closed: set[str]) -> frozenset[str]:
+def _excluded_hosts(size: Size, pool: Pool, avoided: tuple[set[str], ...]) -> frozenset[str]:
     hosts = pool.hosts
     excluded = frozenset[str]()
     if size.takes_any_model:
         hosts = frozenset(host for group in pool.any_model.groups for host in group.hosts)
         excluded = pool.any_model.excluded
-    if len(hosts - closed) >= size.nodes_count:
-        excluded |= hosts & closed
+    for closed in avoided:
+        if len(hosts - closed) >= size.nodes_count:
+            excluded |= hosts & closed
+            hosts -= closed
     return excluded
 
 
