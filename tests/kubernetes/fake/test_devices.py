@@ -62,6 +62,7 @@ async def test_inventory_follows_slices_and_claims(world: KubernetesWorld) -> No
         node = (await watched.runtime.inventory())[4]
         assert (node.gpu_type, node.gpu_count, node.gpu_memory_bytes, node.mig) == ("H100", 7, 81559 << 20, {})
         assert (node.others.gpu_count, node.assigns_gpus, node.labels["nvidia.com/gpu.replicas"]) == (2, True, "4")
+        assert [(problem.kind, problem.gpu_count) for problem in node.problems] == [("gpu-withdrawn", 1)]
         assert "ffd/cpu-only" not in node.labels
         await world.nodes.call("DELETE", f"{NAMESPACED}/resourceclaims/shared")
         await until_node(watched, name, lambda node: node.others.gpu_count == 1)

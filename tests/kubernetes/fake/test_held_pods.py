@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from support.kubernetes.daemon_runs import until_empty
-from support.kubernetes.fake_nodes import Life
+from support.kubernetes.fake_nodes import MERGE, Life
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, add_backend, fake_world
 from support.kubernetes.pod_failures import end_of, script
 from support.waiting import eventually_async
@@ -17,7 +17,7 @@ from ffd.core.model import Place
 from ffd.core.spec import Volume
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.kubernetes.client import api
-from ffd.plugins._runtime.kubernetes.lifecycle import held_pods, stuck_pods
+from ffd.plugins._runtime.kubernetes.lifecycle import held_pods, removed_pods, stuck_pods
 from ffd.testing.conformance.runtime import Watched, Wish, launched_waiting, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.anyio, pytest.mark.slow]
@@ -31,6 +31,7 @@ RETRY = replace(A, attempt=A.attempt + 1)
 def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stuck_pods, "MIN_PATIENCE_S", 0.05)
     monkeypatch.setattr(held_pods, "REVIEW_S", 0.01)
+    monkeypatch.setattr(removed_pods, "REVIEW_S", 0.01)
     monkeypatch.setattr(held_pods, "QUOTA_LAG_S", 0)
 
 
@@ -104,16 +105,42 @@ async def test_a_lost_pod_frees_a_volume_that_only_one_node_can_mount(
                     replace(world.order(RETRY, Wish()), volumes=(volume,), places=(Place("node-0001"),))
                 )
             await asyncio.sleep(0.05)
-            await eventually_async(lambda: kinds(watched), lambda found: bool(found) == (mode == "ReadWriteMany"))
+            is_held = mode == "ReadWriteMany"
+            await eventually_async(watched.runtime.inventory, lambda nodes: ("ffd/stuck" in nodes[0].taints) == is_held)
+            assert await kinds(watched) == ["lost-replica"]
 
 
-async def test_a_lost_pod_frees_the_quota_that_its_retry_needs(tmp_path: Path) -> None:
-    async with fake_world(tmp_path, lost_ms=0) as world, opened(world) as watched:
-        world.api.quota = 1
-        await lose_pod(watched, world)
-        with pytest.raises(Unavailable):
-            await watched.launch(world.order(RETRY, Wish()))
-        await until_removed(watched, world)
+@pytest.mark.parametrize(("is_stuck", "end"), [(False, "reboot"), (True, "check")])
+async def test_a_lost_pod_frees_the_quota_that_its_retry_needs_but_its_node_keeps_the_problem(
+    is_stuck: bool, end: str, tmp_path: Path
+) -> None:
+    async with fake_world(tmp_path, lost_ms=0, patience_ms=0) as world:
+        async with opened(world) as watched:
+            world.api.quota = 1
+            await lose_pod(watched, world)
+            if is_stuck:
+                await world.nodes.reconnect(NODE)
+                await watched.exits(A, 2)
+                await world.nodes.lose(NODE)
+            with pytest.raises(Unavailable):
+                await watched.launch(world.order(RETRY, Wish()))
+            await watched.exits(A, 3 if is_stuck else 2)
+            await watched.runtime.forget([A])
+            await until_empty(world)
+            assert not watched.runtime.degraded()
+            await eventually_async(lambda: watched.runtime._marks.get(removed_pods.ENTRY))
+
+        await world.nodes.reconnect(NODE)
+        async with opened(world) as watched:
+            node = (await watched.runtime.inventory())[0]
+            (problem,) = node.problems
+            assert (problem.kind, bool(node.taints)) == ("stuck-replica" if is_stuck else "lost-replica", is_stuck)
+            if end == "reboot":
+                await world.nodes.set_status(NODE, nodeInfo={"bootID": "second"})
+            else:
+                key, value = problem.evidence.strip("`").split()[-1].split("=")
+                await world.nodes.call("PATCH", f"/api/v1/nodes/{NODE}", {"metadata": {"labels": {key: value}}}, MERGE)
+            await eventually_async(lambda: kinds(watched), lambda found: not found)
 
 
 async def until_checked(world: KubernetesWorld, count: int) -> None:

@@ -31,11 +31,18 @@ class MarkMap:
         self._api, self._collection = api, collection(API, namespace, "configmaps")
 
     async def read(self, database: str) -> bytes:
-        found = await self._call("GET", f"/{self._map}")
-        return str(((found or {}).get("data") or {}).get("mark", "")).encode()
+        return (await self.get("mark")).encode()
 
     async def write(self, database: str, commit: int, mark: bytes) -> None:
-        body = {"data": {"mark": mark.decode()}}
+        await self.put("mark", mark.decode())
+
+    async def get(self, entry: str) -> str:
+        found = await self._call("GET", f"/{self._map}")
+        return str(((found or {}).get("data") or {}).get(entry, ""))
+
+    async def put(self, entry: str, text: str) -> None:
+        """Set one entry of the ConfigMap, and keep the others."""
+        body = {"data": {entry: text}}
         if await self._call("PATCH", f"/{self._map}", body, MERGE_PATCH) is None:
             await self._call(
                 "POST", "", {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": self._map}} | body

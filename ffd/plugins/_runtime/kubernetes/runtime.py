@@ -58,6 +58,7 @@ from ffd.plugins._runtime.kubernetes.lifecycle.pod_exits import PodExits
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_secrets import create_secret
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_stopper import PodStopper, is_forgotten
 from ffd.plugins._runtime.kubernetes.lifecycle.previous_namespaces import earlier_pods
+from ffd.plugins._runtime.kubernetes.lifecycle.removed_pods import RemovedPods
 from ffd.plugins._runtime.kubernetes.lifecycle.start_timeouts import StartTimeouts
 from ffd.plugins._runtime.kubernetes.lifecycle.stuck_pods import StuckPods
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import ROLE
@@ -192,7 +193,8 @@ class KubernetesRuntime(PodStreams):
                 self._exits = PodExits(
                     self._logs, self._store, self._tail_bytes, self._stopper, tracker, self._pending_reason
                 )
-                self._held = HeldPods(self._nodes, api.health, settings, self._replicas, self._report)
+                removed = RemovedPods(self._nodes, self._marks)
+                self._held = HeldPods(self._nodes, api.health, settings, self._replicas, self._report, removed)
                 self._stuck = StuckPods(settings, pods, self._held, self._exits, self._retries, self._spawn)
                 pod_watches = (Reflector(api, pods.path, Pod, self._on_pod, query), *earlier)
                 self._reflectors: list[Reflector[Any]] = [*pod_watches, self._nodes.reflector, *self._gangs.reflectors]
@@ -227,6 +229,8 @@ class KubernetesRuntime(PodStreams):
             with contextlib.suppress(TimeoutError):  # In a large cluster, the other workloads' pods may arrive later.
                 await asyncio.wait_for(self._nodes.wait_for_details(), FOREIGN_PODS_TIMEOUT_S)
             self._ownership.check_start(bool(self._attempts))
+            await self._held.removed.load()
+            self._spawn(self._held.removed.run())
             self._held.review()
             self._spawn(self._held.run())
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.

@@ -234,6 +234,7 @@ class Nodes:
         self._inventory: dict[str, Node] = {}  # An entry is replaced only when the node changes.
         self._foreign_usage: dict[str, dict[str, Use]] = {}  # Usage of other workloads, by node and then by pod.
         self._held_pods: dict[str, dict[str, NodeProblem]] = {}  # By node, and then by the problem's key.
+        self._warnings: set[str] = set()  # The keys of those problems that leave their node open.
         self._stale: set[str] = set()
         self._was_read = False  # The first reader gets the initial nodes, which need no report.
         self._has_unreported_change = False
@@ -305,6 +306,10 @@ class Nodes:
     def boot_id(self, name: str) -> str:
         return self._kube_nodes[name].status.node_info.boot_id if name in self._kube_nodes else ""
 
+    def was_reset(self, name: str, boot_id: str) -> bool:
+        """Return whether a node has been deleted or rebooted since it had this boot ID."""
+        return not self.exists(name) or self.boot_id(name) not in ("", boot_id)
+
     def is_unreachable(self, name: str) -> bool:
         conditions = self._kube_nodes[name].status.conditions if name in self._kube_nodes else ()
         return any(condition.type == "Ready" and condition.status == "Unknown" for condition in conditions)
@@ -330,13 +335,18 @@ class Nodes:
                 return kind, f"node {name} became unavailable before the pod started: {problem.removeprefix('lost: ')}"
         return None
 
-    def add_problem(self, name: str, problem: NodeProblem) -> None:
-        """Close a node because of a held pod. The problem replaces any other with the same key."""
+    def add_problem(self, name: str, problem: NodeProblem, *, closes: bool = True) -> None:
+        """Record that a pod may still run on a node. The problem replaces any other with the same key."""
+        if closes:
+            self._warnings.discard(problem.key)
+        else:
+            self._warnings.add(problem.key)
         self._held_pods.setdefault(name, {})[problem.key] = problem
         self._mark_stale(name)
 
     def remove_problem(self, name: str, key: str) -> None:
-        del self._held_pods[name][key]
+        self._warnings.discard(key)
+        self._held_pods.setdefault(name, {}).pop(key, None)
         if not self._held_pods[name]:
             del self._held_pods[name]
         self._mark_stale(name)
@@ -405,7 +415,9 @@ class Nodes:
         others = sum_uses(self._foreign_usage.get(name, {}).values())
         node = node_of(*self.devices.translate(kube_node, others), self._settings)
         problems = withdrawn_gpus(kube_node, self.devices.devices_of(kube_node), self.devices.catalog.resources)
-        if held := [problem for _, problem in sorted(self._held_pods.get(name, {}).items())]:
+        of_pods = sorted(self._held_pods.get(name, {}).items())
+        problems += [problem for key, problem in of_pods if key in self._warnings]
+        if held := [problem for key, problem in of_pods if key not in self._warnings]:
             conditions = node.conditions | {STUCK: f"cordoned: {held[0].evidence}"}
             node = replace(node, taints=(*node.taints, STUCK), conditions=conditions)
             problems += [replace(problem, gpu_count=node.gpu_count) for problem in held]

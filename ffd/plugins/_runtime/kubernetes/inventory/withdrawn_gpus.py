@@ -22,7 +22,8 @@ def withdrawn_gpus(node: KubeNode, devices: NodeDevices, gpu_resources: Collecti
         for name, group in devices.groups.items()
         if group.kind.provides != "rdma"
     }
-    if not counts:  # A device plugin that DRA has replaced leaves its capacity behind.
+    has_dra = bool(counts)  # A device plugin that DRA has replaced leaves its capacity and labels behind.
+    if not has_dra:
         counts = {
             name: (int(quantity(node.status.allocatable.get(name, "0"))), int(quantity(total)))
             for name, total in node.status.capacity.items()
@@ -31,7 +32,7 @@ def withdrawn_gpus(node: KubeNode, devices: NodeDevices, gpu_resources: Collecti
     problems = []
     for name, (offered, total) in sorted(counts.items()):
         if offered < total:
-            are_slices = name.startswith(MIG) or gpu_labels.slice_profile(node.metadata.labels, name)
+            are_slices = name.startswith(MIG) or (not has_dra and gpu_labels.slice_profile(node.metadata.labels, name))
             unit = f"GPU slices ({name})" if are_slices else "GPUs"
             evidence = f"Kubernetes has withdrawn {total - offered} of {total} {unit}"
             gpu_count = 0 if are_slices else total - offered

@@ -6,7 +6,7 @@ therefore finds it, and closes its node before it places any task. The hold ends
 * when the kubelet reports the exit, or someone removes the pod;
 * when the node is deleted or has rebooted;
 * when the node is not ready and the pod is in the way. Kubernetes detaches no volume from a pod that exists, and some
-  quotas count it.
+  quotas count it. `removed_pods` then takes over the node's problem.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from ffd.core.reports import AnyReport
 from ffd.plugins._runtime.kubernetes.client.health import Health
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
+from ffd.plugins._runtime.kubernetes.lifecycle.removed_pods import RemovedPod, RemovedPods
 from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
 from ffd.plugins._runtime.kubernetes.replica import Replica
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
@@ -61,6 +62,7 @@ class HeldPods:
     settings: KubernetesSettings
     replicas: Callable[[], Iterator[Replica]]
     report: Callable[[AnyReport], None]
+    removed: RemovedPods
     _holds: dict[Replica, Hold] = field(default_factory=dict)
     _has_holds: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -107,14 +109,15 @@ class HeldPods:
                 hold.is_node_ready = not hold.is_node_ready
                 hold.changed_at_s = time.monotonic()
                 self._update_health(replica)
-            boot_id = self.nodes.boot_id(node)
-            hold.boot_id = hold.boot_id or boot_id
-            if not self.nodes.exists(node) or boot_id not in ("", hold.boot_id):
+            hold.boot_id = hold.boot_id or self.nodes.boot_id(node)
+            if self.nodes.was_reset(node, hold.boot_id):
                 self._release(replica)
             elif not hold.is_node_ready and (needed := self._needed_elsewhere(replica, hold)):
                 message = "removing the pod %s to free %s; reboot %s before it returns, because the pod may still run"
                 _log.warning(message, replica.pod.metadata.name, needed, node)
                 self._release(replica)
+                if replica.outcome.has_run:
+                    self.removed.add(node, RemovedPod(replica.pod.metadata.uid, hold.boot_id, replica.is_stuck))
         if not self._holds:
             self._has_holds.clear()
 
