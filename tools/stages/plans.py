@@ -37,7 +37,7 @@ MYPY_CACHE = quote(str(USER_CACHE / "ffd-tests/mypy"))  # A new clone can use it
 # A file's tests share their daemons and servers, so one worker runs them all. xdist would give a test that crashed its
 # worker to every replacement, each of which leaks its servers.
 BY_FILE = "--dist loadfile --no-loadscope-reorder --max-worker-restart 0"
-SLOW = f"./dev pytest {BY_FILE} --effort ci -m '(slow or scaled and safety) and not full and not server'"
+SLOW = f"./dev pytest {BY_FILE} --effort ci -m 'slow and not full and not server'"
 FULL = "./dev pytest --effort full -m '(full or scaled) and not server'"
 SERVERS = f"./dev test -q -n 3 {BY_FILE}"  # These tests mostly wait, and their data is too large for /dev/shm.
 INSTALL = f"env PYTHONPATH=tests {BIN}/python -m support.install"

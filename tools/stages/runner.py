@@ -6,7 +6,7 @@
 
 Stages start in order. Here, `image` and `slow` run together. `servers` starts when both have ended, and gets
 $FFD_IMAGE if the build succeeded. A background stage that exits with EX_UNAVAILABLE is skipped, and its output is the
-reason. The run goes on after a failure, unless the failed stage is a gate.
+reason. The run continues after a failure, unless the failed stage is a gate.
 """
 
 from __future__ import annotations
