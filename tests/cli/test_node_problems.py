@@ -110,7 +110,9 @@ class Site:
         assert history == [({case.kind: 1}, {})] * case.is_failure
         assert (f"1 {case.kind}" in await self.ffd("nodes --failures")) == case.is_failure
         if case.blocks:
-            assert (EVIDENCE in await self.ffd("why w.1/t")) == is_sick
+            why = await self.ffd("why w.1/t")
+            assert (EVIDENCE in why) == is_sick
+            assert "will not start by itself" not in why
         return page.problems
 
     async def until_succeeded(self):

@@ -22,6 +22,7 @@ from ffd.core._explain.shortfall import gang_text
 from ffd.core._explain.what_if import HYPOTHETICAL_NODE_PREFIX
 from ffd.core._quota.admission import disabled_by, permanent_quota_block
 from ffd.core._quota.budgets import SpentBudget, period_end_text
+from ffd.core._scheduler.fit.feasibility import gpu_problems_for
 from ffd.core._scheduler.pending_item import PendingItem, Visibility, label, request_text, time_until_text
 from ffd.core._scheduler.queue_position import QueuePosition, ahead_text
 from ffd.core._state.apply import State
@@ -125,10 +126,16 @@ def _cluster(state: State, it: PendingItem, check: Check, findings: Findings) ->
     is_one_machine = state.capacity.is_one_machine()
     if check.verdict == "fail":
         host = "this machine" if is_one_machine else "the nodes"
+        when = NEEDS_ACTION
+        action = f"submit it with a request that {host} can hold (see `ffd nodes`)"
+        kinds = {problem.kind for node in state.capacity.faulty for problem in node.problems}
+        if "gpu-withdrawn" in kinds and gpu_problems_for(state, it.task):  # The inventory leaves these GPUs out.
+            when = "No start estimate: it may fit once the withdrawn GPUs return."
+            action = f"have the GPUs repaired, or {action}"
         return Blocker(
             (f"it can never run on {'this machine' if is_one_machine else 'the current nodes'}",),
-            NEEDS_ACTION,
-            f"submit it with a request that {host} can hold (see `ffd nodes`)",
+            when,
+            action,
             [f"it requests {gang_text(it, it.sizes()[-1])}", *_sidecar_notes(it), *details],
         )
     if is_one_machine:
