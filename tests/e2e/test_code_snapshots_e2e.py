@@ -167,6 +167,7 @@ def test_bad_snapshots_are_refused(daemon: tuple[str, str], project: Path) -> No
             await client.submit_one(Submission(source=source, code=good, dry_run=True))
             handle = (await client.submit(source, code=str(project / "small"))).handle
             assert (await client.get(handle)).code
+            await anyio.to_thread.run_sync(ffd.run(handle).wait)  # Its task must not outlive the daemon.
             for fields, message in (
                 ({"code": good, "project": "b"}, "project b does not have the code snapshot"),
                 ({"code": "0" * 64}, "does not have the code snapshot"),

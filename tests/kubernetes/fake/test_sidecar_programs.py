@@ -41,7 +41,8 @@ def start_relay(directory: Path, *command: str, **env: str) -> subprocess.Popen[
     (directory / "spool").mkdir()
     relay = [sys.executable, "-I", "-c", RELAY, str(directory / "spool"), "8000", *command]
     env = {"PATH": os.defpath, "FFD_OUTPUT": str(directory / "output"), **env}
-    return subprocess.Popen(relay, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env)
+    # As in a container, the relay leads a session. A stop could otherwise reach the processes of other tests.
+    return subprocess.Popen(relay, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=env, start_new_session=True)
 
 
 def spooled(directory: Path) -> tuple[int, bytes]:
