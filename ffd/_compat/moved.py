@@ -1480,6 +1480,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "look_once": "view_and_free",
     },
     "ffd.core._views.cluster": {
+        "condition_text": "ffd.core._cluster.node_capacity:condition_text",
         "QUEUE_MOST_COUNT": "MAX_QUEUE_LANES",
     },
     "ffd.core._views.why": {
