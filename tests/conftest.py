@@ -27,6 +27,7 @@ LONGEST_FILES = (
     "test_real_deployment.py", "test_real_training.py", "test_real_slurm_faults.py", "real/test_real_*.py",
     "test_real_sinks.py", "test_docs.py", "test_control_plane.py",
     "test_example_project.py", "test_oidc_keycloak.py", "test_volcano.py", "web/test_web_*.py",
+    "test_upgrade*.py", "slurm/test_real_*.py", "postgres/test_*.py", "test_training_survives.py", "test_kill.py",
 )  # fmt: skip
 
 # A shell starts background jobs with SIGINT ignored, and children inherit that. Some tests send it, so restore it.

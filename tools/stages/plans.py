@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -37,7 +38,8 @@ MYPY_CACHE = quote(str(USER_CACHE / "ffd-tests/mypy"))  # A new clone can use it
 # A file's tests share their daemons and servers, so one worker runs them all. xdist would give a test that crashed its
 # worker to every replacement, each of which leaks its servers.
 BY_FILE = "--dist loadfile --no-loadscope-reorder --max-worker-restart 0"
-SLOW = f"./dev pytest {BY_FILE} --effort ci -m 'slow and not full and not server'"
+WORKERS_COUNT = (os.cpu_count() or 1) + 2  # Slow tests often wait for a timer.
+SLOW = f"./dev pytest -n {WORKERS_COUNT} {BY_FILE} --effort ci -m 'slow and not full and not server'"
 FULL = "./dev pytest --effort full -m '(full or scaled) and not server'"
 SERVERS = f"./dev test -q -n 3 {BY_FILE}"  # These tests mostly wait, and their data is too large for /dev/shm.
 INSTALL = f"env PYTHONPATH=tests {BIN}/python -m support.install"
@@ -72,7 +74,7 @@ CI = [
     background("docs", "nice ./dev docs"),
     background("web", "nice ./dev lint-web"),
     background("floors", "nice ./dev floors ffd run config/examples/pipeline.yaml"),
-    pytest("servers", f"{SERVERS} --effort ci -m 'server and not full'", after=["downloads"]),
+    pytest("servers", f"{SERVERS} -n 4 --effort ci -m 'server and not full'", after=["downloads"]),
 ]
 
 # The build that the tests in each file or directory need.
