@@ -118,7 +118,11 @@ def pack(directory: Path, makeself: Path, root: Path) -> None:
     """Write `directory/ffd`, which unpacks `root` and runs its `bin/python3`."""
     options = ["--quiet", "--gzip", "--complevel", "6", "--sha256", "--nomd5", "--header", HERE / "header.sh"]
     tar = ["--tar-format", "gnu", "--tar-extra", "--owner=0 --group=0 --numeric-owner"]
-    env = os.environ | {"FFD_MACHINE": platform.machine(), "FFD_GLIBC": GLIBC, "FFD_LAUNCHER": str(HERE / "launcher.sh")}
+    env = os.environ | {
+        "FFD_MACHINE": platform.machine(),
+        "FFD_GLIBC": GLIBC,
+        "FFD_LAUNCHER": str(HERE / "launcher.sh"),
+    }
     run(makeself, *options, *tar, root, directory / "ffd", __version__, "bin/python3", env=env)
 
 
