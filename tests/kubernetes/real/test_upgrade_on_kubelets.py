@@ -20,6 +20,7 @@ from support.kubernetes.real_nodes import real_cluster
 EXTRA_SETTINGS = {"plain": "", "sidecar": f'sidecar_image = "{ffd_image.IMAGE}"\n'}
 
 
+@pytest.mark.full
 @pytest.mark.safety
 @pytest.mark.server
 @for_releases("0.3.0", NEWEST)
