@@ -32,7 +32,8 @@ TARGET = 1.1
 
 
 def run_seconds(ffd: str, script: str, cuda_start_ms: int) -> float:
-    with tempfile.TemporaryDirectory(prefix="ffd-") as home:
+    # The stopped daemon may still be writing when the directory is removed.
+    with tempfile.TemporaryDirectory(prefix="ffd-", ignore_cleanup_errors=True) as home:
         machine = StandInMachine(Path(home), os.environ["PATH"])
         machine.set_cuda(delay_ms=cuda_start_ms)
         task = {"run": script, "resources": {"gpus": 1}, "foreach": list(range(TASKS_COUNT))}
