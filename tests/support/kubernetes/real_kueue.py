@@ -34,7 +34,10 @@ from support.kubernetes.control_plane import CACHE, ControlPlane, NotInstalled
 MODULE = "sigs.k8s.io/kueue"
 VERSION = "v0.17.8"
 KUEUE_DIR = CACHE / f"kueue-{VERSION}"
-BUILD_S, START_S = 1_440.0, 60.0  # A longer build would use too much of CI's 40-minute limit.
+BUILD_S = 3 * 3600.0  # The build runs at low priority beside the tests, so this limit only ends one that hangs.
+START_S = 60.0
+FAST_BUILD = ("-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")  # No optimization and no debug information.
+BUILD_ENV = {"CGO_ENABLED": "0", "GOGC": "400"}
 # These CRDs need the conversion webhook.
 CONVERTED = ("localqueues", "clusterqueues", "cohorts", "workloads", "multikueueclusters")
 CONCURRENCY = {"Pod": 5, "Workload.kueue.x-k8s.io": 5}  # Matches a standard Kueue installation.
@@ -56,8 +59,9 @@ def build() -> None:
             raise NotInstalled("go, which builds Kueue, is not on the PATH")
         staging = KUEUE_DIR.with_suffix(".new")
         shutil.rmtree(staging, ignore_errors=True)
-        env = {**os.environ, "GOBIN": str(staging)}
-        subprocess.run(["go", "install", f"{MODULE}/cmd/kueue@{VERSION}"], env=env, check=True, timeout=BUILD_S)
+        env = {**os.environ, **BUILD_ENV, "GOBIN": str(staging)}
+        command = ["go", "install", *FAST_BUILD, f"{MODULE}/cmd/kueue@{VERSION}"]
+        subprocess.run(command, env=env, check=True, timeout=BUILD_S)
         download = subprocess.run(
             ["go", "mod", "download", "-json", f"{MODULE}@{VERSION}"], capture_output=True, check=True, text=True
         )

@@ -27,13 +27,12 @@ from pathlib import Path
 
 from ffd.testing._ports import free_ports
 from support.kubernetes.control_plane import CACHE, ControlPlane, NotInstalled
-from support.kubernetes.real_kueue import apply
+from support.kubernetes.real_kueue import BUILD_ENV, BUILD_S, FAST_BUILD, apply
 
 MODULE = "volcano.sh/volcano"
 VERSION = "v1.14.1"
 VOLCANO_DIR = CACHE / f"volcano-{VERSION}"
-BUILD_S, START_S = 1_440.0, 120.0
-FAST_BUILD = ("-p=1", "-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w")  # No optimization and no debug information.
+START_S = 120.0
 
 
 def build(timeout_s: float = BUILD_S) -> None:
@@ -58,7 +57,7 @@ def build(timeout_s: float = BUILD_S) -> None:
         go_mod = staging / "go.mod"
         subprocess.run(["go", "mod", "edit", f"-replace=volcano.sh/apis=volcano.sh/apis@{VERSION}", go_mod], check=True)
         command = ["go", "build", "-mod=mod", f"-modfile={go_mod}", *FAST_BUILD, "-o", str(staging / "vc-scheduler")]
-        env = {**os.environ, "CGO_ENABLED": "0", "GOGC": "400"}
+        env = {**os.environ, **BUILD_ENV}
         subprocess.run([*command, "./cmd/scheduler"], cwd=sources, env=env, check=True, timeout=timeout_s)
         staging.rename(VOLCANO_DIR)
 
