@@ -27,6 +27,8 @@ LEFT_OUT = (
 )
 # The private files that define public names. They keep their docstrings in the archive, for `help(ffd.task)`.
 DOCUMENTED = re.compile(r"sdk/(_execute|_authoring/(builder|pickled|workflows))\.py")
+# A string literal, which is group 1, or a comment. On Python 3.9, an f-string cannot contain its own quotes.
+STRING_OR_COMMENT = re.compile(rb"""(("{3}|'{3}|"|')(?:\\.|[^\\])*?\2)|[ ]*+#[^\n]*""", re.DOTALL)
 UNCHECKED_HASH = b"\x01\0\0\0"  # the flags of a .pyc file that is valid without a look at its source (PEP 552)
 # The files that a task's processes commonly import as they start. The bytecode of all files would fill a ConfigMap.
 PRECOMPILED = re.compile(
@@ -52,7 +54,7 @@ def sdk_files() -> dict[str, bytes]:
 def sdk_archive(files: Mapping[str, bytes]) -> bytes:
     """Return a zip archive of `sdk_files()`, with bytecode for this Python version (see `archive_import`).
 
-    Private files lose their docstrings, which no task reads, so that the archive fits in a ConfigMap.
+    Comments and the docstrings of private files are left out, so that the archive fits in a ConfigMap.
     Equal code can be serialized differently, so identify an archive by its sources and `MAGIC_NUMBER`.
     """
     import zipfile  # slow import
@@ -62,6 +64,8 @@ def sdk_archive(files: Mapping[str, bytes]) -> bytes:
         for name, source in files.items():
             if name.endswith(".py") and _is_private(name) and not DOCUMENTED.fullmatch(name):
                 source = _without_docstrings(source)
+            if name.endswith(".py") and not name.startswith("_tomli/"):  # Its comments name its license.
+                source = STRING_OR_COMMENT.sub(rb"\1", source)
             archive.writestr(zipfile.ZipInfo(f"ffd/{name}"), source, zipfile.ZIP_DEFLATED, 9)
             if PRECOMPILED.fullmatch(name.removesuffix(".py")):
                 level = 2 if _is_private(name) else 0  # 2 leaves out assertions
