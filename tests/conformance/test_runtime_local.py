@@ -436,6 +436,25 @@ def test_signals_work_on_a_python_without_pidfd_support(tmp_path: Path, monkeypa
         assert child.wait() == -signal.SIGTERM
 
 
+@pytest.mark.parametrize("is_reused", [False, True])
+def test_a_kernel_without_pidfds_gets_a_signal_unless_the_pid_is_reused(tmp_path, monkeypatch, is_reused) -> None:
+    class OlderProcess(processes.ProcessStat):
+        def __init__(self, pid):
+            super().__init__(pid)
+            self.start_ticks -= is_reused
+
+    def refuse(pid):
+        raise OSError(38, "Function not implemented")
+
+    monkeypatch.setattr(processes, "pidfd_open", refuse)
+    monkeypatch.setattr(processes, "ProcessStat", OlderProcess)
+    with subprocess.Popen(["cat"], env={processes.MARK: str(tmp_path)}, stdin=-1, stdout=-1, bufsize=0) as child:
+        child.stdin.write(b"started\n")
+        child.stdout.readline()
+        assert bool(processes.signal_marked({str(tmp_path)}, signal.SIGKILL)) != is_reused
+    assert child.returncode == (0 if is_reused else -signal.SIGKILL)
+
+
 def test_replicas_start_under_a_python_that_was_built_for_an_old_libc(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

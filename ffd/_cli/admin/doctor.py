@@ -279,7 +279,7 @@ def _check_core(config: Config) -> Finding:
 
 
 def _check_pidfd(config: Config) -> Finding:
-    """Check for pidfd support, which the daemon needs to monitor processes that are not its children."""
+    """Report how the daemon signals the processes that are not its children."""
     from ffd.plugins._runtime.local.processes import pidfd_open
 
     if sys.platform != "linux":
@@ -288,12 +288,7 @@ def _check_pidfd(config: Config) -> Finding:
     try:
         os.close(pidfd_open(os.getpid()))
     except OSError as error:
-        return Finding(
-            "pidfd",
-            FAIL,
-            str(error.strerror),
-            "local tasks need Linux 5.3 or newer, with permission to call pidfd_open",
-        )
+        return Finding("pidfd", OK, f"not available ({error.strerror}); ffd identifies processes by their start time")
     return Finding("pidfd", OK, f"Linux {platform.release()}")
 
 
@@ -441,12 +436,13 @@ def _check_addresses(settings: Settings) -> Finding:
 
 def _check_gpus(config: Config) -> Finding:
     """Report the GPUs that a daemon would use if it started here now."""
-    if shutil.which("nvidia-smi") is None:
+    from ffd.plugins._runtime.local.machine import find_nvidia_smi, this_machine
+
+    if find_nvidia_smi() is None:
         return Finding("gpus", OK, "none (nvidia-smi not found)")
     from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
     from ffd.plugins._runtime.local.gpus.driver import Driver
     from ffd.plugins._runtime.local.gpus.health import GpuHealth
-    from ffd.plugins._runtime.local.machine import this_machine
 
     driver = Driver(NVIDIA_SECONDS)
     _, devices = this_machine(Path("/"), driver=driver)

@@ -113,6 +113,8 @@ def check_access(store: Any, key: str) -> None:
             raise Refusal(f"the task cannot get a token for its identity: {reason}") from None
         if re.search("<Code>(NoSuchBucket|ContainerNotFound)</Code>", reason):
             notice("the bucket of an artifact's `to` does not exist; the copy will fail unless the program creates it")
+        elif re.search(r"\bcode: 40[01]\b", reason):
+            notice(f"the copy of an artifact will probably fail; check the task's keys, region and endpoint: {reason}")
 
 
 def download_artifact(

@@ -24,6 +24,7 @@ from ffd.plugins._runtime.local.gpus.driver import TIMEOUT_S, Driver
 
 SMI_TIMEOUT_S = TIMEOUT_S
 SMI = ("--query-gpu=name,memory.total,index,pci.bus_id,mig.mode.current,uuid", "--format=csv,noheader,nounits")
+WSL_TOOLS = "/usr/lib/wsl/lib"  # not on the PATH of an SSH session
 PCI_DEVICES = Path("/sys/bus/pci/devices")
 SLOTS_PER_CPU, MIN_SLOTS = 4, 16
 
@@ -269,13 +270,17 @@ def _by_profile(slices: list[tuple[str, str, str]]) -> dict[str, tuple[str, ...]
     return {profile: tuple(uuid for _, other, uuid in slices if other == profile) for _, profile, _ in slices}
 
 
+def find_nvidia_smi() -> str | None:
+    return shutil.which("nvidia-smi") or shutil.which("nvidia-smi", path=WSL_TOOLS)
+
+
 def _run_nvidia_smi(driver: Driver | None, *options: str) -> list[str]:
     """Run nvidia-smi and return its output lines, or an empty list if it is not installed.
 
     A nonzero exit code can be just a warning (14 means a corrupted infoROM), so the output is still used if it lists a
     GPU. Any other failure raises Unavailable.
     """
-    tool = shutil.which("nvidia-smi")
+    tool = find_nvidia_smi()
     if tool is None:
         return []
     result = (driver or Driver(SMI_TIMEOUT_S)).run("nvidia-smi", [tool, *options])

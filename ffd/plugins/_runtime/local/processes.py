@@ -15,6 +15,7 @@ import sys
 from collections.abc import Iterator, Set
 from functools import cache
 
+from ffd._portable.process_tree import ProcessStat
 from ffd.plugins._runtime.local import cgroup
 
 MARK = "FFD_STOP_FILE"  # This variable has a unique value per replica, so it identifies the replica's processes.
@@ -75,6 +76,8 @@ def _signal_if_marked(pid: int, mark: str, signum: int) -> bool:
         fd = pidfd_open(pid)
     except ProcessLookupError:
         return False
+    except OSError:  # Linux is older than 5.3, or a seccomp filter forbids the call.
+        return _signal_by_pid(pid, mark, signum)
     try:
         if mark_of(pid) != mark:
             return False
@@ -83,6 +86,18 @@ def _signal_if_marked(pid: int, mark: str, signum: int) -> bool:
         return False
     finally:
         os.close(fd)
+    return True
+
+
+def _signal_by_pid(pid: int, mark: str, signum: int) -> bool:
+    """Signal a process that has the marker, if its start time shows that the PID has not been reused meanwhile."""
+    try:
+        process = ProcessStat(pid)
+        if mark_of(pid) != mark or not process.is_running():
+            return False
+        os.kill(pid, signum)
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return False
     return True
 
 
