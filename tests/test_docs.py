@@ -53,6 +53,14 @@ def test_examples_produce_the_documented_output(path: Path, times: str, tmp_path
         runner.close()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("page", ["README.md", "docs/how-to/one-line.md"])
+def test_the_first_examples_print_no_warning(page: str, tmp_path: Path) -> None:
+    runner = PageRunner(tmp_path)
+    assert runner.run((ROOT / page).read_text()) > 0
+    assert runner.warnings == []
+
+
 def test_wrong_output_or_exit_code_is_detected(tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)
     assert runner.run("```console\n$ ffd version\nffd 0...\n```\n") == 1

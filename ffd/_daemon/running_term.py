@@ -73,6 +73,7 @@ class RunningTerm(LoadedTerm):
         address: str,
     ) -> None:
         from ffd._daemon.execution.executor import Executor  # see slow_imports
+        from ffd._daemon.queries.shared_directory import SharedDirectoryCheck
         from ffd._daemon.queries.tenant_metrics import TenantMetrics
         from ffd._daemon.write_path.controller import Controller
 
@@ -106,6 +107,7 @@ class RunningTerm(LoadedTerm):
             address=address,
         )
         self.launcher = executor.launcher
+        self.launcher.find_warning = SharedDirectoryCheck(state, self.reads, parts.store).find_warning
         self.timers = executor.timers
         self.demand = executor.demand
         self.watcher = executor.watcher

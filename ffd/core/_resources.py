@@ -162,9 +162,11 @@ def parse_amount(resource: str, value: Any) -> int:
         pass
     except InvalidScalar as error:
         raise Refusal(f"{resource[:80]}: {error.message}", field=field) from None
+    is_text = isinstance(value, str) and resource not in BYTES
+    hint = "use no separator or suffix: write 20000, not 20,000 or 20k" if is_text else ""
     expected = "a non-negative number with at most three decimal places"
     if resource in COUNTS or resource in BYTES:
         expected = (
             "a non-negative integer" if resource in COUNTS else 'a non-negative byte count or a size such as "512Gi"'
         )
-    raise Refusal(f"{resource[:80]}: expected {expected}, got {str(value)[:80]!r}", field=field)
+    raise Refusal(f"{resource[:80]}: expected {expected}, got {str(value)[:80]!r}", field=field, hint=hint)

@@ -114,6 +114,7 @@ HANDLE: dict[type, Stage] = {
     reports._GpusIdle: gpus_idle,
     reports._AttentionChecked: attention.attention_checked,
     reports._DoubtFound: doubts.doubt_found,
+    reports._WarningFound: doubts.warning_found,
     reports._StepSeen: attention.step_seen,
     reports.OutputsReported: report_handlers.outputs_reported,
     reports.CheckpointReported: report_handlers.checkpoint_reported,

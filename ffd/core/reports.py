@@ -273,6 +273,14 @@ class _DoubtFound(Report, frozen=True, gc=False):
     doubt: _Doubt
 
 
+class _WarningFound(Report, frozen=True, gc=False):
+    """A live attempt gets a warning, but no doubt. It keeps the first `text` for each `name`, which has a space."""
+
+    attempt: AttemptId
+    name: str
+    text: str
+
+
 class _StepSeen(Report, frozen=True, gc=False):
     """An attempt's program has reported a training step. The first one shows whether it resumed from a checkpoint.
 
@@ -433,6 +441,7 @@ AnyReport = (
     | _GpusIdle
     | _AttentionChecked
     | _DoubtFound
+    | _WarningFound
     | _StepSeen
     | OutputsReported
     | InputsRead

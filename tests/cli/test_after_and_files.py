@@ -195,7 +195,7 @@ def test_a_later_run_gets_the_files_or_the_reason(home):
         # A released run gets the best trial of a failed sweep, whose files outlive the sweep's deletion.
         trial = ("--", "sh", "-c", "echo model{v} > model.pt; echo v={v}; test {v} != 1")
         ffd("run", "--name", "s", "--sweep", "v=3,2,1", "--regex", "v=(?P<l>.)", "--minimize", "l", *trial, code=1)
-        assert '"$FFD_AFTER_DIR/FILE"' in ffd("submit", "--name", "e", "--after", "s", *READ_MODEL).stderr
+        assert "runs elsewhere" not in ffd("submit", "--name", "e", "--after", "s", *READ_MODEL).stderr
         assert ffd("set", "e", "priority=600", "description=note").stdout == "e.1 waiting\n"
         ffd("suspend", "e")
         assert "main.1.1.work" in ffd("set", "e", "after=").stderr

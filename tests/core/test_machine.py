@@ -493,6 +493,7 @@ class Core(RuleBasedStateMachine):
         self.world.send(rp._AttentionChecked(attempt, "nan", warning))
         if warning is not None:
             self.world.send(rp._DoubtFound(attempt, new_doubt("nan", warning.text)))
+            self.world.send(rp._WarningFound(attempt, "shared directory", warning.text))
 
     @rule(data=st.data(), is_reboot=st.booleans())
     def restarts(self, data: Any, is_reboot: bool) -> None:

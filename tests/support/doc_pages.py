@@ -26,6 +26,7 @@ class PageRunner:
         self.python = sys.executable  # runs the page's `python` commands
         self.python_timeout_s = python_timeout_s
         self.daemon: subprocess.Popen[str] | None = None
+        self.warnings: list[str] = []  # the printed lines that have a warning
         self._succeeded: list[str] = []  # the commands that have run a workflow or a program to its end
         (home / "work").mkdir()
         (home / "run").mkdir(mode=0o700)
@@ -91,6 +92,7 @@ class PageRunner:
             return
         result = self._ffd(*words[1:]) if words[0] == "ffd" else self._python(*words[1:])
         assert result.returncode == exit_code, f"$ {command}: exit code {result.returncode}\n{result.stdout}"
+        self.warnings += [line for line in result.stdout.splitlines() if "warning" in line]
         missing = first_missing(expected, result.stdout.splitlines())
         assert missing is None, f"$ {command}: {missing!r} not found in the output:\n{result.stdout}"
         if words[1:3] == ["daemon", "stop"]:

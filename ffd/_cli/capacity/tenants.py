@@ -6,6 +6,7 @@ changes. Quota amounts are interpreted by the daemon.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -282,6 +283,10 @@ def quota_set(session: Session, name: str, changes: tuple[str, ...], key: str) -
     """
     parsed = read_changes(changes)
     _update_tenant(session, lambda client: client.set_quota(name, parsed, key=key), "set")
+    for change in changes:
+        field, _, value = change.partition("=")
+        if re.fullmatch(r"[0-9]+\.[0-9]+", value):  # In many countries, 20.000 means twenty thousand.
+            terminal.say(f"{field} is now {float(value):.12g}")
     _warn_of_quotas(session, name)
 
 

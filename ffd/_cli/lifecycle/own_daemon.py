@@ -26,7 +26,8 @@ def _import_client() -> None:
 class OwnDaemon:
     """A temporary daemon that stays at least during an `async with` block. The constructor starts its process.
 
-    `may_fork` allows a faster start, but no event loop may be running. `spawn.Temporary` describes the other arguments.
+    `may_fork` allows a faster start, but no event loop may be running. With `must_stay`, the user expects the work to
+    continue, and is not told so. `spawn.Temporary` describes the other arguments.
 
     Attributes:
         outcome: What the daemon did with the unfinished workflows after the block, if it has said so.
@@ -41,7 +42,9 @@ class OwnDaemon:
         *,
         checks_restarts: bool = False,
         may_fork: bool = False,
+        must_stay: bool = False,
     ) -> None:
+        self._must_stay = must_stay
         self._config = config
         self._options = spawn.Temporary(
             os.path.abspath(config.state.text), config.address.text, runtime, containers, pretend, checks_restarts
@@ -74,11 +77,11 @@ class OwnDaemon:
         others = [handle for handle in self.outcome.unfinished if handle not in self.outcome.retries]
         if not others:
             return
-        if self.outcome.stays:
+        if not self.outcome.stays:
+            embedded.print_unfinished(others, self._config, self._options.pretend)
+        elif not self._must_stay:
             listed = formatting.truncated_list(others, embedded.OTHERS_SHOWN)
             terminal.say(f"the temporary daemon continues {listed}, and exits when it is idle")
-        else:
-            embedded.print_unfinished(others, self._config, self._options.pretend)
 
     def _announce(self) -> None:
         is_slurm = self.runtime == runtime_choice.SLURM

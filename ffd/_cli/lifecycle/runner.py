@@ -214,6 +214,7 @@ class Run:
             self.containers,
             checks_restarts=not is_slurm and not self.has_confirmed_restarts,
             may_fork=may_fork,
+            must_stay=self.must_stay,
         )
 
     async def _with_daemon(self) -> int:

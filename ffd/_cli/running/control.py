@@ -328,7 +328,8 @@ def wait(
     first one on the command line determines the code.
 
     --all takes the unfinished workflows that `ffd ls` lists now, oldest first. One whose --after run has failed counts
-    as unsuccessful, and is left waiting.
+    as unsuccessful, and is left waiting. Workflows that have already failed do not count, so to check a batch, pass the
+    names that `ffd submit` printed.
 
     With `-o json`, stdout has an object for each workflow, with its `state`, its `results` and the `cause` of a
     failure, also after a timeout. Workflows that have ended need no daemon.

@@ -205,7 +205,12 @@ def params_options(command: Any) -> Any:
 @click.argument("files", nargs=-1, required=True, metavar="FILE...")
 @params_options
 @AFTER
-@click.option("--dry-run", is_flag=True, help="Validate the files on a running daemon without submitting them.")
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Validate the files on a running daemon without submitting them. "
+    "To see what an edit would rerun, use `ffd retry RUN --with FILE --dry-run`.",
+)
 @click.option("--wait", is_flag=True, help="Follow the workflows like `ffd run`. SIGTERM acts as it does there.")
 @click.option(
     "--idempotency-key",

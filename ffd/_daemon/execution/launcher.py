@@ -78,6 +78,7 @@ class Launcher:
         self.secrets: LaunchSecrets | None = None  # set by the leader term
         self.submitter_envs: SubmitterEnvs | None = None  # set by the leader term
         self.submitted_files: SubmittedFiles | None = None  # set by the leader term
+        self.find_warning: Callable[[AttemptId], Awaitable[AnyReport | None]] | None = None  # set by the leader term
         self.check_awaited: Callable[[AttemptId], Awaitable[_Doubt | None]] | None = None  # set by the leader term
         self.report: Callable[[Sequence[AnyReport]], Awaitable[None]] | None = None  # set by the leader term
         self._queues: dict[AttemptId, EffectQueue] = {}  # bounded by the number of active attempts
@@ -266,6 +267,8 @@ class Launcher:
             await self._raise_doubt(request, doubt)
         if self.check_awaited is not None:
             await self._raise_doubt(request, await self.check_awaited(request.attempt))
+        if self.find_warning and self.report and (warning := await self.find_warning(request.attempt)):
+            await self.report([warning])
 
         # Only the leader may launch. Check its lease last, because it can expire while the secrets are being fetched.
         if not self._lease_guard.is_valid():

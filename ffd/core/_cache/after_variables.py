@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 from typing import Final
 
 from ffd.core._document.cache import mentions, names_used
@@ -18,10 +19,28 @@ _WITHOUT_DEFAULT: Final = re.compile(r"\$FFD_AFTER_DIR\b|\$\{FFD_AFTER_DIR\}")
 
 def names_awaited_run(task: Task) -> bool:
     """Return whether a task's definition has the variables or their expressions."""
+    return mentions(task, RUN_VARIABLE) or not _expression_names(task).isdisjoint(("run.after", "run.after_dir"))
+
+
+def uses_directory(task: Task) -> bool:
+    """Return whether a script or an expression of a task has the directory. No shell expands a plain argument."""
+    if "run.after_dir" in _expression_names(task):
+        return True
+    return mentions(task, DIRECTORY_VARIABLE) and not _has_unexpanded_directory(task)
+
+
+def _has_unexpanded_directory(task: Task) -> bool:
+    """Return whether a task's `command` has the variable in a single word, as in `cat $FFD_AFTER_DIR/model.pt`."""
+    words = [word for word in task.argv if isinstance(word, str)]
+    plain = [word for before, word in pairwise(["", *words]) if before != "-c" and len(word.split()) == 1]
+    return any(map(_WITHOUT_DEFAULT.search, plain))
+
+
+def _expression_names(task: Task) -> set[str]:
     names = set(names_used(task))
     if isinstance(task.foreach, Template):
         names.update(references(task.foreach.expressions[0]))
-    return mentions(task, RUN_VARIABLE) or not names.isdisjoint(("run.after", "run.after_dir"))
+    return names
 
 
 def after_variables(run: AwaitedRun, task: Task) -> dict[str, str]:

@@ -506,7 +506,7 @@ class _Compiler:
             max_parallel=0 if raw.max_parallel is UNSET else raw.max_parallel,
             fail_fast=raw.fail_fast is not False,
             timeout_ms=0 if raw.timeout is UNSET else self._parse_duration(raw.timeout, ("timeout",)),
-            after="" if raw.after is UNSET else str(raw.after),
+            after=_after_text(raw.after),
             ttl_success_ms=success_ms,
             ttl_failure_ms=failure_ms,
             rules=SEMANTICS_VERSION,  # records which version of ffd's rules the workflow was compiled for
@@ -582,3 +582,10 @@ class _Compiler:
         except InvalidScalar as error:
             self.faults.add(path, error.message, hint=error.hint)
             return 0
+
+
+def _after_text(after: object) -> str:
+    """Return the runs in `after`, separated by commas."""
+    if isinstance(after, list):
+        return ",".join(map(str, after))
+    return "" if after is UNSET else str(after)

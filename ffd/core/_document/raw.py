@@ -297,7 +297,7 @@ class RawDocument(Raw, frozen=True, gc=False, rename={"finally_": "finally"}):
     storage: RawVolume | UnsetType = UNSET
     code: str | RawCode | UnsetType = UNSET
     outputs: Annotated[dict[str, str], Meta(extra_json_schema={"propertyNames": _RESULT_NAME})] | UnsetType = UNSET
-    after: str | int | UnsetType = UNSET
+    after: str | int | list[str | int] | UnsetType = UNSET
 
 
 class RawParam(Raw, frozen=True, gc=False):

@@ -63,3 +63,13 @@ def doubt_found(work: StepContext, report: reports._DoubtFound) -> None:
     live, _, item = found
     if item.number == report.attempt.attempt and not live.row.ended_at_ms:
         raise_for_item(work, live, report.attempt, (report.doubt,))
+
+
+def warning_found(work: StepContext, report: reports._WarningFound) -> None:
+    """Add a warning to a live attempt, unless it has one of that name. Unlike a doubt, it stays with the item."""
+    current = work.state.current(report.attempt)
+    if current is None:
+        return
+    _, _, _, attempt = current
+    if report.name not in (attempt.warnings or ()):
+        work.emit(ev.OutputsSet(report.attempt, outputs={}, warnings={report.name: report.text[:MAX_TEXT_CHARS]}))

@@ -205,7 +205,7 @@ def _unknown_resource(resource: str) -> Refusal:
     return Refusal(
         f"unknown resource {resource[:80]!r}",
         field=f"quotas.{resource[:80]}",
-        hint=f"use one of {', '.join(RESOURCES)}, or gpus/MODEL",
+        hint=f"use one of {', '.join(RESOURCES)}, or gpus/MODEL; a budget is {' or '.join(BUDGETS)}",
     )
 
 

@@ -69,7 +69,7 @@ def print_next_steps(workflow: Workflow, handle: str, ffd: str = "ffd") -> None:
     job = workflow.job
     if job.sweep:
         terminal.say(f"to compare the trials: {ffd} {items_command(handle, job.objective, job.is_maximized)}")
-    if download := download_line(workflow, handle, ffd, None):
+    elif download := download_line(workflow, handle, ffd, None):
         terminal.say(download)
 
 

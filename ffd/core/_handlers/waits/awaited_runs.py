@@ -17,10 +17,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ffd.core._cache.after_variables import DIRECTORY_VARIABLE, names_awaited_run
+from ffd.core._cache.after_variables import DIRECTORY_VARIABLE, names_awaited_run, uses_directory
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._state.apply import State
+from ffd.core._trials.best_trial import objective_of
 from ffd.core._trials.run_directory import predict_directory, with_directory
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.one_line import has_no_file
@@ -114,16 +115,26 @@ def submission_warnings(live: LiveWorkflow) -> tuple[str, ...]:
 
 
 def _files_warning(live: LiveWorkflow, run: AwaitedRun) -> str:
-    """Say how a workflow reaches the files of a run that works elsewhere, or why it cannot."""
+    """Say how a workflow reaches the files of a run that works elsewhere, or why it cannot.
+
+    Say nothing if it uses them already, or if it is a ranked sweep that only queues behind a run with its own copies.
+    """
+    tasks = live.dag.tasks.values()
     is_last = run == live.row.after
+    is_named = any(map(names_awaited_run, tasks))
     if not run.runs_dir:  # No two runs share a directory on this runtime.
-        return run.missing_text if is_last and any(map(names_awaited_run, live.dag.tasks.values())) else ""
+        return run.missing_text if is_last and is_named else ""
+    is_in_place = bool(run.directory) and not run.directory_owner
+    if objective_of(live.row.labels) and not is_named and not is_in_place:
+        return ""
     if run.no_directory:
         return run.missing_text
+    if is_last and any(map(uses_directory, tasks)):
+        return ""
     if not is_last:
         advice = "only the last run in `after` passes on its directory"
     elif has_no_file(live.dag.definition):
         advice = f"to read them, write: sh -c 'COMMAND \"${DIRECTORY_VARIABLE}/FILE\"'"
     else:
-        advice = "to read them, write ${{ run.after_dir }}/FILE"
+        advice = 'to read them, write "${{ run.after_dir }}/FILE"'
     return f"{run.files_text}, and {live.handle} runs elsewhere; {advice}"
