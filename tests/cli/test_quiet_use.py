@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shlex
+import subprocess
 import sys
 
 import pytest
 from support.cli.workstation import workstation
+from support.curves import event_writer
+from support.doc_pages import ROOT
+from support.gpus.stand_in_runtime import built, gpus
+
+__all__ = ["built", "gpus"]  # fixtures
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
 
@@ -59,3 +68,26 @@ def test_a_mistyped_budget_is_explained(home):
             assert "write 20000" in ffd("quota", "set", "t", f"gpu-hours/month={amount}", code=2).stderr
         for name in ("budget", "gpu-hour/month"):
             assert "gpu-hours/month" in ffd("quota", "set", "t", f"{name}=100", code=2).stderr
+
+
+@pytest.mark.parametrize("page", ["README.md", pytest.param("docs/how-to/one-line.md", marks=pytest.mark.full)])
+def test_the_commands_without_documented_output_print_no_warning(home, gpus, page):
+    """Run those that fit any workstation. `test_docs.py` covers the commands whose output is shown."""
+    commands = re.findall(r"^ffd (run .*-- .*)", (ROOT / page).read_text(), re.MULTILINE)
+    commands = [command for command in commands if not re.search("--(runtime|print|cpus) ", command)]
+    assert len(commands) >= 2
+    events = [event_writer.start() + event_writer.scalar("val_loss", 1, loss) for loss in (0.5, 0.25)]
+    program = f"""import os, sys
+os.makedirs("runs", exist_ok=True)
+open("runs/events.out.tfevents.1", "wb").write({events}["1e-4" in sys.argv])
+"""
+    with workstation(home) as machine:
+        machine.env["PATH"] = f"{os.path.dirname(sys.executable)}:{machine.env['PATH']}"
+        (machine.work / "train.py").write_text(program)
+        subprocess.run(["git", "init", "--quiet", machine.work], check=True)
+        (machine.work / ".gitignore").write_text("runs/")
+        (machine.work / "corpus").mkdir()
+        (machine.work / "checkpoints").mkdir()
+        machine.ffd("secret", "set", "env/HF_TOKEN", input="a long enough value")
+        said = "".join(machine.ffd(*shlex.split(command, comments=True)).stderr for command in commands)
+    assert [line for line in said.splitlines() if "warning" in line] == []

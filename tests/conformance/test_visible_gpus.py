@@ -140,3 +140,10 @@ def test_task_that_omits_gpus_causes_a_warning_beside_one_that_holds_some(tmp_pa
             assert not await is_warned(watched, "after")
 
     asyncio.run(run())
+
+
+def test_wsl_has_gpus_although_its_tools_are_not_on_the_path(tmp_path, machine, monkeypatch):
+    machine(SAME, None)
+    monkeypatch.setenv("PATH", str(tmp_path / "empty"))
+    monkeypatch.setattr("ffd.plugins._runtime.local.machine.WSL_TOOLS", str(tmp_path))
+    assert this_machine(tmp_path)[0].gpu_count == 2
