@@ -52,6 +52,7 @@ class ProcessStat:
         self.flags = int(fields[6])
         self.cpu_ticks = sum(map(int, fields[11:15]))  # includes the children that the process has waited for
         self.start_ticks = int(fields[19])
+        self.addresses = fields[23:26]  # of the code and the stack; the first is 0 until an exec is complete
         self._ignored_signals = int(fields[30])
         self._caught_signals = int(fields[31])
 

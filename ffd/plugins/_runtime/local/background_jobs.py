@@ -30,7 +30,7 @@ else:
 RECENT_S = 5.0
 BUSY_CPUS = 0.25
 NAME_CHARS = 60
-EXEC_WAIT_S = 0.05
+EXEC_WAIT_S = 2.0  # An exec takes about a millisecond, unless the machine is overloaded.
 EXITING_FLAG = 0x4  # PF_EXITING, which a zombie has too
 FORKED_FLAG = 0x40  # PF_FORKNOEXEC: the process has not called exec since it was forked
 SHELLS = (b"bash", b"sh", b"dash", b"zsh")
@@ -54,10 +54,10 @@ def report(main_pid: int, log: str, orphans: set[int]) -> None:
     """
     prefix = log.removesuffix(".log")
     names = []
+    until_s = time.monotonic() + EXEC_WAIT_S
     for process in process_tree.read_processes(sorted(orphans - {main_pid})):
         with contextlib.suppress(OSError):  # The process has exited.
-            name = _command(process)
-            variables = process_tree.environment_of(process.pid)
+            name, variables = _read_program(process.pid, until_s)
             is_own = process.session == main_pid or f"FFD_STOP_FILE={prefix}.stop" in variables
             is_helper = HELPER.search(_SCRIPT_ARGUMENTS.sub("", name))
             if is_own and name and not is_helper and _is_working(process):
@@ -73,21 +73,28 @@ def report(main_pid: int, log: str, orphans: set[int]) -> None:
         file.write(f"\n{report_lines.Doubt('background', text).line()}\n")
 
 
-def _command(process: process_tree.ProcessStat) -> str:
-    """Return the start of a process's command line, without directories. It is "" if the process is exiting.
+def _read_program(pid: int, until_s: float) -> tuple[str, list[str]]:
+    """Return the start of a process's command line, and its variables. Both are empty if the process is exiting.
 
-    A job that has just started may be in the middle of exec, when it has no command line and no variables yet.
+    A new job calls exec several times, as in `setsid nohup python`. During each call, /proc shows a part of these or
+    nothing. So they are read again, until no exec has overlapped with the reading or `until_s` has passed.
     """
-    until_s = time.monotonic() + EXEC_WAIT_S
-    while not process_tree.ProcessStat(process.pid).flags & EXITING_FLAG:
-        with open(f"/proc/{process.pid}/cmdline", "rb") as file:
+    while not (process := process_tree.ProcessStat(pid)).flags & EXITING_FLAG:
+        with open(f"/proc/{pid}/cmdline", "rb") as file:
             words = file.read().decode(errors="replace").split("\0")[:3]
-        if command := " ".join(" ".join(map(os.path.basename, words)).split()):
-            return command
-        if time.monotonic() > until_s:
-            return process.name.decode(errors="replace").replace("\n", " ")
+        variables = process_tree.environment_of(pid)
+        is_loaded = process.addresses[0] != b"0" or (any(words) and any(variables))  # gVisor shows no addresses.
+        is_whole = is_loaded and process_tree.ProcessStat(pid).addresses == process.addresses
+        if is_whole or time.monotonic() > until_s:
+            return _without_directories(words) or process.name.decode(errors="replace").replace("\n", " "), variables
         time.sleep(0.001)
-    return ""
+    return "", []
+
+
+def _without_directories(words: list[str]) -> str:
+    if words[1:2] == ["-c"] and "python" in words[0]:  # The last word is code, which may have a path anywhere.
+        words = [*words[:2], *"".join(words[2:]).split()]
+    return " ".join(" ".join(map(os.path.basename, words)).split())
 
 
 def _is_working(process: process_tree.ProcessStat) -> bool:
