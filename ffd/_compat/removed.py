@@ -36,6 +36,7 @@ from ffd.plugins._store.event_log import OUTDATED
 CALL_MODULE = "ffd.sdk.call"
 CAUSE_KINDS: frozenset[str] = frozenset(get_args(CauseKind))
 CHECK_TTL_MS = 60_000
+DEAD_PEER_OPTIONS = {"TCP_KEEPIDLE": 20, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 4, "TCP_USER_TIMEOUT": 60_000}
 MAX_UNPRUNED_VICTIMS = 256
 NO_ESTIMATES: dict[str, DurationEstimate] = {}
 NO_IMAGES = "`image` is ignored: this daemon runs tasks as local processes"

@@ -109,6 +109,8 @@ def open_tunnel(proxy: str, endpoint: Endpoint) -> socket.socket:
     import http.client
     from urllib.parse import unquote, urlsplit
 
+    from ffd._portable import tcp
+
     try:
         url = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
         if url.scheme != "http" or not url.hostname:
@@ -120,6 +122,7 @@ def open_tunnel(proxy: str, endpoint: Endpoint) -> socket.socket:
     if url.username:
         credentials = unquote(f"{url.username}:{url.password or ''}").encode()
         headers["Proxy-Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
+    tcp.use_for(connection)
     connection.set_tunnel(endpoint.host, endpoint.port, headers)
     try:
         connection.connect()

@@ -18,6 +18,7 @@ from http.client import HTTPException
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode, urljoin, urlsplit
 
+from ffd._portable import tcp
 from ffd.errors import Refusal, Unavailable, why_unreachable
 
 TIMEOUT_S = 10.0
@@ -46,6 +47,18 @@ class _Response(NamedTuple):
     status: int
     body: dict[str, Any] | None  # None unless it is a JSON object
     location: str
+
+
+class _Handler(urllib.request.HTTPSHandler, urllib.request.HTTPHandler):
+    """A handler whose requests do not spend their time limit on a dead address."""
+
+    def do_open(self, http_class: Any, req: urllib.request.Request, **arguments: Any) -> Any:
+        def new_connection(*args: Any, **options: Any) -> Any:
+            connection = http_class(*args, **options)
+            tcp.use_for(connection)
+            return connection
+
+        return super().do_open(new_connection, req, **arguments)
 
 
 def printable(value: object) -> str:
@@ -139,9 +152,7 @@ def send_request(url: str, data: bytes | None, authorization: str = "", ca_file:
     if not is_secure(url):
         raise Refusal(f"the identity provider's URL {printable(url)} does not use https")
     opener = urllib.request.OpenerDirector()  # without the default handlers for redirects and error statuses
-    opener.add_handler(
-        urllib.request.HTTPSHandler(context=_tls_context(ca_file)) if _is_https(url) else urllib.request.HTTPHandler()
-    )
+    opener.add_handler(_Handler(context=_tls_context(ca_file) if _is_https(url) else None))
     if not _is_loopback(urlsplit(url).hostname or ""):
         opener.add_handler(urllib.request.ProxyHandler())
     request = urllib.request.Request(url, data, {"Accept": "application/json", "User-Agent": "ffd"})

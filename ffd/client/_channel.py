@@ -13,7 +13,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, NoReturn
 from weakref import WeakSet
 
@@ -25,6 +27,7 @@ from h2.events import StreamEnded
 from hpack import Encoder
 from hyperframe.frame import GoAwayFrame
 
+from ffd._portable import async_tcp, tcp
 from ffd._portable.addresses import Endpoint, forward_proxy, open_tunnel
 from ffd._portable.contexts import add_authority
 from ffd.protocol import _heartbeats
@@ -35,6 +38,10 @@ from ffd.protocol._write_coalescing import CoalescingProtocol
 
 class StreamRefused(StreamTerminatedError):
     """The server is closing the connection, and has not processed this call."""
+
+
+class PeerSilent(StreamTerminatedError):
+    """The server has stopped answering, without closing the connection."""
 
 
 class _PlainEncoder(Encoder):
@@ -49,11 +56,30 @@ class _Protocol(CoalescingProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self._now_s = asyncio.get_running_loop().time
         h2 = self.connection._connection
         h2.encoder = _PlainEncoder()  # no header has been sent yet
-        h2._frame_dispatch_table[GoAwayFrame] = self._receive_goaway
+        # If a later h2 lacks this table, GOAWAY closes the connection, and the calls are retried as after any loss.
+        handlers = getattr(h2, "_frame_dispatch_table", {})
+        if GoAwayFrame in handlers:
+            handlers[GoAwayFrame] = partial(self._receive_goaway, handlers[GoAwayFrame])
         self.processor.processors[StreamEnded] = self._stream_ended
         self.connection.ack = self._acknowledge  # type: ignore[method-assign]
+        self.connection.close = partial(self._close, transport)  # type: ignore[method-assign]
+
+    def data_received(self, data: bytes) -> None:
+        self.connection.ping_ack_process()  # on a slow link, the answer to a ping waits behind the data
+        super().data_received(data)
+
+    def _close(self, transport: Any) -> None:
+        """Close the connection. After an unanswered ping, do not wait for the dead peer to confirm the end of TLS."""
+        timer = self.connection._close_by_ping_handler
+        is_silent = timer is not None and timer.when() <= self._now_s() and not self.connection.is_closing()
+        type(self.connection).close(self.connection)
+        if is_silent:
+            for stream in self.processor.streams.values():
+                _interrupt(stream, PeerSilent(f"no answer for {self.config._keepalive_timeout:g} s"))
+            transport.abort()
 
     def _stream_ended(self, event: StreamEnded) -> None:
         self.processor.process_stream_ended(event)
@@ -73,18 +99,24 @@ class _Protocol(CoalescingProtocol):
         if not self.connection.is_closing():
             type(self.connection).ack(self.connection, stream_id, size)
 
-    def _receive_goaway(self, frame: GoAwayFrame) -> tuple[list[Any], list[Any]]:
+    def _receive_goaway(self, plain_handler: Callable[[GoAwayFrame], Any], frame: GoAwayFrame) -> Any:
         h2 = self.connection._connection
         if frame.error_code:
-            return h2._receive_goaway_frame(frame)
+            return plain_handler(frame)
         self.is_draining = True
         h2.get_next_available_stream_id = _refuse_stream  # type: ignore[method-assign]
         self.connection.stream_close_waiter.set()  # wakes the calls that are waiting for a free stream
         for stream_id, stream in self.processor.streams.items():
-            if stream_id > frame.last_stream_id and stream.wrapper is not None:
-                stream.wrapper.cancel(StreamRefused("the server is closing the connection"))
-                stream.wrapper = None
+            if stream_id > frame.last_stream_id:
+                _interrupt(stream, StreamRefused("the server is closing the connection"))
         return [], []
+
+
+def _interrupt(stream: Any, error: StreamTerminatedError) -> None:
+    """End a call with `error`, which the later loss of its connection does not replace."""
+    if stream.wrapper is not None:
+        stream.wrapper.cancel(error)
+        stream.wrapper = None
 
 
 def _refuse_stream() -> NoReturn:
@@ -92,9 +124,12 @@ def _refuse_stream() -> NoReturn:
 
 
 class DaemonChannel(Channel):
-    """A channel to one address. `connect_s` limits the time to connect, after which a call raises `OSError`."""
+    """A channel to one address. `connect_s` shortens the time to connect, after which a call raises `OSError`."""
 
-    def __init__(self, address: Address, config: Configuration, connect_s: float | None = None) -> None:
+    def __init__(
+        self, address: Address, config: Configuration, connect_s: float | None, keepalive: tcp.Keepalive
+    ) -> None:
+        self._keepalive = keepalive
         self._connect_s = connect_s
         self._opened: WeakSet[H2Protocol] = WeakSet()  # includes the connections that are draining
         self._endpoint: Endpoint | None = None
@@ -129,16 +164,24 @@ class DaemonChannel(Channel):
     async def _create_connection(self) -> H2Protocol:
         try:
             async with asyncio.timeout(self._connect_s):
-                if self._endpoint and (proxy := forward_proxy(self._endpoint)):
-                    tunnel = await asyncio.to_thread(open_tunnel, proxy, self._endpoint)
-                    _, protocol = await self._loop.create_connection(
-                        self._protocol_factory, sock=tunnel, ssl=self._ssl, server_hostname=self._endpoint.host
-                    )
-                else:
-                    protocol = await super()._create_connection()
+                protocol = await (self._connect_tcp(self._endpoint) if self._endpoint else super()._create_connection())
         except TimeoutError:
-            raise OSError("the connection timed out") from None
+            raise OSError(tcp.TIMED_OUT) from None
         self._opened.add(protocol)
+        return protocol
+
+    async def _connect_tcp(self, endpoint: Endpoint) -> H2Protocol:
+        if proxy := forward_proxy(endpoint):
+            tunnel = await asyncio.to_thread(open_tunnel, proxy, endpoint)
+            transport, protocol = await self._loop.create_connection(
+                self._protocol_factory, sock=tunnel, ssl=self._ssl, server_hostname=endpoint.host
+            )
+        else:
+            transport, protocol = await async_tcp.connect(
+                self._protocol_factory, endpoint.host, endpoint.port, self._ssl
+            )
+        if not protocol.connection.is_closing():
+            tcp.keep_alive(transport.get_extra_info("socket"), self._keepalive)
         return protocol
 
     async def __connect__(self) -> H2Protocol:
@@ -161,7 +204,9 @@ async def read_status(stream: Stream[Any, Any]) -> None:
 def expecting_heartbeats(stream: Stream[Any, Any]) -> AbstractContextManager[None]:
     """End a call with `StreamTerminatedError` if the daemon's heartbeats stop during the block."""
     interval_s = _heartbeats.interval_s(stream.initial_metadata)
-    return _heartbeats.on_silence(stream, interval_s, lambda: stream._stream.__terminated__("its heartbeats stopped"))
+    return _heartbeats.on_silence(
+        stream, interval_s, lambda: _interrupt(stream._stream, PeerSilent("its heartbeats stopped"))
+    )
 
 
 def abandon(stream: Stream[Any, Any]) -> None:

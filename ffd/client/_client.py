@@ -160,6 +160,10 @@ class Client(
         """
         self._connection.waits_out_outages = True
 
+    def _outlast_failovers(self) -> None:
+        """Keep looking for a remote daemon during a failover. Call it once the daemon has answered."""
+        self._connection.outlast_failovers()
+
     def set_wait_callback(self, on_wait: Callable[[FfdError, float], None] | None) -> None:
         """Set a callback to notify when a call has spent about two seconds waiting for an unavailable daemon.
 

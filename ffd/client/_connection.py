@@ -19,9 +19,10 @@ from grpclib.config import Configuration
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from h2.exceptions import H2Error
 
+from ffd._portable import tcp
 from ffd._portable.addresses import canonical_address
 from ffd._portable.credentials import TokenSource
-from ffd.client._channel import DaemonChannel, StreamRefused, abandon, expecting_heartbeats, read_status
+from ffd.client._channel import DaemonChannel, PeerSilent, StreamRefused, abandon, expecting_heartbeats, read_status
 from ffd.client._proxy_errors import NotRouted, proxy_error
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, only_error, why_unreachable
 from ffd.protocol import _heartbeats
@@ -37,6 +38,7 @@ NOTIFY_AFTER_S = 2.0  # waits longer than this are reported to `on_wait`
 KEEPALIVE_INTERVAL_S = 5.0
 KEEPALIVE_TIMEOUT_S = 10.0
 REDIRECT_CONNECT_S = 2.0  # a client outside a proxy may have no route to the leader; the limit grows after each failure
+FAILOVER_S = 300.0  # how long a command that follows a run looks for a remote daemon, as a task does
 MAX_CONCURRENT_CALLS = 128  # opening a call gets slower as the number of concurrent calls grows
 
 
@@ -85,6 +87,8 @@ class Connection:
         self._stubs: dict[type[Any], Any] = {}
         self._reached = False
         self._connection_failed = False  # whether the latest try ended with a connection error
+        self._was_silent = False  # whether it ended because the daemon had stopped answering
+        self._retry_s = self._timeout_s  # how long a call is retried
         self._redirect_connect_s = REDIRECT_CONNECT_S
         self._call_slots = asyncio.Semaphore(MAX_CONCURRENT_CALLS)
 
@@ -109,7 +113,7 @@ class Connection:
                     token = await self.tokens.token_async()
                     with self._translate_errors(token):
                         rpc = getattr(self._stub(stub), method)
-                        timeout_s = max(answer_timeout_s, budget.left_s())
+                        timeout_s = max(answer_timeout_s, min(self._timeout_s, budget.left_s()))
                         reply = await rpc(request, timeout=timeout_s, metadata=_metadata(token))
                     self._reached = True
                     return reply
@@ -188,7 +192,7 @@ class Connection:
         token, local_error = await self.tokens.token_async(), None
         may_have_begun = is_accepted = False
         try:
-            with closing(self._new_channel()) as channel, self._translate_errors(token):
+            with closing(self._new_channel(tcp.SESSION)) as channel, self._translate_errors(token):
                 try:
                     async with getattr(stub(channel), method).open(metadata=_stream_metadata(token)) as stream:
                         await stream.send_request()
@@ -249,7 +253,12 @@ class Connection:
         Pass `lasts=True` for a long-lived stream. After `Client.retry_during_outages` has been called, such a stream is
         retried indefinitely as long as the daemon is reachable.
         """
-        return RetryBudget(self, math.inf if lasts and self.waits_out_outages else self._timeout_s)
+        return RetryBudget(self, math.inf if lasts and self.waits_out_outages else self._retry_s)
+
+    def outlast_failovers(self) -> None:
+        """Retry later calls and streams for `FAILOVER_S`, unless the address is a Unix socket, which has no standby."""
+        if self._initial_address.scheme != "unix":
+            self._retry_s = self.reconnect_timeout_s = max(self._timeout_s, FAILOVER_S)
 
     def credentials(self) -> tuple[str, Callable[[], str]]:
         """Return the daemon's current address and a function that returns the token, for requests over HTTP."""
@@ -261,13 +270,13 @@ class Connection:
 
     # ---------------------------------------------------------------------------------------------------- internals
 
-    def _new_channel(self) -> Channel:
+    def _new_channel(self, keepalive: tcp.Keepalive) -> Channel:
         is_redirected = self._address != self._initial_address
-        return _open_channel(self._address, self._redirect_connect_s if is_redirected else None)
+        return _open_channel(self._address, self._redirect_connect_s if is_redirected else None, keepalive)
 
     def _stub(self, kind: type[Any]) -> Any:
         if self._channel is None:
-            self._channel = self._new_channel()
+            self._channel = self._new_channel(tcp.RESUMABLE)
         if kind not in self._stubs:
             self._stubs[kind] = kind(self._channel)
         return self._stubs[kind]
@@ -311,7 +320,7 @@ class Connection:
         task = asyncio.current_task()
         cancels_count = task.cancelling() if task else 0
         began_s = anyio.current_time()
-        self._connection_failed = False
+        self._connection_failed = self._was_silent = False
         try:
             yield
         except GRPCError as error:
@@ -325,7 +334,9 @@ class Connection:
             raise Unanswered(f"the daemon at {self._address} did not answer within {self._timeout_s:g} s") from None
         except (OSError, StreamTerminatedError, ProtocolError, H2Error) as error:
             self._uncancel(task, cancels_count)
-            if anyio.current_time() - began_s >= KEEPALIVE_TIMEOUT_S or isinstance(error, StreamRefused):
+            self._was_silent = isinstance(error, PeerSilent)
+            is_hung = not isinstance(error, OSError) and anyio.current_time() - began_s >= KEEPALIVE_TIMEOUT_S
+            if is_hung or isinstance(error, StreamRefused):
                 self._reached = True  # the daemon is hung and may recover, or a proxy is reloading
             self._connection_failed = True
             unreachable = proxy_error(error, self._address, token) or self._unreachable(error)
@@ -367,7 +378,7 @@ class Connection:
                 "whether it has too many connections, and that a proxy accepts HTTP/2"
             )
         summary = "lost the connection to the daemon" if self._reached else "cannot reach a daemon"
-        message = f"{summary} at {self._address}: {why_unreachable(error)}"
+        message = f"{summary} at {self._address}: {why_unreachable(error) or 'the connection was closed'}"
         if is_local and not self._reached and isinstance(error, FileNotFoundError | ConnectionRefusedError):
             return NeverConnected(message, hint=hint)
         if is_local and not self._reached:
@@ -406,10 +417,13 @@ class RetryBudget:
         self._saved_budget_s = self.left_s()
         self._reconnect_deadline = math.inf
         self._has_new_token = False
+        opened_at_s = anyio.current_time()
         try:
             yield
         finally:
             self._deadline = anyio.current_time() + self._saved_budget_s
+            if anyio.current_time() - opened_at_s >= NOTIFY_AFTER_S:  # the next outage is a new one, and is reported
+                self._backoff_s = FIRST_PAUSE_S
 
     def left_s(self) -> float:
         return max(0.001, self._deadline - anyio.current_time())
@@ -450,17 +464,19 @@ class RetryBudget:
         explains the outage better.
         """
         if self._backoff_s == FIRST_PAUSE_S:
-            self._notify_at = now + NOTIFY_AFTER_S
-        elif now >= self._notify_at and not redirected and self._connection.on_wait is not None:
+            self._notify_at = now if self._connection._was_silent else now + NOTIFY_AFTER_S
+        if now >= self._notify_at and not redirected and self._connection.on_wait is not None:
             self._notify_at = math.inf
             self._connection.on_wait(error, min(self._deadline, self._reconnect_deadline) - now)
 
 
-def _open_channel(address: Address, connect_s: float | None = None) -> Channel:
+def _open_channel(
+    address: Address, connect_s: float | None = None, keepalive: tcp.Keepalive = tcp.RESUMABLE
+) -> Channel:
     config = Configuration(
         _keepalive_time=KEEPALIVE_INTERVAL_S,
         _keepalive_timeout=KEEPALIVE_TIMEOUT_S,
         _http2_max_pings_without_data=0,
         _http2_min_sent_ping_interval_without_data=KEEPALIVE_INTERVAL_S / 2,
     )
-    return DaemonChannel(address, config, connect_s)
+    return DaemonChannel(address, config, connect_s, keepalive)

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, NamedTuple
 
+from ffd._portable import async_tcp, tcp
 from ffd._portable.addresses import endpoint_of, forward_proxy, open_tunnel, prefix_of
 from ffd.sdk._http.problems import parse_success
 from ffd.sdk._http.tls import client_context
@@ -147,27 +148,24 @@ class Http:
 
     async def _open(self) -> _Connection:
         loop = asyncio.get_running_loop()
-        reader = asyncio.StreamReader(MAX_HEAD_BYTES, loop)
-
-        def protocol() -> asyncio.StreamReaderProtocol:
-            return asyncio.StreamReaderProtocol(reader, loop=loop)
-
         if self._address.startswith("unix:"):
             path = self._address[len("unix:") :]
-            transport, _ = await loop.create_unix_connection(protocol, path[2:] if path.startswith("//") else path)
+            transport, protocol = await loop.create_unix_connection(
+                _Protocol, path[2:] if path.startswith("//") else path
+            )
         else:
             endpoint = endpoint_of(self._address)
             context = client_context("http/1.1") if endpoint.is_tls else None
             if proxy := forward_proxy(endpoint):
                 tunnel = await asyncio.to_thread(open_tunnel, proxy, endpoint)
-                connecting = loop.create_connection(protocol, sock=tunnel, ssl=context, server_hostname=endpoint.host)
+                connecting = loop.create_connection(_Protocol, sock=tunnel, ssl=context, server_hostname=endpoint.host)
             else:
-                connecting = loop.create_connection(protocol, endpoint.host, endpoint.port, ssl=context)
+                connecting = async_tcp.connect(_Protocol, endpoint.host, endpoint.port, context)
             try:
-                transport, _ = await (within(self._connect_s, connecting) if self._connect_s else connecting)
+                transport, protocol = await (within(self._connect_s, connecting) if self._connect_s else connecting)
             except asyncio.TimeoutError:
-                raise OSError("the connection timed out") from None
-        connection = _Connection(reader, transport)
+                raise OSError(tcp.TIMED_OUT) from None
+        connection = _Connection(protocol.reader, transport)
         self._in_flight.add(connection)
         return connection
 
@@ -177,6 +175,12 @@ class Http:
             self._idle.append(connection)
         else:
             connection.transport.abort()
+
+
+class _Protocol(asyncio.StreamReaderProtocol):
+    def __init__(self) -> None:
+        self.reader = asyncio.StreamReader(MAX_HEAD_BYTES)
+        super().__init__(self.reader)
 
 
 class _Connection:

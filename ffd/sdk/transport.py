@@ -21,6 +21,7 @@ from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from h2.exceptions import H2Error
 
+from ffd._portable import async_tcp
 from ffd._portable.addresses import endpoint_of
 from ffd._portable.work_queue import TakenValue
 from ffd.errors import FfdError, Unavailable
@@ -82,6 +83,12 @@ class _Channel(Channel):
 
     def request(self, name: str, *args: Any, **kwargs: Any) -> Any:
         return super().request(self.prefix + name, *args, **kwargs)
+
+    async def _create_connection(self) -> H2Protocol:
+        if self._path is not None:
+            return await super()._create_connection()
+        _, protocol = await async_tcp.connect(self._protocol_factory, self._host, self._port, self._ssl)
+        return protocol
 
     async def __connect__(self) -> H2Protocol:
         """Connect, and raise `ConnectionResetError` if the server closed the connection immediately.

@@ -22,6 +22,7 @@ from typing import Any
 
 import msgspec
 
+from ffd._portable import tcp
 from ffd.errors import PluginError, Refusal, WrongSettings
 from ffd.protocol._address import Address, parse_listener
 
@@ -76,6 +77,7 @@ class Listener(socket.socket):
             if self.on_rejected is not None:
                 self.on_rejected()
             raise ConnectionAbortedError("too many open files")  # asyncio ignores this and keeps accepting
+        tcp.keep_alive(connection, tcp.PATIENT)  # a dead node's connections count against its team
         self._accepted_count = count + 1
         return connection, peer
 
@@ -242,8 +244,6 @@ def _bind_tcp(address: Address, context: ssl.SSLContext | None) -> BoundSocket:
     listener._is_tls = context is not None
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        # Connections inherit this. Those of a node that lost power would otherwise count against their team forever.
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         listener.bind(sockaddr)
         listener.listen(BACKLOG)
         listener.setblocking(False)

@@ -11,10 +11,9 @@ credentials. Keep all such server code in this module.
 from __future__ import annotations
 
 import asyncio
-import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
@@ -41,6 +40,7 @@ from ffd._api.connections.team_connections import TeamConnections
 from ffd._api.limits import ApiLimits, limit_exceeded, single_authorization
 from ffd._api.operations.exec_sessions import ExecSession
 from ffd._api.server_context import ServerContext
+from ffd._portable import tcp
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.protocol import _heartbeats
 from ffd.protocol._address import with_leader_address
@@ -58,8 +58,6 @@ Handler = Callable[[Any, Stream], Coroutine[Any, Any, None]]
 Send = Callable[[Any], Awaitable[None]]
 CLOSE_WAIT_S = 1.0
 RESETS_PER_S = 200  # sustained rate at which a connection may cancel calls; it may also cancel all open calls twice
-# These options close a TCP connection about a minute after its client has vanished, for example because a laptop slept.
-DEAD_PEER_OPTIONS = {"TCP_KEEPIDLE": 20, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 4, "TCP_USER_TIMEOUT": 60_000}
 _PREFIX = struct.Struct(">?I")  # gRPC message prefix: compression flag and length
 
 
@@ -146,7 +144,7 @@ def bidirectional(
                 with _time_limit(stream, serving.limits, ignores_deadline=True):
                     first = await _single_request(stream, serving.limits)
                 await session.access.recheck()
-                _detect_dead_peer(transport)
+                tcp.keep_alive(transport.get_extra_info("socket") if transport else None, tcp.SESSION_CLIENT)
                 async with serving.exec_stream(session):
                     with (
                         serving.exec_sessions.register(session, first.session),
@@ -181,16 +179,6 @@ def _expecting_heartbeats(stream: Stream, limits: ApiLimits, forwarding: Forward
         yield
     if scope.cancelled_caught:
         raise Unavailable("the daemon ended the session because it no longer heard from this client")
-
-
-def _detect_dead_peer(transport: asyncio.BaseTransport | None) -> None:
-    link = transport.get_extra_info("socket") if transport else None
-    if link is not None and link.family != socket.AF_UNIX:
-        with suppress(OSError):  # the connection is already closed
-            link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for name, value in DEAD_PEER_OPTIONS.items():
-                if hasattr(socket, name):
-                    link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _message(reply: Any) -> Any:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 ENDED = ("succeeded", "failed", "cancelled")
 WAIT_STATES = ("running", "suspended", *ENDED, "ended")
 PRIORITY_MAX = 1000
+LAST_STATUS_S = 10.0  # how long `ffd wait` asks for a status after its timeout
 NONE_UNFINISHED = "there are no unfinished workflows"
 BULK_COUNT = 16  # A longer list of workflows is cancelled this many at a time, so that the requests share commits.
 
@@ -354,6 +355,7 @@ def wait(
                     routing.raise_no_daemon(session)
         if not pages:
             terminal.say(NONE_UNFINISHED)
+        client._outlast_failovers()
         return await _wait_for_each(client, pages, awaited, timeout_ms, wanted, form)
 
     async def read_saved_state() -> int:
@@ -395,9 +397,22 @@ async def _wait_for_each(
     problem = "has not ended" if wanted == "ended" else f"is not {wanted}"
     terminal.say(f"error: {pages[0].handle} {problem} after {terminal.duration(timeout_ms)}")
     if form != "text":
+        await _refresh(client, pages)
         for page in pages:
-            output.emit_object(await client.get(str(page.id)), form, str, page.handle)
+            output.emit_object(page, form, str, page.handle)
     return exit_codes.TIMED_OUT
+
+
+async def _refresh(client: Client, pages: list[WorkflowPage]) -> None:
+    """Replace each status with the current one. Give up soon during an outage, because --timeout has passed."""
+    import anyio
+
+    for index, page in enumerate(pages):
+        with anyio.move_on_after(LAST_STATUS_S) as limit:
+            pages[index] = await client.get(str(page.id))
+        if limit.cancelled_caught:
+            terminal.say("warning: the daemon does not answer, so the printed states may be out of date")
+            return
 
 
 def _report_wait_result(page: WorkflowPage, wanted: str) -> int:

@@ -181,6 +181,8 @@ def logs(
         elif selected_ranks:
             query = query._replace(ranks=selected_ranks)
         tasks = {page.name: page async for page in client.all_tasks(target.workflow)}
+        if follow:
+            client._outlast_failovers()
         if role:
             query = await _within_role(query, tasks, role)
         await _use_size_of_attempt(query, tasks)

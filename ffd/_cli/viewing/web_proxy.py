@@ -22,6 +22,7 @@ from aiohttp import web
 from yarl import URL
 
 from ffd._api.auth.peers import identify
+from ffd._portable import tcp
 from ffd._portable.addresses import endpoint_of, forward_proxy
 from ffd._portable.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable
@@ -147,8 +148,9 @@ class LocalProxy:
 
     def _session(self, socket_path: str) -> aiohttp.ClientSession:
         if socket_path not in self._sessions:
+            connector = aiohttp.UnixConnector(socket_path) if socket_path else None
             session = self._sessions[socket_path] = aiohttp.ClientSession(
-                connector=aiohttp.UnixConnector(socket_path) if socket_path else aiohttp.TCPConnector(),
+                connector=connector or aiohttp.TCPConnector(socket_factory=tcp.new_socket),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 auto_decompress=False,
                 timeout=TIMEOUT,

@@ -16,13 +16,13 @@ import asyncio
 import hmac
 import json
 import secrets
-import socket
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from ffd._portable import tcp
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.launchers.replica import LauncherError, Replica, first_of
 from ffd.sdk._blobs.parallel import start
@@ -32,7 +32,6 @@ HANDSHAKE_S = 30.0
 CONNECT_S = 120.0  # How long a worker tries to reach a leader whose address it has.
 RETRY_S = 1.0
 REPUBLISH_S = 5.0  # The daemon keeps the address only in memory, so a restart loses it.
-KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 20, "TCP_KEEPCNT": 12}  # A silent peer is lost after five minutes.
 
 Message = dict[str, Any]
 T = TypeVar("T")
@@ -56,11 +55,7 @@ class Connection:
         return message if isinstance(message, dict) else {}
 
     def keep_alive(self) -> None:
-        endpoint = self._writer.get_extra_info("socket")
-        with suppress(OSError):
-            endpoint.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option in filter(partial(hasattr, socket), KEEPALIVE):
-                endpoint.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), KEEPALIVE[option])
+        tcp.keep_alive(self._writer.get_extra_info("socket"), tcp.PATIENT)
 
     def close(self) -> None:
         self._writer.close()

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import aiohttp
 
+from ffd._portable import tcp
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins._sinks.tls import tls_context
 from ffd.plugins.event_sink import RetryLater, SinkSettings
@@ -56,7 +57,7 @@ class HttpEndpoint:
     async def open(self) -> None:
         tls = await tls_context(self._settings)
         self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=tls or True),
+            connector=aiohttp.TCPConnector(ssl=tls or True, socket_factory=tcp.new_socket),
             headers=self._headers,
             timeout=aiohttp.ClientTimeout(total=TIMEOUT_S),
             cookie_jar=aiohttp.DummyCookieJar(),

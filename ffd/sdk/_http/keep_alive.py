@@ -12,9 +12,10 @@ from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from ffd._portable import tcp
 from ffd._portable.addresses import forward_proxy, open_tunnel, prefix_of, split_address
 
-CONNECT_S = 10.0
+CONNECT_S = tcp.CONNECT_S
 SEND_BYTES = 1 << 20
 _CLOSED = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
 
@@ -130,29 +131,36 @@ class ConnectionPool:
         return Response(response.status, data, response.headers)
 
 
-def open_connection(address: str, silence_s: float, is_direct: bool) -> http.client.HTTPConnection:
-    parts, endpoint = urlsplit(address), split_address(address)
-    is_tls = parts.scheme in ("grpcs", "https")
-    if parts.scheme == "unix":
-        link = socket.socket(socket.AF_UNIX)
-    elif endpoint and not is_direct and (proxy := forward_proxy(endpoint)):
-        link = open_tunnel(proxy, endpoint)
-    else:
-        link = socket.create_connection((parts.hostname, parts.port or (443 if is_tls else 80)), CONNECT_S)
+def _connect_unix(path: str) -> socket.socket:
+    link = socket.socket(socket.AF_UNIX)
     try:
-        if parts.scheme == "unix":
-            link.settimeout(None)  # with a timeout, connecting fails at once if the backlog is full
-            link.connect(address.removeprefix("unix:").removeprefix("//"))
-        else:
-            link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        link.settimeout(silence_s)
-        if is_tls:
-            from ffd.sdk._http.tls import client_context
-
-            link = client_context("http/1.1").wrap_socket(link, server_hostname=parts.hostname)
+        link.settimeout(None)  # with a timeout, connecting fails at once if the backlog is full
+        link.connect(path)
     except BaseException:
         link.close()
         raise
+    return link
+
+
+def open_connection(address: str, silence_s: float, is_direct: bool) -> http.client.HTTPConnection:
+    parts, endpoint = urlsplit(address), split_address(address)
+
+    def start_tls(plain: socket.socket) -> socket.socket:
+        from ffd.sdk._http.tls import client_context
+
+        return client_context("http/1.1").wrap_socket(plain, server_hostname=parts.hostname)
+
+    if parts.scheme == "unix":
+        link = _connect_unix(address.removeprefix("unix:").removeprefix("//"))
+        link.settimeout(silence_s)
+    elif endpoint and not is_direct and (proxy := forward_proxy(endpoint)):
+        with open_tunnel(proxy, endpoint) as tunnel:  # the TLS socket takes over its descriptor
+            tunnel.settimeout(silence_s)
+            link = start_tls(tunnel)
+    elif parts.scheme in ("grpcs", "https"):
+        link = tcp.connect(parts.hostname or "", parts.port or 443, silence_s, start_tls)
+    else:
+        link = tcp.connect(parts.hostname or "", parts.port or 80, silence_s)
     connection = http.client.HTTPConnection("localhost")
     connection.sock = link
     if parts.scheme != "unix":  # a presigned URL's signature covers the host exactly as it is written

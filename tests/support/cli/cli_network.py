@@ -132,6 +132,9 @@ class Client:
     def retry_during_outages(self) -> None:
         pass
 
+    def _outlast_failovers(self) -> None:
+        pass
+
     def set_wait_callback(self, on_wait: object) -> None:
         pass
 

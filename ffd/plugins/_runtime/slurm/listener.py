@@ -121,6 +121,7 @@ class Listener:
         is_handed_on = False
         try:
             first = await asyncio.wait_for(link.receive(), tls.HANDSHAKE_S)
+            link.keep_alive(first)
             if isinstance(first, protocol.Hello):
                 await self._serve_worker(link, first)
             elif isinstance(first, protocol.Stream):

@@ -19,6 +19,7 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
+from ffd._portable import tcp
 from ffd.core import _old_messages
 from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core._row_parts.node_problem import NodeProblem
@@ -275,6 +276,11 @@ class Link:
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
+
+    def keep_alive(self, first: AnyMessage) -> None:
+        """Watch for a dead peer, with the limit for the kind of connection that the message `first` begins."""
+        keepalive = tcp.SESSION if isinstance(first, Stream) else tcp.RESUMABLE
+        tcp.keep_alive(self.writer.get_extra_info("socket"), keepalive)
 
     def send(self, message: AnyMessage) -> None:
         if not self.writer.is_closing():

@@ -34,6 +34,7 @@ from msgspec.structs import replace
 
 import ffd
 from ffd._host.atomic_file import replace_file
+from ffd._portable import tcp
 from ffd.core._text import duration_text
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
@@ -50,7 +51,6 @@ from ffd.plugins._runtime.slurm.streams import serve_stream
 from ffd.plugins._runtime.slurm.unchanged_checkpoints import has_saved_nothing
 
 TICK_S = 0.25
-CONNECT_S = 10.0
 RETRY_S = 0.5
 CHECKPOINT_SCAN_S = 1.0  # A slow file system must not delay the exits until the allocation has ended.
 SIGTERM_WAIT_S = 1.0  # Slurm sends SIGCONT before SIGTERM, which can reach a task before it reaches the worker
@@ -161,8 +161,9 @@ class Worker:
     # ------------------------------------------------------------------------------------------------- the connection
 
     async def _dial(self, first: protocol.AnyMessage) -> Link:
-        async with asyncio.timeout(CONNECT_S):
+        async with asyncio.timeout(tcp.CONNECT_S):
             link = Link(*await asyncio.open_connection(*self._address, ssl=self._tls))
+        link.keep_alive(first)
         link.send(first)
         return link
 

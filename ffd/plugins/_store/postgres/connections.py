@@ -20,14 +20,15 @@ from typing import Any, TypeVar, cast
 
 import asyncpg
 
+from ffd._portable import async_tcp, tcp
 from ffd.errors import FfdError, PluginError, Unavailable, WrongSettings
 from ffd.plugins._store.postgres import dsn, errors
 from ffd.plugins._store.postgres.addresses import PinnedLoop, resolve
 from ffd.plugins._store.postgres.dsn import EXPECTED, FILES, SCHEMES, Dsn, Host  # noqa: F401 (compat: defined here in 0.1.0)
 from ffd.plugins._store.postgres.settings import PostgresSettings
 
-CONNECT_S = 10.0  # Time limit for connecting to one host, unless the DSN sets a shorter connect_timeout.
-NEXT_HOST_S = 0.25  # If a host or address has not answered after this long, the next one is tried in parallel.
+CONNECT_S = tcp.CONNECT_S  # Time limit for connecting to one host, unless the DSN sets a shorter connect_timeout.
+NEXT_HOST_S = tcp.NEXT_ADDRESS_S
 CLOSE_S = 2.0
 PING_AFTER_IDLE_S = 0.3  # A connection that has been idle for longer than this is pinged before use.
 PING_S = 2.0  # A connection that does not answer a ping within this time is replaced.
@@ -165,6 +166,11 @@ class Server:
 
     async def _open(self, target: Dsn, host: Host, loop: PinnedLoop | None, timeout_s: float) -> Connection:
         session_settings = {} if self.is_pooled else dict(PLANNER_SETTINGS)
+        has_own_keepalives = any(
+            "tcp_keepalives_" in text for text in (*target.options, target.options.get("options", ""))
+        )
+        if not self.is_pooled and not has_own_keepalives:
+            session_settings |= _keepalive_settings(tcp.RESUMABLE)
         if self._detects_disconnects:
             session_settings.update([DISCONNECT_CHECK])
         try:
@@ -180,6 +186,7 @@ class Server:
                 server_settings=session_settings,
             )
             try:
+                _keep_alive(db, tcp.RESUMABLE)
                 self.check_durability(await db.fetchval(SYNCHRONOUS_COMMIT))
             except BaseException:
                 db.terminate()
@@ -256,34 +263,24 @@ class Server:
 async def _first_to_accept(
     servers: Sequence[T], connect: Callable[[T], Coroutine[Any, Any, Connection]]
 ) -> tuple[T, Connection]:
-    """Try the servers in order, and return the first one that accepts, with its connection.
-
-    A powered-off server neither accepts nor refuses a connection. The attempts therefore overlap: with servers db1
-    (silent) and db2, the attempt for db2 starts after `NEXT_HOST_S`, and its success cancels the attempt for db1.
-    """
-    untried = list(servers)
-    attempts: dict[asyncio.Task[Connection], T] = {}
-    winner = None
-    try:
-        while winner is None and (untried or not all(attempt.done() for attempt in attempts)):
-            if untried:
-                server = untried.pop(0)
-                attempts[asyncio.create_task(connect(server))] = server
-            pending = [attempt for attempt in attempts if not attempt.done()]
-            await asyncio.wait(pending, timeout=NEXT_HOST_S if untried else None, return_when="FIRST_COMPLETED")
-            winner = next((attempt for attempt in attempts if attempt.done() and not attempt.exception()), None)
-    finally:
-        for attempt in attempts.keys() - {winner}:
-            attempt.cancel()
-            attempt.add_done_callback(_close_unused)
-    # If all servers failed, a wrong password or the like explains more than an unreachable server does.
-    chosen = winner or max(attempts, key=lambda attempt: isinstance(attempt.exception(), WrongSettings))
-    return attempts[chosen], chosen.result()
+    # If all servers fail, a wrong password or the like explains more than an unreachable server does.
+    return await async_tcp.first_to_accept(servers, connect, lambda db: db.terminate(), WrongSettings, NEXT_HOST_S)
 
 
-def _close_unused(attempt: asyncio.Task[Connection]) -> None:
-    if not attempt.cancelled() and attempt.exception() is None:
-        attempt.result().terminate()
+def _keep_alive(db: Connection, keepalive: tcp.Keepalive) -> None:
+    transport = getattr(db, "_transport", None)  # The driver has no option for keepalives.
+    if transport is not None and not db.is_closed():
+        tcp.keep_alive(transport.get_extra_info("socket"), keepalive)
+
+
+def _keepalive_settings(keepalive: tcp.Keepalive) -> dict[str, str]:
+    """Return the settings with which the server ends a dead daemon's session, and so frees its slot and its lock."""
+    return {
+        "tcp_keepalives_idle": str(keepalive.idle_s),
+        "tcp_keepalives_interval": str(keepalive.interval_s),
+        "tcp_keepalives_count": str(keepalive.probes_count),
+        "tcp_user_timeout": str(1000 * keepalive.limit_s),  # For a reply in flight. The store never pauses reading.
+    }
 
 
 async def _close_after_cancellation(db: Connection) -> None:
@@ -380,6 +377,18 @@ class ManagedConnection:
         """Use the connection for one transaction. If `reads` is set, it is read-only and sees one snapshot."""
         async with self.use(timeout_s) as db, transaction(db, reads=reads):
             yield db
+
+    @asynccontextmanager
+    async def long_transaction(self, timeout_s: float, *, reads: bool = False) -> AsyncIterator[Connection]:
+        """Like `transaction`, but survive a gap in the network, for work that cannot resume, such as a backup."""
+        async with self.transaction(timeout_s, reads=reads) as db:
+            for setting in _keepalive_settings(tcp.SESSION).items():
+                await db.execute("SELECT set_config($1, $2, true)", *setting)
+            _keep_alive(db, tcp.SESSION)
+            try:
+                yield db
+            finally:
+                _keep_alive(db, tcp.RESUMABLE)
 
     def _discard(self) -> None:
         if self._db is not None:

@@ -496,7 +496,7 @@ class PostgresStore:
 
     async def pages(self) -> AsyncGenerator[Page]:
         self._check_open()
-        async with self._readers.acquire() as link, link.transaction(COPY_S, reads=True) as db:
+        async with self._readers.acquire() as link, link.long_transaction(COPY_S, reads=True) as db:
             async for page in copy.pages(db):
                 yield page
 
@@ -505,7 +505,7 @@ class PostgresStore:
 
     async def fill(self, pages: AsyncIterator[Page], lease: Lease, epoch: int) -> None:
         self._check_open()
-        async with self._writer.transaction(COPY_S) as db:
+        async with self._writer.long_transaction(COPY_S) as db:
             current = await db.fetchval(schema.FENCE)
             if current != lease.epoch:
                 raise event_log.fenced(lease.epoch, current)

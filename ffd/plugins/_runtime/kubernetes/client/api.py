@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import aiohttp
 import msgspec
 
+from ffd._portable import tcp
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.client.error_policy import Action, action_for, request_kind
 from ffd.plugins._runtime.kubernetes.client.health import Health
@@ -28,7 +29,7 @@ T = TypeVar("T")
 
 REQUEST_TIMEOUT_S = 30.0
 SLOW_REQUEST_S = 5.0
-CONNECT_S = 10.0
+CONNECT_S = tcp.CONNECT_S
 # Keep-alive time. Connecting costs more than a request, and the server closes idle connections after 90 seconds.
 IDLE_S = 75.0
 MAX_CONCURRENT_REQUESTS = 32  # Maximum number of concurrent requests. Further requests wait.
@@ -81,7 +82,7 @@ class _Connector(aiohttp.TCPConnector):
     """
 
     def __init__(self) -> None:
-        super().__init__(limit=0, keepalive_timeout=IDLE_S)
+        super().__init__(limit=0, keepalive_timeout=IDLE_S, socket_factory=tcp.new_socket)
         self._log_handshakes = asyncio.Semaphore(MAX_LOG_HANDSHAKES)
         self._other_handshakes = asyncio.Semaphore(MAX_OTHER_HANDSHAKES)
 
@@ -219,6 +220,7 @@ class Api:
             raise Unavailable(f"the Kubernetes API server sent an invalid response: {error.message}") from None
         except (aiohttp.ClientError, TimeoutError) as error:
             raise await self._connection_error(error) from None
+        tcp.keep_alive(link.get_extra_info("socket"), tcp.SESSION)
         return link
 
 
