@@ -33,6 +33,7 @@ def describe_workflow(page: WorkflowPage, now_ms: int) -> Facts:
             ("Project", page.project),
             ("Id", str(page.id)),
             ("Description", page.description),
+            ("Command", page.command),
             ("After", after_text(page) if page.after else ""),
             ("Priority", str(page.priority)),
             ("By", user_label(page.by, page.by_display_name)),

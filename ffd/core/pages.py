@@ -67,6 +67,9 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
         gpu_millis: The GPUs that the workflow holds now, in thousandths.
         first_attempt_at_ms: When the first attempt of this round started, or 0 if none has. None if it is unknown.
             `started_at_ms` is earlier, because it includes the time in the queue.
+        unranked_metrics: If a list requested outputs, the last metrics of the jobs and trials that have not succeeded,
+            with keys as in `outputs`. A metric that has no finite value has its text, such as "nan".
+        command: The command of a one-line job, if `description` no longer has it.
     """
 
     id: int
@@ -111,6 +114,8 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     first_attempt_at_ms: int | None = None
     after_runs: tuple[str, ...] = ()
     after_files: str = ""
+    unranked_metrics: dict[str, Any] = {}
+    command: str = ""
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):

@@ -11,11 +11,16 @@ import subprocess
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from support.curves import event_writer
 from support.doc_pages import PageRunner
+from support.waiting import eventually
 
+from ffd._cli.running.remove_files import best_trials
 from ffd._cli.viewing import ranking
-from ffd.core.pages import ItemPage
+from ffd.core.pages import AttemptPage, ItemPage
+from ffd.protocol._ranking.objective import source_metric
+from ffd.protocol._ranking.trials import rank
 
 MAXIMIZE = {"ffd-maximize": "t.x"}
 
@@ -31,7 +36,7 @@ def trial(index: int, value: Any, state: str = "succeeded", **matrix: Any) -> It
 
 
 def text_of(trials: list[ItemPage], labels: dict[str, str]) -> str:
-    lines = ranking.table_lines(ranking.rank("t", trials, labels), trials, "w.1")
+    lines = ranking.table_lines(rank("t", trials, labels), trials, "w.1")
     return "\n".join(" ".join(line.split()) for line in lines)
 
 
@@ -44,7 +49,7 @@ def test_every_trial_is_counted_and_only_successful_numbers_are_averaged(seed: i
         state = rng.choice(["succeeded"] * 5 + ["failed", "running"])
         trials.append(trial(index, value, state, lr=rng.choice([1, "1", [2]]), seed=index, fold=index % 2))
     is_maximized = seed % 2 == 0
-    settings = ranking.rank("t", trials, MAXIMIZE if is_maximized else {"ffd-minimize": "t.x"}).settings
+    settings = rank("t", trials, MAXIMIZE if is_maximized else {"ffd-minimize": "t.x"}).settings
 
     assert sorted(index for setting in settings for index in setting.trials) == list(range(len(trials)))
     for setting in settings:
@@ -55,6 +60,57 @@ def test_every_trial_is_counted_and_only_successful_numbers_are_averaged(seed: i
         assert setting.std == (pytest.approx(statistics.stdev(numbers)) if len(numbers) > 1 else None)
     means = [setting.mean for setting in settings if setting.mean is not None]
     assert [setting.mean for setting in settings[: len(means)]] == sorted(means, reverse=is_maximized)
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("has_seeds", [False, True])
+@pytest.mark.parametrize(("label", "sign"), [("ffd-minimize", 1), ("ffd-maximize", -1)])
+def test_unfinished_trials_keep_their_score_and_their_files_but_get_no_rank(label, sign, has_seeds) -> None:
+    rng = random.Random(0)
+    labels = {label: "t.x"}
+    for _ in range(100):
+        trials, scores = [], {}
+        for index in range(rng.randint(1, 12)):
+            value = rng.choice([*range(-5, 6), "nan", "-inf", None]) if index else 0
+            state = rng.choice(["succeeded", "succeeded", "running", "cancelled", "failed"]) if index else "succeeded"
+            page = trial(index, value, state, **({"lr": index // 2, "seed": index % 2} if has_seeds else {"lr": index}))
+            if state != "succeeded":
+                page = replace(page, outputs={})
+                if rng.random() < 0.3:  # Its retry has reported nothing.
+                    earlier = AttemptPage(attempt=1, state="failed", progress=page.progress)
+                    page = replace(page, progress={}, attempts=(earlier,))
+            if isinstance(value, int):
+                scores[index] = sign * value
+            trials.append(page)
+        order = sorted(scores, key=scores.get)
+        unfinished = [index for index in order if trials[index].state != "succeeded"]
+        ranked = rank("t", trials, labels)
+        assert ranked.trials == [index for index in order if index not in unfinished]
+        assert [(each.item, sign * each.value, each.beats_best) for each in ranked.incomplete] == [
+            (index, scores[index], scores[index] < scores[ranked.trials[0]]) for index in unfinished
+        ]
+        silent = [replace(page, progress={}, attempts=()) for page in trials]
+        for count in (1, 3):
+            kept = best_trials("t", trials, labels, count)
+            earned = best_trials("t", silent, labels, count)
+            worst = max(scores[index] for index in kept if index in scores)
+            assert kept == earned | {index for index in unfinished if scores[index] < worst}
+            # With seeds, a lucky success of a losing setting may beat a seed of the winner.
+            assert has_seeds or all(index in kept for index in scores if scores[index] < worst)
+
+
+@pytest.mark.parametrize(
+    ("output", "metrics", "expected"),
+    [
+        ("loss", "val/loss loss", "loss"),
+        ("loss_val_min", "Loss/val Loss/train", "Loss/val"),
+        ("loss_min", "loss loss_min", "loss_min"),
+        ("loss", "fit/loss val_loss", "fit/loss"),
+        ("loss", "fit/loss val/loss", ""),
+    ],
+)
+def test_an_output_is_traced_to_its_metric(output: str, metrics: str, expected: str) -> None:
+    assert source_metric(output, dict.fromkeys(metrics.split(), 1)) == expected
 
 
 def test_a_best_setting_that_lost_trials_says_so() -> None:
@@ -87,7 +143,7 @@ def test_which_names_are_averaged_over() -> None:
 
 def test_huge_values_do_not_overflow_the_mean() -> None:
     trials = [trial(index, value, seed=index) for index, value in enumerate([1.7e308, 1.7e308, -1.7e308])]
-    assert ranking.rank("t", trials, MAXIMIZE).settings[0].mean == pytest.approx(1.7e308 / 3)
+    assert rank("t", trials, MAXIMIZE).settings[0].mean == pytest.approx(1.7e308 / 3)
 
 
 class User(PageRunner):
@@ -210,3 +266,47 @@ def test_a_job_that_runs_in_place_records_its_commit(user: User) -> None:
     assert f"{commit} with uncommitted changes (at submission)" in user.ffd("describe @latest")
     (user.home / "work/.git/config").write_text("[broken")
     assert recorded("c") == ""
+
+
+@pytest.mark.full
+@pytest.mark.process
+@pytest.mark.parametrize(("objective", "last"), [("loss", "0.1"), ("loss_min", "0.7")])
+def test_keep_best_spares_a_better_model_that_timed_out(user: User, objective: str, last: str) -> None:
+    user._start(["daemon", "run"])
+    (user.home / "work/size.sh").write_text(
+        f"echo $1 >model.pt; echo loss 0.$1; case $1 in 1) echo loss {last}; sleep 60;; 9) exit 1;; esac"
+    )
+    flags = f"--timeout 6s --sweep n=1,5,9 --regex 'loss (?P<loss>\\S+)' --minimize {objective}"
+    assert "best trial: 1" in user.ffd(f"run {flags} -- sh size.sh {{n}}", code=1)
+    spared, _, deleted = user.ffd("rm --keep-best 1 size.1 -y").partition("deletes the")
+    assert f"main[0] failed n=1 {objective}=0.1 (so far)" in spared
+    assert f"main[2] failed n=9 {objective}=0.9 (so far)" in deleted
+    user.ffd("cp size.1/main[0]:model.pt ../best.pt")
+    listing = user.ffd("rm --files size.1/main[0] -y")
+    assert "0.1 (so far)" in listing and "deleted the files of 1 trial" in listing
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_a_job_keeps_its_score_and_its_command(user: User) -> None:
+    user._start(["daemon", "run"])
+    metric = "--regex 'loss (?P<loss>\\S+)'"
+    user.ffd(f"run --name short {metric} -- echo loss 0.5")
+    user.ffd(f"run --name short {metric} -- echo loss nan")
+    user.ffd(f"submit --name long {metric} -- sh -c 'echo loss 0.1; sleep 600'")
+    eventually(lambda: "0.1 (so far)" in user.ffd("ls --sort loss"), what="the running job's loss")
+    user.ffd("cancel long.1")
+    user._ffd("wait", "long.1")
+    user.ffd("set short.1 description=baseline")
+
+    table = user.ffd("ls --sort loss")
+    assert "beats the first row in main.loss: long.1 (0.1)" in table and "--regex" not in table
+    assert "baseline: echo loss 0.5" in table
+    assert [(run["outputs"], run["unranked_metrics"]) for run in json.loads(user.ffd("ls --sort loss -o json"))] == [
+        ({"main.loss": 0.5}, {}),
+        ({}, {"main.loss.last": 0.1}),
+        ({}, {"main.loss.last": "nan"}),
+    ]
+    assert "0.1 (so far)" in user.ffd("ls --sort loss --name long")
+    assert "Description: baseline Command: echo loss 0.5" in " ".join(user.ffd("describe short.1").split())
+    assert "main.loss=0.1 (so far)" in user.ffd("rm long.1 -y")

@@ -24,6 +24,7 @@ from ffd._api.http.cluster_routes import CLUSTER_ROUTES
 from ffd._api.http.export_routes import EXPORT_ROUTES
 from ffd._api.http.log_route import LOG_ROUTE
 from ffd._api.http.page_routes import OVERVIEW_ROUTES, PROVIDERS_ROUTE
+from ffd._api.http.ranking_route import RANKING_ROUTE
 from ffd._api.http.retention_routes import RETENTION_ROUTES
 from ffd._api.http.role_routes import ROLE_ROUTES
 from ffd._api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
@@ -505,6 +506,7 @@ ROUTES: tuple[Route, ...] = (
     *CLUSTER_ROUTES,
     *OVERVIEW_ROUTES,
     *TENANT_ROUTES,
+    RANKING_ROUTE,
     SERIES_ROUTE,
     EXTREMES_ROUTE,
     *EXPORT_ROUTES,

@@ -9,13 +9,14 @@ import click
 
 from ffd._cli import exit_codes, hints, output, refs
 from ffd._cli.session import ClientCommand, Session, pass_session
-from ffd._cli.viewing.ranking import rank
+from ffd._cli.viewing.run_order import table_outputs, unranked_text
 from ffd._view import terminal
 from ffd._view.details import pairs
-from ffd._view.objective import find_objective
 from ffd._view.run_files import kept_text, size_text
 from ffd.core._text import counted, some
 from ffd.errors import Refusal
+from ffd.protocol._ranking.objective import find_objective
+from ffd.protocol._ranking.trials import rank
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
@@ -51,7 +52,7 @@ class Plan(NamedTuple):
     type=click.IntRange(min=1),
     metavar="N",
     help="Like --files, but spare a sweep's N best trials, and all seeds of its N best settings and of the best "
-    "setting without a failed or NaN trial.",
+    "setting without a failed or NaN trial. Also spare an unsuccessful trial whose score beats a kept one.",
 )
 @click.option("--yes", "-y", is_flag=True, help="Delete without asking.")
 @pass_session
@@ -107,7 +108,8 @@ async def _read_plans(client: Client, names: Sequence[str]) -> list[Plan]:
         usage = await client.disk_usage(ref)
         kept_bytes = sum([task.kept_checkpoints_bytes async for task in client.all_tasks(ref)])
         page = await client.get(ref)
-        plans[removal.workflow] = Plan(page, usage.runs[0], removal, kept_bytes, await _best_value(client, page))
+        scores = "; ".join(filter(None, (await _best_value(client, page), await _incomplete_scores(client, page))))
+        plans[removal.workflow] = Plan(page, usage.runs[0], removal, kept_bytes, scores)
     return [plans[workflow] for workflow in sorted(plans, reverse=True)]
 
 
@@ -125,11 +127,21 @@ async def _best_value(client: Client, page: WorkflowPage) -> str:
     return ""
 
 
+async def _incomplete_scores(client: Client, page: WorkflowPage) -> str:
+    """Format the last metrics of the run's unsuccessful jobs or trials, which only a list of runs has."""
+    if not (page.counts.get("failed") or page.counts.get("cancelled")):
+        return ""
+    found = await client.list(project=page.project, before=page.id + 1, limit=1, archived=page.archived, outputs=True)
+    if not found or found[0].id != page.id:
+        return ""
+    texts = [f"{column}={text}" for column in table_outputs(found[0]) if (text := unranked_text(found[0], column))]
+    return f"incomplete: {some(texts)}" if texts else ""
+
+
 def _describe(plan: Plan) -> list[str]:
     page, files, removal, kept_bytes, best = plan
     lines = [f"{page.handle} in {page.project}, {page.state} on {terminal.timestamp(page.ended_at_ms)}"]
-    if page.description:
-        lines.append(f"  {page.description}")
+    lines += [f"  {text}" for text in (page.description, page.command) if text]
     if page.params:
         lines.append(f"  params: {terminal.fit(pairs(page.params), SUMMARY_COLUMNS)}")
     if best:

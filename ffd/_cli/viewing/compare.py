@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ffd._cli import output
 from ffd._cli.output import Column
-from ffd._cli.viewing.run_order import mean_mark, table_outputs, value_of
+from ffd._cli.viewing.run_order import mean_mark, table_outputs, unranked_text, value_of
 from ffd._view import formatting, terminal
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ def _output_column(name: str, is_wide: bool, is_descending: bool | None) -> Colu
     def text(page: WorkflowPage) -> str:
         value = value_of(page, name, is_descending)
         if value is None and name not in _outputs(page):
-            return ""
+            return unranked_text(page, name, is_descending)
         cell = _cell(value if is_wide else _rounded(value), is_wide)
         mark = mean_mark(page, name, is_descending)
         return f"{cell} {mark}" if mark else cell

@@ -21,10 +21,11 @@ from ffd._cli.viewing.attempt_versions import versions_section
 from ffd._cli.viewing.items import attempt_columns, columns
 from ffd._config.limits import PAGE_COUNT
 from ffd._view import details, document, formatting, terminal
-from ffd._view.objective import find_objective
 from ffd._view.results import result_lines
 from ffd._view.run_files import files_text
 from ffd._view.time_split import failures_text, goodput_text
+from ffd.protocol._ranking.objective import find_objective
+from ffd.protocol._ranking.trials import Ranking, rank
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
@@ -85,6 +86,7 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
             parts = {"task": task, "items": items, "trackers": links}
             if form == "text" and (run := await client.get(target.workflow)).task_count == 1:
                 parts["description"] = run.description
+                parts["command"] = run.command
             return parts
         page = await client.get(target.workflow)
         tasks = [task async for task in client.all_tasks(target.workflow)]
@@ -128,7 +130,7 @@ async def _last_hangs(client: Client, page: WorkflowPage, tasks: list[TaskPage])
 
 
 class _RankedSweep(NamedTuple):
-    ranking: ranking.Ranking
+    ranking: Ranking
     lines: list[str]
 
 
@@ -147,7 +149,7 @@ async def _rank_sweep(client: Client, page: WorkflowPage, tasks: list[TaskPage])
     if not (objective or sweep):
         return None
     trials = await ranking.fetch_trials(client, str(page.id), task.name, task.copy_count or task.item_count)
-    ranked = ranking.rank(task.name, trials, page.labels)
+    ranked = rank(task.name, trials, page.labels)
     ref = page.handle if len(fanouts) == 1 else f"{page.handle}/{task.name}"
     ffd = hints.program()
     lines = ranking.table_lines(ranked, trials, ref, ffd) + ranking.best_trial_lines(ranked, trials, ref, ffd)
@@ -171,6 +173,8 @@ async def _last_events(client: Client, workflow: str) -> list[EventPage]:
 
 def _text(parts: dict[str, Any]) -> str:
     links = parts["trackers"].facts()
+    if parts.get("command"):
+        links = [("Command", parts["command"]), *links]
     if parts.get("description"):
         links = [("Description", parts["description"]), *links]
     if "workflow" in parts:

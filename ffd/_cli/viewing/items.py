@@ -17,10 +17,10 @@ from ffd._cli.output import Column
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._cli.viewing.compare import csv_text
 from ffd._view import formatting, terminal
-from ffd._view.objective import find_objective
-from ffd._view.trial_means import NON_FINITE
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 from ffd.errors import Refusal
+from ffd.protocol._ranking.objective import find_objective
+from ffd.protocol._ranking.trial_means import NON_FINITE
 
 if TYPE_CHECKING:
     from ffd.client._client import Client

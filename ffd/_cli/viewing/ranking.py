@@ -1,4 +1,4 @@
-"""Rank a sweep's trials and settings, for the end of `ffd run` and for `ffd describe`.
+"""Print the ranking of a sweep's trials and settings, for the end of `ffd run` and for `ffd describe`.
 
 #    lr  seed  STATE      ret
 3  3e-4     2  succeeded  500
@@ -17,16 +17,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from ffd._cli import output
 from ffd._cli.output import Column
 from ffd._cli.viewing.items import MAX_ITEMS_WITH_HISTORY
-from ffd._view import formatting, terminal, trial_means
-from ffd._view.objective import find_objective
-from ffd._view.trial_means import Setting
-from ffd.core._metric_names import NOT_METRICS, distinct_metrics
-from ffd.core._repetitions import is_finite_number
+from ffd._view import formatting, terminal
+from ffd.protocol._ranking import trial_means
+from ffd.protocol._ranking.objective import incomplete_mark
+from ffd.protocol._ranking.trials import Ranking, metric_names
+from ffd.protocol._ranking.trials import rank as rank
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
@@ -36,62 +34,9 @@ ROWS_SHOWN = 30
 METRICS_SHOWN = 5
 
 
-class Ranking(msgspec.Struct, frozen=True):
-    """The order of a sweep's trials and settings, as `ffd describe -o json` prints it.
-
-    Attributes:
-        objective: The output that ranks them, or "".
-        trials: The indexes of the successful trials that have the objective, best first.
-        mean_over: The variables that only repeat a setting, such as `seed`.
-        averaged: The objective, or else the first metric.
-        settings: Best first, if there is an objective. Empty without `mean_over` or `averaged`.
-    """
-
-    task: str
-    objective: str
-    is_maximized: bool
-    trials: list[int]
-    mean_over: list[str]
-    averaged: str
-    settings: list[Setting]
-
-
 async def fetch_trials(client: Client, ref: str, task: str, count: int) -> list[ItemPage]:
     """Fetch a task's `count` items. Their history, which has the last metrics, is read unless there are too many."""
     return [page async for page in client.all_items(ref, task, history=count <= MAX_ITEMS_WITH_HISTORY)]
-
-
-def metric_names(trials: Sequence[ItemPage]) -> list[str]:
-    names = [name for name in distinct_metrics(page.progress for page in trials) if name not in NOT_METRICS]
-    # Numbered directories repeat each metric with a prefix, as in `fold_1/acc`. Those come last.
-    return sorted(names, key=lambda name: name.partition("/")[2] in names)
-
-
-def rank(task: str, trials: Sequence[ItemPage], labels: Mapping[str, str]) -> Ranking:
-    """Rank the trials of `task` as the run's `labels` say. The lowest index wins a tie."""
-    objective = ""
-    is_maximized = False
-    if (found := find_objective(labels)) and found.task == task:
-        objective = found.output
-        is_maximized = found.is_maximized
-    sign = -1 if is_maximized else 1
-    succeeded = [page for page in trials if page.state == "succeeded"]
-    ranked = [page for page in succeeded if is_finite_number(page.outputs.get(objective))]
-    ranked.sort(key=lambda page: sign * page.outputs[objective])
-
-    averaged = objective or next(iter(metric_names(trials)), "")
-
-    def value_of(page: ItemPage) -> Any:
-        # A trial that lacks the output may have diverged after its last report, so that report does not count.
-        return page.outputs.get(objective) if objective else page.progress.get(averaged)
-
-    repetitions = trial_means.find_repetitions(trials, labels)
-    settings = []
-    if repetitions and averaged:
-        settings = trial_means.average_settings(trials, repetitions, averaged, value_of)
-    if objective:
-        settings.sort(key=lambda setting: (setting.mean is None, sign * (setting.mean or 0)))
-    return Ranking(task, objective, is_maximized, [page.item for page in ranked], repetitions, averaged, settings)
 
 
 def items_command(ref: str, objective: str, is_maximized: bool) -> str:
@@ -106,7 +51,7 @@ def items_command(ref: str, objective: str, is_maximized: bool) -> str:
 
 def table_lines(ranking: Ranking, trials: Sequence[ItemPage], ref: str, ffd: str = "ffd") -> list[str]:
     """Format the tables of trials and of settings. `ref` is the run or its task, and `ffd` starts each command."""
-    lines = _trial_table(ranking.objective, _ranked_pages(ranking, trials), trials).splitlines()
+    lines = _trial_table(ranking, trials).splitlines()
     if len(trials) > ROWS_SHOWN:
         lines.append(f"all {len(trials)} trials: {ffd} {items_command(ref, ranking.objective, ranking.is_maximized)}")
     if any(setting.count for setting in ranking.settings):
@@ -131,6 +76,12 @@ def best_trial_lines(ranking: Ranking, trials: Sequence[ItemPage], ref: str, ffd
     lines.append(terminal.cell(f"best trial: {best.item} ({_assignments(formatting.values_of(best))})"))
     if best.warning:
         lines.append(terminal.cell(f"warning: trial {best.item}: {best.warning}"))
+    if ranking.incomplete and (score := ranking.incomplete[0]).beats_best:
+        lines.append(
+            terminal.cell(
+                f"trial {score.item} has not succeeded, but has a better {ranking.objective}: {_rounded(score.value)}"
+            )
+        )
     return lines
 
 
@@ -139,14 +90,18 @@ def _ranked_pages(ranking: Ranking, trials: Sequence[ItemPage]) -> list[ItemPage
     return [by_index[index] for index in ranking.trials]
 
 
-def _trial_table(objective: str, ranked: Sequence[ItemPage], trials: Sequence[ItemPage]) -> str:
-    rows = list({page.item: page for page in (*ranked, *trials)}.values())
+def _trial_table(ranking: Ranking, trials: Sequence[ItemPage]) -> str:
+    objective = ranking.objective
+    ranked = _ranked_pages(ranking, trials)
+    scores = {score.item: score.value for score in ranking.incomplete}
+    by_index = {page.item: page for page in trials}
+    rows = [by_index[index] for index in dict.fromkeys((*ranking.trials, *scores, *by_index))]
     names = dict.fromkeys(filter(None, (objective, *metric_names(trials)[:METRICS_SHOWN])))
     columns = [
         Column("#", lambda page: str(page.item), right=True),
         *map(_variable_column, trial_means.variable_names(trials)),
         Column("STATE", lambda page: formatting.state_label(page.state)),
-        *map(_metric_column, names),
+        *(_metric_column(name, scores if name == objective else {}) for name in names),
     ]
     if any(page.warning for page in ranked):
         columns.append(Column("WARNING", lambda page: page.warning))
@@ -194,8 +149,10 @@ def _setting_column(name: str) -> Column:
     return Column(terminal.cell(name), lambda setting: str(setting.values.get(name, "")), right=True)
 
 
-def _metric_column(name: str) -> Column:
+def _metric_column(name: str, incomplete: Mapping[int, float]) -> Column:
     def text(page: ItemPage) -> str:
+        if page.item in incomplete:
+            return f"{_rounded(incomplete[page.item])} {incomplete_mark(name)}"
         return _rounded(page.outputs.get(name, page.progress.get(name)))
 
     return Column(terminal.cell(name), text, right=True)

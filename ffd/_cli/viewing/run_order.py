@@ -5,6 +5,7 @@
     ppo.3     main.ret = 410                                        410
     ppo.5     main.ret.best = 500, main.ret.mean = 300              300
     ppo.6     main.ret.min = 90, main.ret.max = 280                 280
+    ppo.7     none; unranked main.ret.last = 450                    450 (so far)
     ppo.4     none, because it failed                                 -
 
 The highest value comes first if the newest run that ranks by the output maximizes it.
@@ -18,9 +19,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ffd._view import formatting, terminal
-from ffd._view.objective import find_objective
 from ffd.core._metric_names import output_name
 from ffd.errors import Refusal
+from ffd.protocol._ranking.objective import find_objective, incomplete_mark
+from ffd.protocol._ranking.trial_means import NON_FINITE
 
 if TYPE_CHECKING:
     from ffd.core.pages import WorkflowPage
@@ -40,7 +42,8 @@ Fetch = Callable[[int, bool], Awaitable[list["WorkflowPage"]]]  # lists this man
 
 def table_outputs(page: WorkflowPage) -> dict[str, Any]:
     """Return a run's outputs and metrics by column. One number replaces the list of a sweep."""
-    return {column: value_of(page, column) for column in map(_column_of, page.outputs or {})}
+    columns = map(_column_of, (*(page.outputs or {}), *page.unranked_metrics))
+    return {column: value_of(page, column) for column in columns}
 
 
 def value_of(page: WorkflowPage, column: str, is_descending: bool | None = False) -> Any:
@@ -48,8 +51,25 @@ def value_of(page: WorkflowPage, column: str, is_descending: bool | None = False
 
     A sweep without an objective counts with the value that sorts first. Unsorted, it shows its list or else its range.
     """
-    outputs = page.outputs or {}
-    if is_descending is None and column not in outputs and f"{column}.min" in outputs:
+    return _value_in(page.outputs or {}, column, is_descending)
+
+
+def unranked_value(page: WorkflowPage, column: str, is_descending: bool | None = False) -> Any:
+    """Return the last report of a job or trial that has not succeeded, a text such as "nan", or None."""
+    return _value_in(page.unranked_metrics, column, is_descending)
+
+
+def unranked_text(page: WorkflowPage, column: str, is_descending: bool | None = None) -> str:
+    """Format `unranked_value` with its mark, as in `0.1 (so far)`, or return ""."""
+    value = unranked_value(page, column, is_descending)
+    if value is None or value in NON_FINITE:
+        return value or ""
+    text = f"{value:.6g}" if isinstance(value, float) else value
+    return f"{text} {incomplete_mark(column)}"
+
+
+def _value_in(outputs: dict[str, Any], column: str, is_descending: bool | None) -> Any:
+    if is_descending is None and column not in outputs and f"{column}.max" in outputs:
         return f"{outputs[f'{column}.min']:.6g} to {outputs[f'{column}.max']:.6g}"
     return outputs.get(_key_of(outputs, column, is_descending))
 
@@ -98,13 +118,17 @@ def find_column(pages: Sequence[WorkflowPage], name: str) -> str:
     """Return the `TASK.OUTPUT` that `name` stands for. It may omit the task, or be a metric such as `Loss/test`.
 
     If several tasks have the name, an objective or a single task's output is preferred to other metrics.
+    Unranked metrics count only if no result has the name.
     """
     keys = {key for page in pages for key, value in (page.outputs or {}).items() if _is_number(value)}
     keys |= {objective.key for page in pages if (objective := find_objective(page.labels))}
     columns = set(map(_column_of, keys))
-    if _column_of(name) in columns or not pages:
+    unranked = {_column_of(key) for page in pages for key in page.unranked_metrics}
+    if _column_of(name) in columns | unranked or not pages:
         return _column_of(name)
     output = output_name(name)
+    if not any(key.partition(".")[2] == output for key in columns):
+        columns |= unranked
     matches = sorted(key for key in columns if key.partition(".")[2] == output)
     preferred = [key for key in matches if key in keys]
     if len(preferred) == 1 and len(matches) > 1:
@@ -138,14 +162,17 @@ def is_highest_best(pages: Sequence[WorkflowPage], column: str) -> bool:
 
 
 def sort_runs(pages: Sequence[WorkflowPage], column: str, is_descending: bool) -> list[WorkflowPage]:
-    """Sort runs by their number in `column`. Runs without one come last, and ties keep their order."""
+    """Sort runs by their number in `column`. Unranked numbers follow, then the rest. Ties keep their order."""
     sign = -1 if is_descending else 1
 
-    def key(page: WorkflowPage) -> tuple[bool, float]:
+    def key(page: WorkflowPage) -> tuple[int, float]:
         value = value_of(page, column, is_descending)
         if _is_number(value):
-            return False, sign * value
-        return True, 0
+            return 0, sign * value
+        value = unranked_value(page, column, is_descending)
+        if _is_number(value):
+            return 1, sign * value
+        return 2, 0
 
     return sorted(pages, key=key)
 
@@ -155,10 +182,27 @@ def note_unsorted(pages: Sequence[WorkflowPage], column: str) -> None:
     numbered = {page.id: page.name for page in pages if _is_number(value_of(page, column))}
     names = set(numbered.values())
     others = [page for page in pages if page.state == "succeeded" and page.id not in numbered]
+    others = [page for page in others if unranked_value(page, column) is None]  # The table shows a NaN.
     unsorted = [page.handle for page in others if page.name in names or find_objective(page.labels)]
     if unsorted:
         listed = formatting.truncated_list(unsorted, 3)
         terminal.say(terminal.cell(f"listed last for lack of a number in {column}: {listed}; {OUTPUT_HINT}"))
+
+
+def note_better_unranked(pages: Sequence[WorkflowPage], column: str, is_descending: bool) -> None:
+    """Name the runs with an incomplete score that beats the first of the sorted `pages`, best first."""
+    if not pages or not _is_number(first := value_of(pages[0], column, is_descending)):
+        return
+    sign = -1 if is_descending else 1
+    better = []
+    for page in pages:
+        value = unranked_value(page, column, is_descending)
+        is_one_seed = bool(mean_mark(page, column, is_descending))  # Its sweep counts with a mean.
+        if _is_number(value) and sign * value < sign * first and not is_one_seed:
+            better.append((sign * value, f"{page.handle} ({value:.6g})"))
+    if better:
+        listed = formatting.truncated_list([text for _, text in sorted(better)], 3)
+        terminal.say(terminal.cell(f"a job or trial that has not succeeded beats the first row in {column}: {listed}"))
 
 
 def note_assumed_order(pages: Sequence[WorkflowPage], column: str) -> None:

@@ -69,7 +69,7 @@ def with_description(
     """
     if not any(page.description for page in pages):
         return columns
-    description = Column("DESCRIPTION", lambda page: page.description)
+    description = Column("DESCRIPTION", _description)
     width = terminal.columns(sys.stdout)
     if form != "table" or not width:
         return [*columns, description]
@@ -87,7 +87,11 @@ def with_description(
         fitted.append(why._replace(text=lambda page: terminal.fit(terminal.cell(why.text(page)), why_width)))
         room -= needed(fitted[-1]) + 2
     room = max(room, len(description.title))
-    return [*fitted, description._replace(text=lambda page: terminal.fit_command(page.description, room))]
+    return [*fitted, description._replace(text=lambda page: terminal.fit_command(_description(page), room))]
+
+
+def _description(page: WorkflowPage) -> str:
+    return f"{page.description}: {page.command}" if page.command else page.description
 
 
 def task_columns(shortens_nodes: bool = False) -> list[Column]:
@@ -290,6 +294,7 @@ def ls(
     compare.warn_about_missing_outputs(list(incomplete.values()))
     if sort and form in ("table", "wide"):
         run_order.note_unsorted(found, sorted_by)
+        run_order.note_better_unranked(found, sorted_by, bool(is_descending))
     if len(found) > limit:
         count = f"{len(found):,}" if sort or holds_gpus else "more"
         terminal.say(f"{count} workflows match; to list more than {limit:,}, use -n COUNT")

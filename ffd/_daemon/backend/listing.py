@@ -65,13 +65,15 @@ def _with_warning(term: LoadedTerm, page: WorkflowPage) -> WorkflowPage:
 
 async def _with_outputs(term: LoadedTerm, page: WorkflowPage) -> WorkflowPage:
     """Add a workflow's outputs, unless it has just been deleted or its archive file is unreadable."""
+    progress = term.ephemeral.progress(page.id).items()
+    running = {(attempt.task, attempt.item): values for attempt, values in progress if term.state.is_live(attempt)}
     try:
-        outputs, omitted_count = await term.reads.outputs(page)
+        outputs, omitted_count, unranked = await term.reads.outputs(page, running)
     except (Refusal, PluginError) as error:
         if isinstance(error, PluginError) and not page.archived:
             raise
         return page
-    return replace(page, outputs=outputs, omitted_outputs_count=omitted_count)
+    return replace(page, outputs=outputs, omitted_outputs_count=omitted_count, unranked_metrics=unranked)
 
 
 def _gpu_holders(state: State, query: ListQuery, commit_number: int) -> list[WorkflowPage]:

@@ -18,8 +18,9 @@ import anyio.to_thread
 import msgspec
 
 from ffd._daemon.queries.attempt_histories import AttemptHistories
-from ffd._daemon.queries.last_metrics import LastMetricsReader
+from ffd._daemon.queries.last_metrics import EndedMetrics, LastMetricsReader, Reports
 from ffd._daemon.queries.sized_cache import SizedCache
+from ffd._daemon.queries.unranked_metrics import unranked_metrics
 from ffd._daemon.write_path.commits import Commits
 from ffd.core._limits import Limits
 from ffd.core._state.apply import State
@@ -44,13 +45,16 @@ OUTPUTS_CACHE_BYTES = 64 << 20  # the encoded outputs of finished workflows
 RESULTS_CACHE_BYTES = 4 << 20  # their results, as JSON
 OUTPUTS_ENTRY_BYTES = 500  # what each entry of those two caches takes besides
 MAX_CACHED_LISTINGS = 10_000
+MAX_ONE_LINE_TASKS = 2  # the command, and a task that resolves its Python requirements
 INLINE_TRIALS = 200  # the metrics of more trials are summarized in a thread
 MAX_CACHED_ROWS = 250_000  # a workflow with more rows than this is assumed to be too large to cache
 INLINE_BYTES = 64 << 10  # a workflow whose rows exceed this size is decoded in a thread
 INLINE_COUNT = 10_000  # views of a stored workflow with more tasks and items than this are built in a thread
 
+ListedOutputs = tuple[dict[str, Any], int, dict[str, Any]]  # the outputs, how many are omitted, and unranked metrics
+
 _decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
-_decode_outputs = msgspec.msgpack.Decoder(tuple[dict[str, Any], int]).decode
+_decode_outputs = msgspec.msgpack.Decoder(ListedOutputs).decode
 
 
 class _Listed(NamedTuple):
@@ -121,8 +125,8 @@ class Reads:
             return await anyio.to_thread.run_sync(view, state)
         return await anyio.to_thread.run_sync(view_and_free, view, state)  # safe because this state is not shared
 
-    async def outputs(self, page: WorkflowPage) -> tuple[dict[str, Any], int]:
-        """Return the outputs that a list shows for a workflow, and the number of omitted ones.
+    async def outputs(self, page: WorkflowPage, running: Reports) -> ListedOutputs:
+        """Return the outputs that a list shows for a workflow. `running` has the metrics of its active attempts.
 
         Those of a round that has ended never change, so they are cached.
         """
@@ -136,20 +140,25 @@ class Reads:
 
         await anyio.lowlevel.checkpoint()  # a long list of workflows in memory must not hold up the scheduler
         listed = await self.read(page.id, view)
-        metrics, omitted_count = await self._metrics(page, listed)
-        result = listed.outputs | metrics, listed.omitted_count + omitted_count
+        metrics, omitted_count, unranked = await self._metrics(page, listed, {} if listed.ended_round else running)
+        result = listed.outputs | metrics, listed.omitted_count + omitted_count, unranked
         if listed.ended_round:
             encoded = msgspec.msgpack.encode(result)
             self._outputs.put((page.id, listed.ended_round), encoded, OUTPUTS_ENTRY_BYTES + len(encoded))
         return result
 
-    async def _metrics(self, page: WorkflowPage, listed: _Listed) -> tuple[dict[str, Any], int]:
-        last = {}
+    async def _metrics(self, page: WorkflowPage, listed: _Listed, running: Reports) -> ListedOutputs:
+        last = EndedMetrics({}, {})
         if listed.tasks and listed.has_few_items:
             last = await self._last_metrics.read(page.id, listed.ended_round)
+
+        def summarize() -> ListedOutputs:
+            metrics, omitted_count = listed_metrics(listed.tasks, page.labels, last.finite)
+            return metrics, omitted_count, unranked_metrics(listed.tasks, page.labels, last.unranked, running)
+
         if sum(len(task.trials) for task in listed.tasks) <= INLINE_TRIALS:
-            return listed_metrics(listed.tasks, page.labels, last)
-        return await anyio.to_thread.run_sync(listed_metrics, listed.tasks, page.labels, last)
+            return summarize()
+        return await anyio.to_thread.run_sync(summarize)
 
     async def results(self, page: WorkflowPage) -> RunResults:
         """Return the results of the round of a finished workflow that `page` describes."""
@@ -207,7 +216,8 @@ class Reads:
     async def _load_summaries(self, workflows: Sequence[int]) -> None:
         """Load the stored status summaries of finished workflows into the cache, without loading their tasks.
 
-        Workflows that finished under an older version of ffd have no stored summary and are skipped.
+        Workflows that finished under an older version of ffd have no stored summary and are skipped. So are those
+        that may be one-line jobs with a new description, because only the definition tells whether they have a command.
         """
         uncached = [workflow for workflow in workflows if workflow not in self._pages]
         if not uncached:
@@ -221,7 +231,9 @@ class Reads:
                 continue  # this load was invalidated or superseded during the read
             del self._loading[workflow]
             row = _decode_workflow(heads[workflow]) if workflow in heads else None
-            if row is not None and row.summary is not None:
+            if row is None or row.summary is None:
+                continue
+            if not row.description or row.summary.task_count > MAX_ONE_LINE_TASKS:
                 _cache_put(self._pages, workflow, page_of(row, row.summary, self._commits.durable), ENDED_PAGES_COUNT)
 
     def _page(self, state: State, workflow: int) -> WorkflowPage:

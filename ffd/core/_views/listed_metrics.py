@@ -22,6 +22,7 @@ from ffd.core._trials.copies import copy_pages, mapped_copies
 from ffd.core._workflow.expr_context import foreach_values
 from ffd.core._workflow.fanout import binding
 from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.metric_outputs import metric_outputs
 from ffd.core._workflow.one_line import has_no_file
 from ffd.core.spec import _MINIMIZE_LABEL
 
@@ -55,9 +56,9 @@ def has_few_items(live: LiveWorkflow) -> bool:
 
 
 def measured_tasks(live: LiveWorkflow) -> list[MeasuredTask]:
-    """Return the ranked task, a one-line job's command and the tasks with `metrics` or `matrix`, if they have results.
+    """Return the ranked task, a one-line job's command and the tasks with `metrics` or `matrix`, once they have run.
 
-    A workflow with too many items has at most its ranked task.
+    Add the unfinished single tasks that may have a score. A workflow with too many items has at most its ranked task.
     """
     ranked = objective_of(live.row.labels).partition(".")[0]
     names = [ranked] if ranked in live.dag.tasks else []
@@ -66,7 +67,7 @@ def measured_tasks(live: LiveWorkflow) -> list[MeasuredTask]:
         for name in live.dag.file_order:
             spec = live.dag.tasks[name]
             metrics = metrics_fields(spec.env)
-            if name != ranked and (is_command or spec.matrix or metrics):
+            if name != ranked and (is_command or spec.matrix or metrics or _may_have_score_so_far(live, name)):
                 names.append(name)
     tasks = []
     for name in names:
@@ -78,15 +79,23 @@ def measured_tasks(live: LiveWorkflow) -> list[MeasuredTask]:
     return tasks
 
 
+def _may_have_score_so_far(live: LiveWorkflow, task: str) -> bool:
+    """Return whether a single task has not succeeded, and is the only task or has a numeric output."""
+    spec = live.dag.tasks[task]
+    if spec.is_fanout or spec.is_workflow or live.tasks[task].row.state == "succeeded":
+        return False
+    return len(live.tasks) == 1 or bool(metric_outputs(spec))
+
+
 def _trials(live: LiveWorkflow, task: str) -> list[Trial]:
-    """Return a sub-workflow's copies or a task's items. Omit the items if they are too many, or none has succeeded."""
+    """Return a sub-workflow's copies or a task's items. Omit the items if they are too many, or none has run."""
     if copies := mapped_copies(live, task):
         return [
             Trial(page.item, page.values, page.outputs if page.state == "succeeded" else None, False)
             for page in copy_pages(live, task, -1, len(copies))
         ]
     items = live.tasks[task].items
-    if len(items) > MAX_SUMMARIZED_ITEMS or not any(item.state == "succeeded" for item in items):
+    if len(items) > MAX_SUMMARIZED_ITEMS or not any(item.number > 0 or item.state == "succeeded" for item in items):
         return []
     spec = live.dag.tasks[task]
     foreach = foreach_values(live, spec)

@@ -32,6 +32,7 @@ from ffd.core._workflow.doubts import concerning, doubts_text
 from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core._workflow.fanout import binding
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.one_line import has_no_file
 from ffd.core._workflow.requeue_plan import plan_requeue
 from ffd.core._workflow.retention_periods import update_warnings
 from ffd.core._workflow.retry_plan import RetryPlan
@@ -63,6 +64,8 @@ def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
     """Build the API response for one workflow. `number` identifies the latest commit that `state` includes."""
     live = state.workflows[workflow]
     page = page_of(live.row, live.summary(), number)
+    if live.row.description and has_no_file(live.dag.definition):
+        page = replace(page, command=live.dag.spec.description)
     return replace(page, gpu_millis=workflow_gpu_millis(live)) if state.allocations.with_gpus else page
 
 

@@ -18,8 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from ffd._view import formatting
-from ffd.core._repetitions import is_finite_number, mean_of, repetition_names, setting_of
+from ffd.core._repetitions import is_finite_number, mean_of, repetition_names, setting_of, trial_variables
 
 if TYPE_CHECKING:
     from ffd.core.pages import ItemPage
@@ -48,7 +47,7 @@ class Setting(msgspec.Struct, frozen=True):
 
 
 def variable_names(trials: Sequence[ItemPage]) -> list[str]:
-    return list(dict.fromkeys(name for trial in trials for name in formatting.values_of(trial)))
+    return list(dict.fromkeys(name for trial in trials for name in trial_variables(trial.values)))
 
 
 def find_repetitions(trials: Sequence[ItemPage], labels: Mapping[str, str]) -> list[str]:
@@ -62,7 +61,7 @@ def average_settings(
     """Summarize each setting, in the order of its first trial. `value_of` reads a trial's `metric`."""
     groups: dict[bytes, tuple[dict[str, Any], list[ItemPage]]] = {}
     for trial in trials:
-        key, values = setting_of(formatting.values_of(trial), repetitions)
+        key, values = setting_of(trial_variables(trial.values), repetitions)
         _, group = groups.setdefault(key, (values, []))
         group.append(trial)
     return [_summarize(values, group, metric, value_of) for values, group in groups.values()]
