@@ -24,7 +24,6 @@ from ffd._view import formatting, terminal
 from ffd.protocol._ranking import trial_means
 from ffd.protocol._ranking.objective import incomplete_mark
 from ffd.protocol._ranking.trials import Ranking, metric_names
-from ffd.protocol._ranking.trials import rank as rank
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
@@ -72,16 +71,13 @@ def best_trial_lines(ranking: Ranking, trials: Sequence[ItemPage], ref: str, ffd
             f"warning: the ranking omits {unranked} of {succeeded} successful trials, for lack of a valid "
             f"{ranking.objective}; to see why: {ffd} items {ref}"
         )
+    if ranking.incomplete and (score := ranking.incomplete[0]).beats_best:
+        value = f"{ranking.objective} {_rounded(score.value)}"
+        lines.append(terminal.cell(f"trial {score.item} has not succeeded, but its {value} beats all that have"))
     best = ranked[0]
     lines.append(terminal.cell(f"best trial: {best.item} ({_assignments(formatting.values_of(best))})"))
     if best.warning:
         lines.append(terminal.cell(f"warning: trial {best.item}: {best.warning}"))
-    if ranking.incomplete and (score := ranking.incomplete[0]).beats_best:
-        lines.append(
-            terminal.cell(
-                f"trial {score.item} has not succeeded, but has a better {ranking.objective}: {_rounded(score.value)}"
-            )
-        )
     return lines
 
 

@@ -41,6 +41,7 @@ declare namespace Api {
     gpu_millis?: number; idle_ms?: number; memory_bytes?: number | null; stops_in_ms?: number | null; role?: string; }
   interface IdleReport { replicas?: Array<IdleReplica>; omitted_count?: number; allocated_gpus?: number;
     idle_gpus?: number; unmeasured_gpus?: number; }
+  interface IncompleteScore { item: number; value: number; beats_best: boolean; }
   interface ItemList { items: Array<ItemPage>; next: number | null; }
   interface ItemPage { workflow: string; task: string; item: number; state: string; attempt?: number;
     user_failures?: number; infra_failures?: number; nodes?: Array<string>; since_at_ms?: number; ran_ms?: number;
@@ -87,11 +88,15 @@ declare namespace Api {
     preempts?: boolean; is_partial?: boolean; }
   interface RackList { racks: Array<RackPage>; }
   interface RackPage { key: string; rack?: string; block?: string; nodes?: Array<MapNode>; }
+  interface Ranking { task: string; objective: string; is_maximized: boolean; trials: Array<number>;
+    mean_over: Array<string>; averaged: string; settings: Array<Setting>; incomplete: Array<IncompleteScore>; }
   interface RetryPage { workflow: string; again?: Array<RetryTaskPage>; again_count?: number; kept_count?: number;
     lost?: Array<string>; lost_checkpoints?: Array<string>; resumable?: Array<string>; warnings?: Array<string>;
     older_code?: Array<string>; continued?: Array<string>; is_unfinished?: boolean; work_queues?: Array<string>; }
   interface RetryTaskPage { task: string; state?: string; item_count?: number; total_count?: number; }
   interface RoleBinding { subject: string; project: string; role: string; source?: string; display_name?: string; }
+  interface Setting { values: Record<string, any>; trials: Array<number>; count: number; mean: number | null;
+    std: number | null; omitted: Record<string, number>; }
   interface ShareList { shares: Array<SharePage>; }
   interface SharePage { tenant: string; parent?: string; weight?: number; dominant?: string; share?: number; }
   interface TaskList { tasks: Array<TaskPage>; next: string | null; }
@@ -134,5 +139,5 @@ declare namespace Api {
     expires_at_ms?: number; will_be_archived?: boolean; doubts?: Array<DoubtPage>; result_count?: number;
     results?: Record<string, any>; missing_results?: Record<string, string>; after?: string; after_state?: string;
     attention?: string; gpu_millis?: number; first_attempt_at_ms?: number | null; after_runs?: Array<string>;
-    after_files?: string; }
+    after_files?: string; unranked_metrics?: Record<string, any>; command?: string; }
 }

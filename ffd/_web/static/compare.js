@@ -4,23 +4,28 @@ import { get, poll, url } from "./api.js";
 import { curvesPanel, sourcesOfRun } from "./curves.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
+import { withoutCopies } from "./metric-copies.js";
 import { href, param, query, refHref, remember } from "./router.js";
 import { readTasks } from "./run-data.js";
-import { badge, card, checkbox, color, empty, link, note, ready, swatch, table, valueCell } from "./widgets.js";
+import { columnsOf, meanMark, outputOf, unranked } from "./run-order.js";
+import { badge, card, checkbox, color, empty, incompleteCell, link, note, ready, swatch, table, valueCell } from "./widgets.js";
 
 /**
  * @typedef {object} Subject
  * @property {string} ref
  * @property {string} label
  * @property {string} [description]
+ * @property {string} [command]
  * @property {string} state
  * @property {string} took
  * @property {Map<string, unknown>} values The params and outputs, and a trial's variables.
+ * @property {Map<string, string>} marks For some of the values, `INCOMPLETE` or a text such as `(mean)`.
  * @property {import("./curves.js").Source[]} sources
  */
 
 export const MAX_COMPARED = 20;
 const REFRESH_MS = 15_000;
+const INCOMPLETE = "incomplete";
 const LEGEND_CHARS = 40;
 const OPTION_OR_WORD = /-\S+ [^-#\s]\S*|\S+/g;
 const TRIAL = /^(.+)\/(.+)\[(\d+)\]$/;
@@ -90,26 +95,65 @@ async function readSubject(ref, index, runs, signal) {
   const [, , task, number] = TRIAL.exec(ref) ?? [];
   const run = runs[index];
   const prefix = runs.some((each) => each.handle === run.handle && each.id !== run.id) ? `${run.handle} (${run.project})` : run.handle;
-  const { description } = run;
+  const { description, command } = run;
   const suffix = distinctWords(run, runs);
   const values = new Map(Object.entries(run.params ?? {}));
+  const marks = new Map();
   if (!task) {
     const { tasks } = await readTasks(run.id, signal);
     for (const each of tasks.filter((one) => !one.fanout)) {
       for (const [name, value] of Object.entries(each.outputs ?? {})) values.set(`${each.name}.${name}`, value);
     }
+    await addListedScores(run, { values, marks }, signal);
     const sources = sourcesOfRun(run, tasks).map((source) => ({ ...source, prefix, suffix, color: color(index) }));
-    return { ref, label: prefix, description, state: format.runState(run), took: format.took(run), values, sources };
+    return { ref, label: prefix, description, command, marks, state: format.runState(run), took: format.took(run), values, sources };
   }
   /** @type {Api.ItemList} */
-  const { items: [item] } = await get(url`workflows/${run.id}/tasks/${task}/items`, { after: Number(number) - 1, limit: 1 }, signal);
+  const { items: [item] } = await get(url`workflows/${run.id}/tasks/${task}/items`, { after: Number(number) - 1, limit: 1, history: true }, signal);
   const label = `${prefix}/${task}[${number}]`;
-  if (!item) return { ref, label, state: "not found", took: "", values, sources: [] };
+  if (!item) return { ref, label, state: "not found", took: "", values, marks, sources: [] };
   const isParam = (/** @type {string} */ name) => runs.some((each) => Object.hasOwn(each.params ?? {}, name));
   for (const [name, value] of Object.entries(format.variables(item))) values.set(isParam(name) ? `${name} (item)` : name, value);
   for (const [name, value] of Object.entries(item.outputs ?? {})) values.set(`${task}.${name}`, value);
+  addLastReports(item, { values, marks });
   const source = { run: run.id, task, item: item.item, isLive: !format.hasEnded(item.state), prefix, suffix, color: color(index) };
-  return { ref, label, description, state: item.state, took: item.ran_ms ? format.duration(item.ran_ms) : "", values, sources: [source] };
+  return { ref, label, description, command, marks, state: item.state, took: item.ran_ms ? format.duration(item.ran_ms) : "", values, sources: [source] };
+}
+
+/**
+ * Add the scores that the list of runs shows: a sweep's best values, and the last metrics.
+ * @param {Api.WorkflowPage} run @param {Pick<Subject, "values" | "marks">} subject @param {AbortSignal} signal
+ */
+async function addListedScores({ id, project, archived }, { values, marks }, signal) {
+  /** @type {Api.WorkflowList} */
+  const { workflows: [run] } = await get("workflows", { project, archived, before: id + 1, limit: 1, outputs: true }, signal);
+  if (run?.id !== id) return;
+  for (const column of columnsOf(run)) {
+    const result = outputOf(run, column);
+    if (values.has(column) || Array.isArray(result)) continue;
+    values.set(column, result ?? outputOf(unranked(run), column));
+    marks.set(column, result === undefined ? INCOMPLETE : meanMark(run, column));
+  }
+}
+
+/** Add a trial's last metrics, under the names that they would have as outputs. @param {Api.ItemPage} item @param {Pick<Subject, "values" | "marks">} subject */
+function addLastReports(item, { values, marks }) {
+  const hasSucceeded = item.state === "succeeded";
+  const earlier = hasSucceeded ? [] : (item.attempts ?? []).map((attempt) => attempt.progress);
+  for (const [name, value] of Object.entries(withoutCopies(Object.assign({}, ...earlier, item.progress)))) {
+    const column = `${item.task}.${name.toLowerCase().replace(/[^a-z0-9_]/g, "_")}`;
+    if (values.has(column) || typeof value !== "number" || ["step", "total"].includes(name)) continue;
+    values.set(column, value);
+    // With a warning, a successful trial may lack the output because it diverged after this report.
+    if (!hasSucceeded || item.warning) marks.set(column, INCOMPLETE);
+  }
+}
+
+/** @param {Subject} subject @param {string} name @param {boolean} isExact */
+function markedCell({ values, marks }, name, isExact) {
+  const mark = marks.get(name);
+  if (mark === INCOMPLETE) return incompleteCell(values.get(name), name, isExact);
+  return [valueCell(values.get(name), isExact), mark && h("small", {}, mark)];
 }
 
 /** Return the parts of a run's description that some other run lacks, such as `--lr 0.1`. @param {Api.WorkflowPage} run @param {Api.WorkflowPage[]} runs */
@@ -134,7 +178,7 @@ function comparison(subjects, draw) {
   /** @type {import("./widgets.js").Column<Subject>[]} */
   const values = (showsAll || !differing.length ? names : differing).map((name) => [
     h("span", { class: "verbatim" }, name),
-    (each) => valueCell(each.values.get(name), needsAllDigits(name)),
+    (each) => markedCell(each, name, needsAllDigits(name)),
   ]);
   const toggle = checkbox("Also show equal values", showsAll, (all) => {
     remember({ all });
@@ -145,7 +189,7 @@ function comparison(subjects, draw) {
     table(subjects, [
       ["Run", (each) => [swatch(color(subjects.indexOf(each))), link(refHref(each.ref), each.label, "strong")]],
       ["State", (each) => badge(each.state)],
-      subjects.some((each) => each.description) && ["Description", (each) => each.description, "wrap"],
+      subjects.some((each) => each.description) && ["Description", (each) => [each.description, each.command && h("div", { class: "muted" }, each.command)], "wrap"],
       ...values,
       ["Took", (each) => each.took, "number"],
     ], { name: "comparison" }),

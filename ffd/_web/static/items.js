@@ -1,12 +1,13 @@
-// The items of a fan-out, one page at a time, with the selection of trials to compare. Sorting reads all of them.
+// The items of a fan-out, one page at a time, with the selection of trials to compare. Sorting and ranking read all of them.
 
 import { get, poll, url } from "./api.js";
 import { Selection } from "./compare.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { redundantMetrics } from "./metric-copies.js";
+import { hasObjective, inRankedOrder, rankingCard, readRanking } from "./ranking.js";
 import { go, href, numberParam, param } from "./router.js";
-import { badge, card, link, menu, note, table, valueCell } from "./widgets.js";
+import { badge, card, incompleteCell, link, menu, note, table, valueCell } from "./widgets.js";
 
 /**
  * A column. `key` names it in the URL, and `value` sorts it.
@@ -33,6 +34,9 @@ export function itemsPanel(signal, subject) {
   const first = numberParam("first") ?? 0; // an item's index or, in a sorted table, a position
   /** @type {Api.ItemList} */
   let page;
+  /** @type {import("./ranking.js").Ranked | undefined} */
+  let ranking;
+  const isOrdered = () => Boolean(sort || ranking?.objective);
 
   function draw() {
     const states = format.orderedCounts(subject.task.counts);
@@ -41,35 +45,40 @@ export function itemsPanel(signal, subject) {
     const onchange = (/** @type {{target: HTMLInputElement}} */ event) => go({ first: event.target.value });
     /** @param {string} text @param {number} start */
     const turn = (text, start) => h("button", { type: "button", "data-key": text, onclick: () => go({ first: start }) }, text);
-    const fields = fieldsOf(subject, page.items);
+    const fields = fieldsOf(subject, page.items, ranking);
     const by = fields.find((field) => field.key === sort) ?? fields[0];
-    const rows = sort ? sorted(page.items, by, Boolean(param("desc"))).slice(first, first + PAGE_COUNT) : page.items;
-    const next = sort ? first + PAGE_COUNT < page.items.length && first + PAGE_COUNT : page.next !== null && page.next + 1;
+    let rows = page.items;
+    if (sort) rows = sorted(rows, by, Boolean(param("desc")));
+    else if (ranking?.objective) rows = inRankedOrder(rows, ranking);
+    if (isOrdered()) rows = rows.slice(first, first + PAGE_COUNT);
+    const next = isOrdered() ? first + PAGE_COUNT < page.items.length && first + PAGE_COUNT : page.next !== null && page.next + 1;
     /** @param {Api.ItemPage} item */
     const box = (item) => selection.box(`${subject.run.id}/${label(item)}`, label(item));
     patch(content,
+      ranking ? rankingCard(subject.run, ranking) : hasObjective(subject.run, subject.task) && note("To rank this sweep, use ffd describe, or sort by a column."),
       h("div", { class: "filters" },
         menu("State", "state", [["", "any"], ...options], param("state"), { first: "" }),
-        !sort && h("label", { class: "field" }, "From item", h("input", { name: "first", type: "number", min: 0, value: first, onchange })),
+        !isOrdered() && h("label", { class: "field" }, "From item", h("input", { name: "first", type: "number", min: 0, value: first, onchange })),
         h("div", { class: "buttons" }, selection.button())),
       sort && page.next !== null && note(`Only the first ${format.number(page.items.length)} items are sorted. To sort all, use ffd items --sort.`),
       card("", table(rows, [[h("span", { class: "hidden-label" }, "Select"), box, "select"], ...fields.map(sortableColumn)],
         { key: (item) => item.item, name: "items", none: "There are no such items." })),
       h("div", { class: "buttons pager" },
-        first > 0 && (param("state") && !sort ? turn("First", 0) : turn("Previous", Math.max(0, first - PAGE_COUNT))),
+        first > 0 && (param("state") && !isOrdered() ? turn("First", 0) : turn("Previous", Math.max(0, first - PAGE_COUNT))),
         next && turn("Next", next)));
   }
 
   const { errors } = poll(signal, async () => {
     const isFinal = format.hasEnded(subject.run.state); // The run may end while the response is on its way.
     const history = (subject.task.item_count ?? 1) <= MAX_ITEMS_WITH_METRICS;
+    ranking = await readRanking(subject.run, subject.task, signal);
     /** @type {Api.ItemList} */
-    let read = { items: [], next: sort ? -1 : first - 1 };
+    let read = { items: [], next: isOrdered() ? -1 : first - 1 };
     do {
-      const params = { after: read.next ?? -1, limit: sort ? READ_COUNT : PAGE_COUNT, state: param("state"), history };
+      const params = { after: read.next ?? -1, limit: isOrdered() ? READ_COUNT : PAGE_COUNT, state: param("state"), history };
       const { items, next } = await get(url`workflows/${subject.run.id}/tasks/${subject.task.name}/items`, params, signal);
       read = { items: [...read.items, ...items], next };
-    } while (sort && read.next !== null && read.items.length < MAX_SORTED_ITEMS);
+    } while (isOrdered() && read.next !== null && read.items.length < MAX_SORTED_ITEMS);
     page = read;
     draw();
     return isFinal || page.items.length > READ_COUNT ? 6 * REFRESH_MS : REFRESH_MS;
@@ -82,8 +91,8 @@ function label(item) {
   return `${item.task}[${item.item}]`;
 }
 
-/** @param {import("./task.js").Subject} subject @param {Api.ItemPage[]} items @returns {Field[]} */
-function fieldsOf({ run, task }, items) {
+/** @param {import("./task.js").Subject} subject @param {Api.ItemPage[]} items @param {Api.Ranking} [ranking] @returns {Field[]} */
+function fieldsOf({ run, task }, items, ranking) {
   /** @param {(item: Api.ItemPage) => Record<string, unknown> | undefined} read */
   const namesIn = (read) => [...new Set(items.flatMap((item) => Object.keys(read(item) ?? {})))];
   /** @param {string} kind @param {string[]} names @param {(item: Api.ItemPage, name: string) => unknown} read @returns {Field[]} */
@@ -93,7 +102,12 @@ function fieldsOf({ run, task }, items) {
     value: (item) => read(item, name),
     cell: (item) => valueCell(read(item, name)),
   }));
-  const outputs = namesIn((item) => item.outputs);
+  const objective = ranking?.objective ?? "";
+  const outputs = [...new Set([objective, ...namesIn((item) => item.outputs)])].filter(Boolean);
+  const incomplete = new Map(ranking?.incomplete.map(({ item, value }) => [item, value]));
+  /** @param {Field} field @returns {Field} */
+  const withIncomplete = (field) => (field.key !== `result.${objective}` ? field
+    : { ...field, cell: (item) => (incomplete.has(item.item) ? incompleteCell(incomplete.get(item.item), objective) : field.cell(item)) });
   const copies = redundantMetrics(items.map((item) => new Map(Object.entries(item.progress ?? {}))));
   const metrics = namesIn((item) => item.progress).filter((name) => !NOT_METRICS.includes(name) && !outputs.includes(name) && !copies.has(name));
   /** @param {Api.ItemPage} item */
@@ -105,11 +119,14 @@ function fieldsOf({ run, task }, items) {
   ].filter(Boolean).join("; ");
   return [
     { key: "item", title: "Item", value: (item) => item.item,
-      cell: (item) => link(href(["runs", run.id, "tasks", task.name], { item: item.item }), label(item), "strong") },
+      cell: (item) => [
+        link(href(["runs", run.id, "tasks", task.name], { item: item.item }), label(item), "strong"),
+        item.item === ranking?.trials[0] && [" ", h("span", { class: "chip" }, "best")],
+      ] },
     { key: "state", title: "State", value: (item) => format.stateLabel(item.state), cell: (item) => badge(item.state) },
     ...group("value", namesIn(format.variables), (item, name) => format.variables(item)[name]),
     // An item that ended without the output is not ranked by its last report, which may precede a divergence.
-    ...group("result", outputs, (item, name) => (format.hasEnded(item.state) ? item.outputs : { ...item.progress, ...item.outputs })?.[name]),
+    ...group("result", outputs, (item, name) => (format.hasEnded(item.state) ? item.outputs : { ...item.progress, ...item.outputs })?.[name]).map(withIncomplete),
     ...group("result", metrics, (item, name) => item.progress?.[name]),
     { key: "took", title: "Took", value: ranMs, cell: (item) => (ranMs(item) ? format.duration(ranMs(item)) : ""), className: "number" },
     { key: "notes", title: "Notes", value: notes, cell: notes, className: "muted wrap wide" },

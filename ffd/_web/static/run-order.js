@@ -43,6 +43,16 @@ export function meanMark(run, column, isDescending) {
   return counts || key === `${column}.mean` ? "(mean)" : "";
 }
 
+/** Return a run whose outputs are the last reports of its unsuccessful jobs and trials. @param {Api.WorkflowPage} run */
+export function unranked(run) {
+  return { ...run, outputs: run.unranked_metrics };
+}
+
+/** Return the columns in which a run has a value. @param {Api.WorkflowPage} run */
+export function columnsOf(run) {
+  return Object.keys({ ...run.outputs, ...run.unranked_metrics }).map(columnOf);
+}
+
 /** Return the `TASK.OUTPUT` that ranks a run's trials, if there is one. @param {Api.WorkflowPage} run */
 export function objectiveOf({ labels = {} }) {
   return labels["ffd-minimize"] ?? labels["ffd-maximize"];
@@ -62,13 +72,28 @@ export function numberOf(run, column, isDescending = false) {
 }
 
 /**
- * Sort runs by their number in a column. Runs without one come last, and ties keep their order.
+ * Sort runs by their number in a column. Unranked numbers follow, then the rest. Ties keep their order.
  * @param {Api.WorkflowPage[]} runs @param {string} column @param {boolean} isDescending
  */
 export function sortRuns(runs, column, isDescending) {
   const sign = isDescending ? -1 : 1;
-  const rows = runs.map((run) => ({ run, key: sign * (numberOf(run, column, isDescending) ?? sign * Infinity) }));
-  return rows.sort((a, b) => Number(a.key > b.key) - Number(a.key < b.key)).map(({ run }) => run);
+  const rows = runs.map((run) => {
+    const numbers = [numberOf(run, column, isDescending), numberOf(unranked(run), column, isDescending), 0];
+    const group = numbers.findIndex((number) => number !== undefined);
+    return { run, group, key: sign * (numbers[group] ?? 0) };
+  });
+  return rows.sort((a, b) => a.group - b.group || a.key - b.key).map(({ run }) => run);
+}
+
+/**
+ * Return the runs with an incomplete score that beats the first row. One seed does not compete with means.
+ * @param {Api.WorkflowPage[]} sorted @param {string} column @param {boolean} isDescending
+ */
+export function betterUnranked(sorted, column, isDescending) {
+  const sign = isDescending ? -1 : 1;
+  const key = (/** @type {Api.WorkflowPage} */ run) => sign * (numberOf(run, column, isDescending) ?? NaN);
+  const better = sorted.filter((run) => key(unranked(run)) < key(sorted[0]) && !meanMark(run, column, isDescending));
+  return better.sort((a, b) => key(unranked(a)) - key(unranked(b)));
 }
 
 /**

@@ -7,6 +7,7 @@ import { curvesPanel, sourcesOfRun } from "./curves.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { graph } from "./graph.js";
+import { rankingPanel } from "./ranking.js";
 import { href, hrefWith, numberParam, param, path, remember, reopen } from "./router.js";
 import { isOutdated, readTasks, runHref } from "./run-data.js";
 import { taskPanel } from "./task.js";
@@ -104,6 +105,7 @@ function title(run, taskName, buttons) {
     `submitted ${format.ago(run.accepted_at_ms)}`,
     run.ended_at_ms && format.took(run) && `took ${format.took(run)}`,
     run.description,
+    run.command,
   ];
   return h("header", {},
     h("p", { class: "crumbs" }, link("#/runs", "Runs"), link(href(["runs"], { project: run.project }), run.project)),
@@ -163,7 +165,7 @@ function runPanel(signal, first) {
   let data = first;
   const tab = Object.hasOwn(TABS, param("tab")) ? param("tab") : "overview";
   const content = tab === "curves" ? curvesPanel(signal, () => sourcesOfRun(data.run, data.tasks)) : h("div");
-  const element = h("div", {}, tabs(TABS, tab, (name) => runHref(data.run, name)), content);
+  const element = h("div", {}, tabs(TABS, tab, (name) => runHref(data.run, name)), tab === "overview" && rankingPanel(signal, () => data), content);
   return {
     element,
     draw(next) {

@@ -1,12 +1,14 @@
 // The list of runs, with its filters, its order, its columns of params and outputs, and the selection to compare.
 
-import { get, poll } from "./api.js";
+import { get, poll, url } from "./api.js";
 import { MAX_COMPARED, Selection } from "./compare.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { go, href, hrefWith, numberParam, param, query, remember } from "./router.js";
-import { columnOf, isHighestBest, MAX_SORTED_RUNS, meanMark, numberOf, objectiveOf, outputOf, readCandidates, sortRuns } from "./run-order.js";
-import { badge, card, checkbox, link, menu, note, progressBar, ready, table, valueCell } from "./widgets.js";
+import {
+  betterUnranked, columnOf, columnsOf, isHighestBest, MAX_SORTED_RUNS, meanMark, numberOf, objectiveOf, outputOf, readCandidates, sortRuns, unranked,
+} from "./run-order.js";
+import { badge, card, checkbox, incompleteCell, link, menu, note, progressBar, ready, table, tone, valueCell } from "./widgets.js";
 
 /** @typedef {import("./widgets.js").Column<Api.WorkflowPage>} Column */
 /**
@@ -17,6 +19,8 @@ import { badge, card, checkbox, link, menu, note, progressBar, ready, table, val
 const PAGE_COUNT = 50;
 const REFRESH_MS = 5_000;
 const DEFAULT_COLUMNS_COUNT = 3; // of params, and of outputs
+const REASONS_COUNT = 10; // Each takes a request.
+const REASONS_REFRESH_MS = 15_000;
 const STATES = ["running", "suspended", "succeeded", "failed", "cancelled"];
 const RANKING_LABELS = ["ffd-minimize", "ffd-maximize", "ffd-mean-over"];
 const FIRST_PAGE = { before: "", first: "" };
@@ -30,6 +34,9 @@ export function runsView(signal) {
   const first = Math.max(0, numberParam("first") ?? 0); // the position in a sorted list
   /** @type {Page} */
   let page;
+  /** Why runs wait, by ID. @type {Map<number, string>} */
+  let reasons = new Map();
+  let asked = { ids: "", atMs: 0 };
 
   function draw() {
     const all = valueColumns(page.runs);
@@ -40,7 +47,7 @@ export function runsView(signal) {
     patch(
       list,
       page.notes.map((text) => note(text)),
-      card("", runsTable(page, shown, selection)),
+      card("", runsTable(page, shown, selection, reasons)),
       page.runs.some((run) => run.omitted_outputs_count) &&
         note("Some outputs are too large or too many for this list. The page of their task has them."),
       h("div", { class: "buttons pager" },
@@ -54,6 +61,14 @@ export function runsView(signal) {
   const { errors } = poll(signal, async () => {
     page = sort ? await sortedPage(sort, first, signal) : await newestPage(signal);
     draw();
+    const waiting = page.runs.filter(mayWait).slice(0, REASONS_COUNT);
+    const ids = waiting.map((run) => run.id).join();
+    if (ids !== asked.ids || performance.now() - asked.atMs > REASONS_REFRESH_MS) {
+      reasons = await readReasons(waiting, signal);
+      asked = { ids, atMs: performance.now() };
+      signal.throwIfAborted();
+      draw();
+    }
     return sort || param("archived") ? 12 * REFRESH_MS : REFRESH_MS;
   });
   return h("div", {}, h("div", { class: "title" }, h("h1", {}, "Runs"), tools), filters(), errors, list);
@@ -73,9 +88,38 @@ async function sortedPage(column, first, signal) {
   if (isCut) notes.push(`Only the newest ${format.number(MAX_SORTED_RUNS)} runs are sorted, so an older one may be better. Narrow the filters.`);
   const unread = runs.filter((run) => !run.outputs || (run.omitted_outputs_count && outputOf(run, column) === undefined));
   if (unread.length) notes.push(`Runs whose outputs could not all be listed come last, such as ${unread[0].handle}.`);
+  const sorted = sortRuns(runs, column, isDescending);
+  const better = betterUnranked(sorted, column, isDescending).map((run) => run.handle);
+  if (better.length) notes.push(`A job or trial that has not succeeded beats the first row: ${format.some(better)}.`);
   const end = first + PAGE_COUNT;
   const next = end < runs.length ? { first: end } : undefined;
-  return { runs: sortRuns(runs, column, isDescending).slice(first, end), next, isDescending, notes };
+  return { runs: sorted.slice(first, end), next, isDescending, notes };
+}
+
+/** Return whether a run is in progress without a running task. @param {Api.WorkflowPage} run */
+function mayWait(run) {
+  return format.runState(run) === "waiting" || Boolean(run.state === "running" && run.counts?.launching && !run.counts.running);
+}
+
+/** Ask why runs wait, and shorten the answers as `ffd ls` does. @param {Api.WorkflowPage[]} runs @param {AbortSignal} signal */
+async function readReasons(runs, signal) {
+  const reasons = new Map();
+  for (const run of runs) {
+    /** @type {Api.Explain | undefined} */
+    const why = await get(url`workflows/${run.id}/why`, {}, signal).catch(() => undefined); // It may have been deleted.
+    const [first, ...rest] = (why?.headline ?? "").split("; ");
+    reasons.set(run.id, format.runState(run) === "waiting" ? first : rest.join("; "));
+  }
+  return reasons;
+}
+
+/** Say why a run has failed or waits, or return "". @param {Api.WorkflowPage} run @param {Map<number, string>} reasons */
+function reasonOf(run, reasons) {
+  const { cause } = run;
+  if (!cause) return mayWait(run) ? reasons.get(run.id) ?? "" : "";
+  const item = (cause.item ?? 0) > 0 ? `[${cause.item}]` : "";
+  const subject = cause.task && (item || run.task_count !== 1) ? `${cause.task}${item}: ` : "";
+  return subject + format.causeText(cause);
 }
 
 function listParams() {
@@ -117,7 +161,7 @@ function filters() {
 /** Return the value in a column such as `params.lr`. @param {Api.WorkflowPage} run @param {string} column */
 function valueOf(run, column) {
   const name = nameOf(column);
-  if (!column.startsWith("params.")) return outputOf(run, name);
+  if (!column.startsWith("params.")) return outputOf(run, name) ?? outputOf(unranked(run), name);
   return Object.hasOwn(run.params ?? {}, name) ? run.params?.[name] : undefined;
 }
 
@@ -129,8 +173,13 @@ function nameOf(column) {
 /** @param {Api.WorkflowPage[]} runs */
 function valueColumns(runs) {
   const params = runs.flatMap((run) => Object.keys(run.params ?? {}).map((name) => `params.${name}`));
-  const outputs = runs.flatMap((run) => Object.keys(run.outputs ?? {}).map((name) => `outputs.${columnOf(name)}`));
+  const outputs = runs.flatMap((run) => columnsOf(run).map((name) => `outputs.${name}`));
   return [...new Set([...params, ...outputs])];
+}
+
+/** @param {Api.WorkflowPage[]} runs @param {(run: Api.WorkflowPage) => unknown} read */
+function differ(runs, read) {
+  return new Set(runs.map((run) => format.json(read(run)))).size > 1;
 }
 
 /** Choose the objectives, then what tells the runs apart best. @param {Api.WorkflowPage[]} runs @param {string[]} columns */
@@ -141,8 +190,9 @@ function defaultColumns(runs, columns) {
     return [column, new Set(values.filter(isScalar).map(format.json)).size];
   }));
   const objectives = new Set(runs.map((run) => `outputs.${objectiveOf(run)}`));
+  const telling = columns.filter((column) => runs.length === 1 || objectives.has(column) || differ(runs, (run) => valueOf(run, column)));
   // An output that has only lists, with a value for each trial, would push the other columns out of view.
-  const candidates = columns.filter((column) =>
+  const candidates = telling.filter((column) =>
     column.startsWith("params.") || runs.some((run) => valueOf(run, column) !== undefined && !Array.isArray(valueOf(run, column))));
   const best = candidates.toSorted((a, b) =>
     Number(objectives.has(b)) - Number(objectives.has(a)) || (variety.get(b) ?? 0) - (variety.get(a) ?? 0));
@@ -172,19 +222,21 @@ function valueColumn({ runs, isDescending }, column) {
   const isSorted = name === columnOf(param("sort"));
   const order = isSorted ? isDescending : undefined;
   const cell = (/** @type {Api.WorkflowPage} */ run) => {
+    const last = outputOf(unranked(run), name, order);
+    if (last !== undefined && outputOf(run, name, order) === undefined) return incompleteCell(last, name);
     const mark = meanMark(run, name, order);
     const hint = "The mean of the best setting, without its unfinished, failed and NaN trials";
-    return [valueCell(outputOf(run, name, order)), mark && h("span", { class: "muted", title: hint }, mark)];
+    return [valueCell(outputOf(run, name, order)), mark && h("small", { title: hint }, mark)];
   };
-  if (!isSorted && runs.every((run) => numberOf(run, name) === undefined)) return [title, cell];
+  if (!isSorted && runs.every((run) => (numberOf(run, name) ?? numberOf(unranked(run), name)) === undefined)) return [title, cell];
   const reversed = isDescending ? "asc" : "desc";
   const onclick = () => go({ ...FIRST_PAGE, sort: name, order: isSorted && reversed });
   const arrow = isSorted && (isDescending ? " ↓" : " ↑");
   return [h("button", { type: "button", class: "sort", title: "Sort by this column", onclick }, title, arrow), cell];
 }
 
-/** @param {Page} page @param {string[]} shown @param {Selection} selection */
-function runsTable(page, shown, selection) {
+/** @param {Page} page @param {string[]} shown @param {Selection} selection @param {Map<number, string>} reasons */
+function runsTable(page, shown, selection, reasons) {
   const { runs } = page;
   /** @param {string} filter @param {string} value @param {string} text */
   const filterLink = (filter, value, text, className = "quiet") =>
@@ -193,19 +245,25 @@ function runsTable(page, shown, selection) {
   const labels = (run) => Object.entries(run.labels ?? {})
     .filter(([key]) => !RANKING_LABELS.includes(key))
     .map((pair) => filterLink("label", pair.join("="), pair.join("="), "chip"));
+  /** @param {string | undefined} text */
+  const remark = (text, className = "") => text && h("div", { class: `description ${className}`, title: text }, text);
+  const hasItems = runs.some((run) => format.sum(Object.values(run.counts ?? {})) > 1);
+  const showsLabels = runs.length === 1 ? labels(runs[0]).length > 0 : differ(runs, (run) => labels(run).map((chip) => chip.textContent));
   return table(runs, [
     [h("span", { class: "hidden-label" }, `Select up to ${MAX_COMPARED}`), (run) => selection.box(String(run.id), run.handle), "select"],
     ["Run", (run) => [
       link(href(["runs", run.id]), run.handle, "strong"),
-      run.description && h("div", { class: "description", title: run.description }, run.description),
-      run.warning && h("div", { class: "description", title: run.warning }, `Warning: ${run.warning}`),
+      remark(run.description, run.command && "quiet"),
+      remark(run.command),
+      remark(reasonOf(run, reasons), `reason ${run.cause ? tone(format.runState(run)) : "warn"}`),
+      remark(run.warning && `Warning: ${run.warning}`, "reason warn"),
     ]],
     ["State", (run) => (run.counts?.unapproved ? badge("unapproved", "needs approval") : badge(format.runState(run)))],
-    ["Items", (run) => progressBar(run.counts), "wide"],
-    ["Project", (run) => filterLink("project", run.project, run.project)],
-    ["User", (run) => filterLink("user", run.by ?? "", format.user(run.by, run.by_display_name)), "wide"],
+    hasItems && ["Items", (run) => progressBar(run.counts), "widest"],
+    differ(runs, (run) => run.project) && ["Project", (run) => filterLink("project", run.project, run.project)],
+    differ(runs, (run) => run.by) && ["User", (run) => filterLink("user", run.by ?? "", format.user(run.by, run.by_display_name)), "wide"],
     ...shown.map((column) => valueColumn(page, column)),
-    runs.some((run) => labels(run).length) && ["Labels", labels, "wide"],
+    showsLabels && ["Labels", labels, "wide"],
     ["Submitted", (run) => h("span", { title: format.timestamp(run.accepted_at_ms) }, format.ago(run.accepted_at_ms)), "number muted"],
     ["Took", format.took, "number"],
   ], { key: (run) => run.id, name: "runs", none: "No runs match. Change the filters, or start one with ffd submit." });

@@ -107,6 +107,13 @@ export function valueCell(value, isExact = false) {
   return h("span", { class: "value", title: text.slice(0, 10 * CELL_CHARS) }, short);
 }
 
+/** Show the last report of a job or trial that has not succeeded. For `loss_min`, it need not be the minimum. @param {unknown} value @param {string} name */
+export function incompleteCell(value, name, isExact = false) {
+  const mark = /_m(in|ax)$/.test(name) ? "(last value)" : "(so far)";
+  const title = "The last report of a job or trial that has not succeeded";
+  return [valueCell(value, isExact), !["nan", "inf", "-inf"].includes(String(value)) && h("small", { title }, mark)];
+}
+
 /** List the facts that have a value. @param {[string, Child][]} entries */
 export function facts(entries) {
   const known = entries.filter(([, value]) => value);

@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING
 
 from ffd._cli.disk_usage import fetch_run_files
 from ffd._cli.running.one_line.workflow import ARTIFACT, TASK, Workflow
-from ffd._cli.viewing.ranking import best_trial_lines, fetch_trials, items_command, metric_names, rank, table_lines
+from ffd._cli.viewing.ranking import best_trial_lines, fetch_trials, items_command, table_lines
 from ffd._view import terminal
 from ffd._view.run_files import files_text
+from ffd.protocol._ranking.trials import metric_names, rank
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
