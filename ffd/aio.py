@@ -90,12 +90,12 @@ async def set_output(name: str, value: Any) -> None:
     await session.join(session.set_output(name, text))
 
 
-async def save_checkpoint(value: dict[str, Any]) -> bool:
+async def save_checkpoint(value: dict[str, Any], *, wait: bool = True) -> bool:
     """Save a checkpoint, and return whether the daemon has stored it durably. See `ffd.save_checkpoint`."""
     require_lead_role("save checkpoints")
     text = hide_secrets(encode_object(value, "the checkpoint"))
     session = current_session()
-    return await session.join(session.save_checkpoint(text))
+    return await session.join(session.save_checkpoint(text, wait))
 
 
 async def load_checkpoint() -> dict[str, Any] | None:

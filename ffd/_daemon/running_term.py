@@ -150,6 +150,7 @@ class RunningTerm(LoadedTerm):
             ("blob-store", "blob store full: ", self.blobs.space.problem),
             ("log-directory", "log directory: ", self.log_directory.problem),
             ("log-shipping", "log shipping: ", self.shipping_problem),
+            ("silent-tasks", "silent tasks: ", self.executor.activity.reporters.problem()),
         ]
         return {kind: prefix + text for kind, prefix, text in rows if text}
 

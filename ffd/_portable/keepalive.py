@@ -1,9 +1,11 @@
-"""What the task wrapper and the daemon agree on about keepalives."""
+"""What the task wrapper, the SDK and the daemon agree on about keepalives."""
 
 PHASE = "keepalive"
 PER_TIMEOUT_COUNT = 10
 MIN_INTERVAL_MS = 250
 MAX_INTERVAL_MS = 30_000
+MAX_UNHEARD_MS = 30 * 60_000  # while the daemon hears other nodes, a task's own outage postpones a stop this long
+WAITING_NOTICE = "the daemon has not answered yet; this time counts for no progress timeout"  # daemons search for it
 
 
 def keepalive_interval_ms(timeout_ms: int) -> int:
@@ -12,3 +14,8 @@ def keepalive_interval_ms(timeout_ms: int) -> int:
     `timeout_ms` is the shortest of the task's timeouts for a lack of progress.
     """
     return min(max(timeout_ms // PER_TIMEOUT_COUNT, MIN_INTERVAL_MS), MAX_INTERVAL_MS)
+
+
+def keepalive_env(timeout_ms: int) -> dict[str, str]:
+    """Return the variable that tells the SDK how often to print `WAITING_NOTICE`, if the task has such a timeout."""
+    return {"FFD_KEEPALIVE_MS": str(keepalive_interval_ms(timeout_ms))} if timeout_ms else {}

@@ -1,7 +1,8 @@
 """Show the daemon that it can hear a task that has a progress timeout (see `ffd._daemon.execution.activity`).
 
 The wrapper of rank 0 sends the keepalives, because a hung program may block every thread of its own process. While they
-fail, it says so in the log, which then shows that the replica is cut off and not frozen.
+fail, it says so in the log, which then shows that the replica is cut off and not frozen. Those notices would hide a
+hang from `timeout.idle`, so they end after `MAX_UNHEARD_MS`.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from ffd._portable.keepalive import MAX_UNHEARD_MS
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.setup import Setup
 from ffd.errors import FfdError, Unavailable
@@ -44,7 +46,7 @@ def _send(interval_s: float, timeout_s: float, stopped: threading.Event) -> None
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # They must interrupt the main thread.
     daemon = DaemonLink(silence_s=max(interval_s, MIN_RESPONSE_S))
     failures_count = 0
-    due_s = notice_due_s = -math.inf
+    due_s = notice_due_s = last_notice_s = -math.inf
     while not stopped.wait(max(0, due_s - time.monotonic())):
         due_s = time.monotonic() + interval_s
         try:
@@ -54,6 +56,12 @@ def _send(interval_s: float, timeout_s: float, stopped: threading.Event) -> None
             failures_count += 1
         except FfdError:  # The daemon has answered, for example that the attempt has ended.
             failures_count = 0
+        if failures_count == 1:
+            last_notice_s = time.monotonic() + MAX_UNHEARD_MS / 1000
+        if failures_count <= TOLERATED_FAILURES_COUNT and notice_due_s == math.inf:
+            notice_due_s = -math.inf
         if failures_count > TOLERATED_FAILURES_COUNT and time.monotonic() >= notice_due_s and not stopped.is_set():
             notice("cannot reach the daemon; the task continues, and this time counts for no progress timeout")
-            notice_due_s = time.monotonic() + timeout_s / NOTICES_PER_TIMEOUT
+            now_s = time.monotonic()
+            is_last = now_s >= last_notice_s
+            notice_due_s = math.inf if is_last else min(now_s + timeout_s / NOTICES_PER_TIMEOUT, last_notice_s)

@@ -38,6 +38,7 @@ class TaskEnv(NamedTuple):
     output_bytes: int = 0  # the runtime's size limit for $FFD_OUTPUT, or 0 if it has no limit
     role: str = ""  # the replica's gang role
     first_rank: int = 0  # the rank of that role's first replica
+    keepalive_ms: int = 0  # with a progress timeout, how often to log that the program waits for the daemon
 
     @property
     def connected(self) -> bool:
@@ -85,6 +86,7 @@ def read_env(environ: Mapping[str, str] | None = None) -> TaskEnv:
         output_bytes=_read_int(env, "FFD_OUTPUT_BYTES", 0),
         role=role,
         first_rank=rank - _read_int(env, "NODE_RANK", rank) if role else 0,
+        keepalive_ms=_read_int(env, "FFD_KEEPALIVE_MS", 0),
     )
 
 

@@ -109,6 +109,12 @@ class Link:
         self._wire: Wire | None = None
         self._outage_start_s: float | None = None  # when the current outage began
         self._has_warned = False
+        self._unanswered_since_s: list[float] = []  # for each call in progress, except long polls
+
+    def unanswered_s(self) -> float:
+        """Return for how long the daemon has been failing or owes a response."""
+        now_s = self._clock.now_s()
+        return now_s - min([self._outage_start_s or now_s, *self._unanswered_since_s])
 
     async def call(self, call: Callable[[Wire, float], Awaitable[T]], deadline_s: float) -> T:
         """Make a request to the daemon, retrying with backoff while the daemon is unavailable.
@@ -122,6 +128,15 @@ class Link:
         Raises:
             Unavailable: If the request has failed and the next retry would start after the deadline.
         """
+        began_s = self._clock.now_s()
+        self._unanswered_since_s.append(began_s)
+        try:
+            return await self.poll(call, deadline_s)
+        finally:
+            self._unanswered_since_s.remove(began_s)
+
+    async def poll(self, call: Callable[[Wire, float], Awaitable[T]], deadline_s: float) -> T:
+        """Make a request like `call`, but one that a healthy daemon may hold for a long time."""
         delays = delays_s()
         can_retry = deadline_s > self._clock.now_s()
         while True:

@@ -11,7 +11,11 @@ Because the file overrides values sent to the daemon, later values of the same o
 cannot store a value, the call waits for the daemon.
 
 A checkpoint is stored locally before it is sent, and removed when the daemon acknowledges it. The background thread
-resends an unacknowledged checkpoint periodically and once more at exit.
+resends an unacknowledged checkpoint periodically and once more at exit. With `wait=False`, that thread does all the
+sending, and skips values that were replaced meanwhile. The exit then waits for as long as the call would have.
+
+If the task has a progress timeout and the daemon does not answer, the SDK says so in the log, which postpones that
+timeout. It repeats the notice only while the program waits in a call or makes new ones, so a hang is still detected.
 
 In distributed training, all processes load the checkpoint that existed when the attempt started or when torchrun
 restarted them. Otherwise a fast process could save a new checkpoint before a slow process loads one, and the two would
@@ -46,8 +50,10 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as TooLate
 from typing import Any, TypeVar
 
+from ffd._portable.keepalive import WAITING_NOTICE
 from ffd._portable.work_queue import TakenValue
 from ffd.errors import Refusal, Unavailable
+from ffd.sdk._http.retry_after import delay_after
 from ffd.sdk._reporting.lead_role import is_lead_role
 from ffd.sdk._reporting.points import PointBuffer
 from ffd.sdk._reporting.report_schedule import ReportSchedule
@@ -56,7 +62,7 @@ from ffd.sdk.errors import NotYet, Superseded
 from ffd.sdk.files import OutputFile, PendingCheckpoint
 from ffd.sdk.lines import notice
 from ffd.sdk.link import TRY_TIMEOUT_S, Link, Wire
-from ffd.sdk.retry import RESPONSE_S, Clock, SystemClock, within
+from ffd.sdk.retry import RESPONSE_S, Clock, SystemClock, delays_s, within
 from ffd.sdk.session import Inputs
 from ffd.sdk.stop import StopNotice
 from ffd.sdk.thread import LoopThread
@@ -67,6 +73,7 @@ T = TypeVar("T")
 HEARTBEAT_S = 10.0  # the pause after a heartbeat that the daemon did not hold
 HEARTBEAT_WAIT_S = 50  # proxies commonly end a request after 60 seconds
 PROGRESS_INTERVAL_S = 1.0
+MIN_UNANSWERED_S = 1.0  # a shorter wait for the daemon gets no notice
 COLLECT_REPORTS_COUNT = 1_024  # this many queued reports are moved to the point buffer without waiting for the interval
 MAX_QUEUED_REPORTS_COUNT = 32_768  # beyond this, `progress` pauses briefly so that the background thread can catch up
 POINTS_WAIT_S = 3.0  # how long a checkpoint or the exit waits for the daemon to accept the buffered points
@@ -95,6 +102,8 @@ class Live:
         self._pending = PendingCheckpoint(env.spool_dir, env.rank)
         self._thread = thread or LoopThread("ffd-sdk")
         self._was_active = False  # whether user code has called the SDK since the last heartbeat
+        self._has_called = False  # the same since the last `WAITING_NOTICE`
+        self._awaited: set[Future[Any]] = set()  # the calls for which user code is waiting
         self._reports: deque[tuple[Progress, int]] = deque()  # each with its time in nanoseconds
         self._has_announced_reports = False  # whether the background thread was notified of `_reports`
         # ------------------------------------------------ Only the background thread accesses the following attributes.
@@ -105,6 +114,9 @@ class Live:
         self._inputs: Inputs | None = None
         self._barrier_uses: dict[str, int] = {}
         self._passed_barrier = ""
+        self._open_barriers_count = 0
+        self._queued_checkpoint = ""  # the latest value that was saved with `wait=False`
+        self._queued_count = 0
         self._warned_of_rejection = False
         self._thread.post(self._create_primitives)
         self._background = self._thread.submit(self._run_background_loops())
@@ -113,8 +125,7 @@ class Live:
     # ---------------------------------------------------------------------------------------------- caller's thread
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
-        self._was_active = True
-        future = self._thread.submit(work)
+        future = self._submit(work)
         try:
             return future.result()
         except BaseException:
@@ -122,12 +133,19 @@ class Live:
             raise
 
     async def join(self, work: Coroutine[Any, Any, T]) -> T:
-        self._was_active = True
-        return await asyncio.wrap_future(self._thread.submit(work))
+        return await asyncio.wrap_future(self._submit(work))
+
+    def _submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        self._was_active = self._has_called = True
+        future = self._thread.submit(work)
+        self._awaited.add(future)
+        future.add_done_callback(self._awaited.discard)
+        return future
 
     def progress(self, report: Progress) -> None:
         if self._link.superseded:
             raise Superseded
+        self._has_called = True
         self._reports.append((report, time.time_ns()))
         if not self._has_announced_reports:
             self._has_announced_reports = True
@@ -141,8 +159,11 @@ class Live:
     def listen_for_stop(self) -> None:
         if not self.env.stop_path:
             self._was_active = True  # trigger a heartbeat, because its response carries the stop reason
+            self._has_called = True
 
     def close(self, timeout_s: float) -> None:
+        if self._queued_count:
+            self.wait(self._await_queued_checkpoint())
         self._background.cancel()
         flushed = self._thread.submit(self._flush())
         try:
@@ -174,9 +195,15 @@ class Live:
             if self._outputs.mentions(name):
                 self._outputs.append(name, text)
 
-    async def save_checkpoint(self, text: str) -> bool:
+    async def save_checkpoint(self, text: str, wait: bool = True) -> bool:
+        if not wait:
+            self._queue_checkpoint(text)
+            return False
         deadline_s, was_unavailable = self._write_deadline_s(), self._link.away
+        queued_count = self._queued_count
         async with self._write_lock:
+            if self._queued_count != queued_count:  # A later call has overtaken this one.
+                text = self._queued_checkpoint
             self._pending.put(text)
             try:
                 await self._send_checkpoint(text, deadline_s)
@@ -206,8 +233,9 @@ class Live:
         wire_name = self._barrier_name(name)
         deadline_s = math.inf if timeout_s is None else self._deadline_in(timeout_s)
         while True:
+            self._open_barriers_count += 1
             try:
-                await self._link.call(lambda wire, try_s: wire.barrier(wire_name, try_s), deadline_s)
+                await self._link.poll(lambda wire, try_s: wire.barrier(wire_name, try_s), deadline_s)
             except NotYet:
                 if self._clock.now_s() >= deadline_s:
                     raise TimeoutError(f"barrier {name}: not all replicas arrived within {timeout_s} s") from None
@@ -216,6 +244,8 @@ class Live:
             else:
                 self._passed_barrier = wire_name
                 return
+            finally:
+                self._open_barriers_count -= 1
 
     async def take_value(self, request: dict[str, Any]) -> TakenValue:
         try:
@@ -235,6 +265,21 @@ class Live:
         self._write_lock = asyncio.Lock()
         self._report_lock = asyncio.Lock()
         self._progressed = asyncio.Event()
+        self._checkpoint_queued = asyncio.Event()
+
+    def _queue_checkpoint(self, text: str) -> None:
+        if self._link.superseded:
+            raise Superseded
+        self._pending.put(text)
+        self._queued_checkpoint = text
+        self._queued_count += 1
+        self._checkpoint_queued.set()
+
+    async def _await_queued_checkpoint(self) -> None:
+        """Deliver the pending checkpoint before the exit, unless the daemon stays down until the usual deadline."""
+        if self._pending.get() is not None and not self._link.away:
+            with contextlib.suppress(asyncio.TimeoutError):
+                await within(self.env.deadline_s, self._deliver_until_stored())
 
     def _collect_reports(self) -> bool:
         """Move the queued reports to the point buffer, and return whether there is any progress to send."""
@@ -267,13 +312,13 @@ class Live:
             notice("the daemon is unavailable; writing outputs to $FFD_OUTPUT, which ffd reads when the task exits")
         return True
 
-    async def _send_checkpoint(self, text: str, deadline_s: float) -> None:
+    async def _send_checkpoint(self, text: str, deadline_s: float, timeout_s: float = 0) -> None:
         """Send the pending checkpoint, and remove the local copy once the daemon accepts or rejects it.
 
-        The caller must hold `_write_lock`.
+        The caller must hold `_write_lock`. `timeout_s` overrides the timeout of each try.
         """
         try:
-            await self._link.call(lambda wire, try_s: wire.save_checkpoint(text, try_s), deadline_s)
+            await self._link.call(lambda wire, try_s: wire.save_checkpoint(text, timeout_s or try_s), deadline_s)
         except Refusal:
             self._pending.clear(text)
             raise
@@ -301,13 +346,52 @@ class Live:
 
         An exception in one loop cancels the others.
         """
-        loops = [self._progress_loop(), self._heartbeat_loop(), self._barrier_loop()]
+        loops = [self._progress_loop(), self._heartbeat_loop(), self._barrier_loop(), self._checkpoint_loop()]
+        if self.env.keepalive_ms:
+            interval_s = self.env.keepalive_ms / 1000
+            loops += [self._notice_loop(interval_s), self._probe_loop(interval_s)]
         tasks = [asyncio.ensure_future(loop) for loop in loops]
         try:
             await asyncio.gather(*tasks)
         finally:
             for task in tasks:
                 task.cancel()
+
+    async def _notice_loop(self, interval_s: float) -> None:
+        while not self._link.superseded:
+            await self._clock.sleep(interval_s)
+            if (self._awaited or self._has_called) and self._link.unanswered_s() > max(interval_s, MIN_UNANSWERED_S):
+                self._has_called = False
+                notice(WAITING_NOTICE)
+
+    async def _probe_loop(self, interval_s: float) -> None:
+        """Tell a barrier that waits for a replica from one that waits for the daemon. A read is no activity."""
+        while not self._link.superseded:
+            await self._clock.sleep(interval_s)
+            if self._open_barriers_count:
+                await self._best_effort(self._link.call(lambda wire, try_s: wire.checkpoint(0, try_s), math.inf))
+
+    async def _checkpoint_loop(self) -> None:
+        while not self._link.superseded:
+            await self._checkpoint_queued.wait()
+            self._checkpoint_queued.clear()
+            await self._deliver_until_stored()
+
+    async def _deliver_until_stored(self) -> None:
+        """Send the pending checkpoint until the daemon accepts or rejects one. Other writes pass between tries."""
+        for delay_s in delays_s():
+            try:
+                async with self._write_lock:
+                    if (text := self._pending.get()) is not None:
+                        await self._send_checkpoint(text, self._deadline_in(0.0), TRY_TIMEOUT_S)
+            except Superseded:
+                pass
+            except Unavailable as error:
+                await self._clock.sleep(delay_after(error, delay_s))
+                continue
+            except Refusal as error:
+                notice(f"the daemon rejected a checkpoint: {error.message}")
+            return
 
     async def _progress_loop(self) -> None:
         while not self._link.superseded:
@@ -348,7 +432,7 @@ class Live:
         wait_s = HEARTBEAT_WAIT_S if may_wait and self._pending.get() is None else 0  # a checkpoint must not wait
         timeout_s, began_s = max(TRY_TIMEOUT_S, wait_s + RESPONSE_S), self._clock.now_s()
         self._is_in_heartbeat = True
-        heartbeat = self._link.call(lambda wire, _: wire.heartbeat(timeout_s, wait_s), began_s)
+        heartbeat = self._link.poll(lambda wire, _: wire.heartbeat(timeout_s, wait_s), began_s)
         reason = await self._best_effort(heartbeat)
         self._is_in_heartbeat = False
         self.stop.tell(reason or "")
@@ -359,7 +443,7 @@ class Live:
             await self._clock.sleep(BARRIER_AGAIN_S)
             if self._passed_barrier:
                 with contextlib.suppress(NotYet):
-                    await self._best_effort(self._link.call(self._arrive_again, self._deadline_in(0.0)))
+                    await self._best_effort(self._link.poll(self._arrive_again, self._deadline_in(0.0)))
 
     async def _arrive_again(self, wire: Wire, try_s: float) -> None:
         await wire.barrier(self._passed_barrier, try_s)

@@ -77,7 +77,7 @@ class Outside:
         if self.env.output_path:
             self._outputs.append(name, text)
 
-    async def save_checkpoint(self, text: str) -> bool:
+    async def save_checkpoint(self, text: str, wait: bool = True) -> bool:
         self._checkpoint = text
         return True
 

@@ -185,7 +185,7 @@ def set_output(name: str, value: Any) -> None:
     session.wait(session.set_output(name, text))
 
 
-def save_checkpoint(value: dict[str, Any]) -> bool:
+def save_checkpoint(value: dict[str, Any], *, wait: bool = True) -> bool:
     """Save a checkpoint that the next attempt can read with `load_checkpoint`.
 
     Each checkpoint replaces the previous one, even if another process or replica saved it, so save only from rank 0.
@@ -193,6 +193,8 @@ def save_checkpoint(value: dict[str, Any]) -> bool:
     Args:
         value: A small JSON-serializable dict. Write large data to files in `current().checkpoint_dir`, and put the
             file names in this dict.
+        wait: If False, return False at once and send the value in the background. After a crash, the next attempt
+            may get an earlier value, so keep the files that those name.
 
     Returns:
         True if the daemon has stored the checkpoint durably, or False if the daemon is unavailable. In that case the
@@ -205,7 +207,7 @@ def save_checkpoint(value: dict[str, Any]) -> bool:
     require_lead_role("save checkpoints")
     text = hide_secrets(encode_object(value, "the checkpoint"))
     session = current_session()
-    return session.wait(session.save_checkpoint(text))
+    return session.wait(session.save_checkpoint(text, wait))
 
 
 def load_checkpoint() -> dict[str, Any] | None:

@@ -256,6 +256,7 @@ class DaemonEngine(TaskCalls):
         await term.inbox.tell(report)
 
     async def receive_log(self, attempt: AttemptId, batch: LogBatch) -> LogReceipt:
+        self._note_message(attempt, batch.rank)
         return await self.require_leader().runtime_calls.receive_log(attempt, batch)
 
     async def identify(self, token: str) -> AttemptId:

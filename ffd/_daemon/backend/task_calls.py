@@ -104,6 +104,7 @@ class TaskCalls(ABC):
 
     async def report_use(self, attempt: AttemptId, rank: int, sample: UseSample) -> int:
         await self.check(attempt)
+        self._note_message(attempt, rank)
         recorder = self.require_leader().use_recorder
         await recorder.record(attempt, rank, sample)
         return spread_ms(recorder.wait_ms(), 0, self._chance())
@@ -183,6 +184,10 @@ class TaskCalls(ABC):
         """Postpone `timeout.idle`, unless the replica is a service, which stays active while the others hang."""
         if not _is_service(term, attempt, rank):
             term.ephemeral.record_activity(attempt, self._deps.clock.wall_ms())
+
+    def _note_message(self, attempt: AttemptId, rank: int) -> None:
+        """Record a message that the replica sends at regular intervals, whatever its program does."""
+        require_running(self.require_leader()).executor.activity.reporters.note_message(attempt, rank)
 
     def _chance(self) -> float:
         return int.from_bytes(self._deps.entropy.random_bytes(2)) / (1 << 16)

@@ -8,6 +8,10 @@ Without reports, a hung program looks like one that is cut off, so the task wrap
     none        none         grows, or unreadable   the task is cut off (its wrapper prints that), and continues
     none        none         silent                 the whole replica is frozen, and is stopped
 
+The SDK prints a notice while its program waits for the daemon. That is output for `timeout.idle`, and `timeout.step`
+searches the log for it, so neither needs the wrapper. Before a stop, the runtime checks that it can read the logs.
+While other nodes are heard, being cut off postpones a stop by at most `MAX_UNHEARD_MS` and one period.
+
 A hung log directory is an outage too, because a process sends its next report only once its points are stored.
 
 A step is a training step that the program reports. A task is cut off if its messages do not reach the daemon.
@@ -18,10 +22,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from itertools import islice
 
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.ephemeral import Ephemeral
-from ffd._portable.keepalive import keepalive_interval_ms
+from ffd._daemon.execution.reporters import Reporters
+from ffd._portable.keepalive import MAX_UNHEARD_MS, WAITING_NOTICE, keepalive_interval_ms
 from ffd.core._state.apply import State
 from ffd.core._views.gang_roles import watched_ranks
 from ffd.core._workflow.staging import needs_staging
@@ -31,6 +37,9 @@ from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Runtime
 
 LATE_KEEPALIVE_FACTOR = 3  # after this many intervals without a keepalive, a task is cut off
+DUE_SHARE = 0.9  # the runtime is asked once this share of a period has passed, because the core decides a little later
+NOTICE_RANKS_COUNT = 8  # the logs of this many ranks are searched for the SDK's notice
+NOTICE_TAIL_BYTES = 256 << 10
 STALL_MS = 20_000  # a longer wait for the log store is an outage; the SDK abandons a call after 30 seconds
 
 
@@ -44,6 +53,8 @@ class _Contact:
     is_cut_off: bool = False  # as the daemon's log last said
     printing_ranks: set[tuple[int, ...]] = field(default_factory=set)  # the groups of ranks whose logs have had output
     is_log_missing: bool = False
+    notice_offsets: dict[int, int] = field(default_factory=dict)  # by rank, where the SDK's latest notice was found
+    notice_at_ms: int = 0  # when a new one was last found
     held_since_ms: list[int] = field(default_factory=list)  # for each report that waits for the log directory
 
     @property
@@ -55,6 +66,7 @@ class Activity:
     """The activity of the running attempts during one leader term. All times are wall-clock times."""
 
     def __init__(self, deps: Dependencies, runtime: Runtime, state: State, ephemeral: Ephemeral) -> None:
+        self.reporters = Reporters(deps.clock, state, ephemeral)
         self._deps = deps
         self._runtime = runtime
         self._state = state
@@ -66,8 +78,14 @@ class Activity:
 
     async def last_activity_ms(self, attempt: AttemptId) -> int:
         """Return when the attempt last wrote log output or showed activity through the SDK, such as a heartbeat."""
+        current = self._state.current(attempt)
+        if current is None:
+            return 0
         contact = self._contact(attempt)
-        output_ms = await self._last_output_ms(attempt, contact, watched_ranks(self._state, attempt))
+        ranks = watched_ranks(self._state, attempt)
+        output_ms = await self._logged_at_ms(attempt, contact, ranks)
+        if self._is_due(max(output_ms, self._ephemeral.active_at_ms(attempt)), current[1].vertex.spec.timeouts.idle_ms):
+            output_ms = await self._last_output_ms(attempt, contact, ranks)
         return max(output_ms, self._ephemeral.active_at_ms(attempt), self._last_outage_ms(contact))
 
     async def last_step_ms(self, attempt: AttemptId) -> int:
@@ -75,21 +93,26 @@ class Activity:
 
         It does not apply before the first step, or while the task wrapper stores artifacts.
         """
-        if self._state.current(attempt) is None or self._ephemeral.liveness(attempt).phases:
+        current = self._state.current(attempt)
+        if current is None or self._ephemeral.liveness(attempt).phases:
             return 0
         contact = self._contact(attempt)
         stepped_at_ms = await self._reported_step_ms(attempt)
-        if self._is_cut_off(attempt, contact):
-            if not contact.is_cut_off:
-                hint = "check the network between the task and the daemon"
-                self._deps.log.warning("cannot hear a task", attempt=attempt.label(), hint=hint)
-            contact.is_cut_off = True
-            if not stepped_at_ms:  # The first step may be among the missing reports.
-                return self._now_ms()
-            stepped_at_ms = max(stepped_at_ms, await self._last_output_ms(attempt, contact, (0,)))
-        if not stepped_at_ms:
-            return 0
-        return max(stepped_at_ms, self._last_outage_ms(contact))
+        if not stepped_at_ms:  # The first step may be among the missing reports.
+            return self._now_ms() if self._warn_if_cut_off(attempt, contact) else 0
+        since_ms = max(stepped_at_ms, self._last_outage_ms(contact))
+        step_ms = current[1].vertex.spec.timeouts.step_ms
+        if self._now_ms() - since_ms > step_ms + MAX_UNHEARD_MS and self.reporters.hears_only_others(attempt):
+            return since_ms
+
+        if self._warn_if_cut_off(attempt, contact) or self._is_due(since_ms, step_ms):
+            output_ms = await self._last_output_ms(attempt, contact, (0,))
+            if self._warn_if_cut_off(attempt, contact):  # The runtime may only just have found that out.
+                since_ms = max(since_ms, output_ms)
+        await self._find_notices(attempt, contact, len(current[3].places))
+        return max(
+            since_ms, contact.notice_at_ms, self._ephemeral.stepped_at_ms(attempt), self._last_outage_ms(contact)
+        )
 
     def is_unheard(self, attempt: AttemptId) -> bool:
         """Return whether the attempt is known to be cut off from the daemon now."""
@@ -97,6 +120,7 @@ class Activity:
         return contact is not None and self._is_cut_off(attempt, contact)
 
     def note_keepalive(self, attempt: AttemptId) -> None:
+        self.reporters.note_message(attempt, 0)
         contact = self._contact(attempt)
         if self._is_keepalive_late(contact):
             contact.outage_ended_at_ms = self._now_ms()
@@ -122,6 +146,31 @@ class Activity:
 
     def end_attempt(self, attempt: AttemptId) -> None:
         self._contacts.pop(attempt, None)
+        self.reporters.end_attempt(attempt)
+
+    def _is_due(self, since_ms: int, period_ms: int) -> bool:
+        return self._now_ms() - since_ms >= DUE_SHARE * period_ms
+
+    def _warn_if_cut_off(self, attempt: AttemptId, contact: _Contact) -> bool:
+        """Return whether the attempt is cut off, and log that once per outage."""
+        if not self._is_cut_off(attempt, contact):
+            return False
+        if not contact.is_cut_off:
+            hint = "check the network between the task and the daemon"
+            self._deps.log.warning("cannot hear a task", attempt=attempt.label(), hint=hint)
+        contact.is_cut_off = True
+        return True
+
+    async def _find_notices(self, attempt: AttemptId, contact: _Contact, replicas_count: int) -> None:
+        """Record in `contact` whether the SDK has logged since the last search that it waits for the daemon."""
+        for rank in islice(watched_ranks(self._state, attempt) or range(replicas_count), NOTICE_RANKS_COUNT):
+            with suppress(OSError, FfdError):
+                tail = await self._deps.logs.read(attempt, rank, -NOTICE_TAIL_BYTES, NOTICE_TAIL_BYTES)
+                index = tail.data.rfind(WAITING_NOTICE.encode())
+                offset = tail.next_offset - len(tail.data) + index
+                if index >= 0 and offset != contact.notice_offsets.get(rank):
+                    contact.notice_offsets[rank] = offset
+                    contact.notice_at_ms = self._now_ms()
 
     def _contact(self, attempt: AttemptId) -> _Contact:
         """Return the record of the attempt's keepalives and outages, creating it if needed.
@@ -173,12 +222,26 @@ class Activity:
         return self._ephemeral.stepped_at_ms(attempt)
 
     async def _last_output_ms(self, attempt: AttemptId, contact: _Contact, ranks: Collection[int] | None) -> int:
-        """Return when any of `ranks` (None for all) last wrote log output.
+        """Return when any of `ranks` (None for all) last printed, or the present if an outage hides that.
+
+        The wrapper's notices end after `MAX_UNHEARD_MS`. If no other node is heard either, the outage still counts.
+        """
+        asked_at_ms = self._now_ms()
+        unseen_ms = await optional.unseen_activity_ms(self._runtime, attempt, asked_at_ms, ranks)
+        if unseen_ms >= asked_at_ms:  # Waiting for an answer may have taken longer than the whole period.
+            return self._now_ms()
+        output_ms = max(unseen_ms, await self._logged_at_ms(attempt, contact, ranks))
+        have_notices_ended = 0 < contact.keepalive_at_ms <= output_ms - MAX_UNHEARD_MS
+        if have_notices_ended and self._is_cut_off(attempt, contact) and not self.reporters.hears_only_others(attempt):
+            return self._now_ms()
+        return output_ms
+
+    async def _logged_at_ms(self, attempt: AttemptId, contact: _Contact, ranks: Collection[int] | None) -> int:
+        """Return when the stored log of any of `ranks` (None for all) last grew.
 
         If the log is unreadable or has disappeared, return the current time, so that the attempt does not time out.
         `contact` remembers which ranks have had output, to tell a deleted log from an empty one.
         """
-        unseen_ms = await optional.unseen_activity_ms(self._runtime, attempt, self._now_ms(), ranks)
         asked_at_ms = self._now_ms()
         try:
             logged_ms = await optional.logged_at_ms(self._deps.logs, attempt, ranks)
@@ -196,4 +259,4 @@ class Activity:
                 self._deps.log.warning("a running task's log has disappeared", attempt=attempt.label(), hint=hint)
             contact.is_log_missing = True
             return self._now_ms()
-        return max(unseen_ms, logged_ms, self._log_stall_ended_at_ms)
+        return max(logged_ms, self._log_stall_ended_at_ms)

@@ -20,6 +20,7 @@ Kind = Literal[
     "blob-store",
     "log-directory",
     "log-shipping",
+    "silent-tasks",
     "stuck-replica",
     "watch",
     "start",

@@ -128,6 +128,7 @@ class SupportsUnobserved(Protocol):
     async def unseen_activity_ms(self, attempt: AttemptId, ranks: Collection[int] | None = None) -> int:
         """Return the latest time at which the attempt counts as active although its stored logs lag behind, or 0.
 
+        The daemon asks before it stops an attempt for silence, so check that the replicas can be heard now.
         Only `ranks` count, unless that is None.
         """
 
@@ -357,4 +358,5 @@ async def unseen_activity_ms(
     """Return the latest time at which an attempt counts as active because nobody saw it be silent, or 0."""
     if not supports(runtime, SupportsUnobserved):
         return 0
-    return now_ms if runtime.is_unobserved(attempt) else await runtime.unseen_activity_ms(attempt, ranks)
+    active_at_ms = await runtime.unseen_activity_ms(attempt, ranks)  # This can change `is_unobserved`.
+    return max(now_ms, active_at_ms) if runtime.is_unobserved(attempt) else active_at_ms

@@ -59,6 +59,7 @@ class OpenLog:
         file: The stored log's path and timestamp index.
         size_bytes: The size of the stored log, or -1 if that and `position` must be loaded.
         reported_at_ms: When the latest batch arrived, or 0.
+        overdue_at_s: The monotonic time from which the sender counts as unheard, unless another batch arrives.
         active_at_ms: When the replica last printed, according to that batch.
         notes: Lines from ffd that are not stored yet.
         has_closed: An event that is set once the log is complete.
@@ -69,6 +70,7 @@ class OpenLog:
     size_bytes: int = -1
     position: Position = field(default_factory=Position)
     reported_at_ms: int = 0
+    overdue_at_s: float = field(default_factory=lambda: time.monotonic() + 2 * MAX_WAIT_S)
     active_at_ms: int = 0
     notes: bytes = b""
     has_closed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -103,6 +105,13 @@ class LogReceiver:
         """Add lines after the next batch that does not end within a line, or when the log is complete."""
         self._logs[key].notes += text
 
+    def is_overdue(self, key: Key) -> bool:
+        """Return whether a replica should have sent another batch by now."""
+        return key in self._logs and time.monotonic() > self._logs[key].overdue_at_s
+
+    def heard_at_ms(self, key: Key) -> int:
+        return self._logs[key].reported_at_ms
+
     def active_at_ms(self, key: Key) -> int:
         """Return the time of a replica's latest output, plus the time since it last reported.
 
@@ -128,7 +137,9 @@ class LogReceiver:
             except BaseException:
                 log.size_bytes = -1  # A write may have been partial.
                 raise
-            return self._receipt(log.next_offset, batch)
+            receipt = self._receipt(log.next_offset, batch)
+            log.overdue_at_s = time.monotonic() + 2 * max(receipt.wait_ms, receipt.quiet_ms) / 1000
+            return receipt
 
     async def _store_batch(self, log: OpenLog, batch: LogBatch) -> None:
         if log.size_bytes < 0 or batch.offset > log.next_offset:  # Another daemon may have written more.

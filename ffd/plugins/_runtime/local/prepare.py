@@ -36,6 +36,7 @@ from msgspec.structs import replace
 
 from ffd._host.variables import BASIC_VARIABLES
 from ffd._portable.checkpoint_dir import KEPT_SUFFIX, can_link
+from ffd._portable.keepalive import keepalive_env
 from ffd.core._packed_env import image_id, inherits_env
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
@@ -659,6 +660,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     env["FFD_RUN_DIR"] = run_dir_of(pool.root, launch)
     pool.make(env["FFD_RUN_DIR"])
     env["FFD_SPOOL_DIR"] = attempt_dir  # where the SDK saves what it cannot send to the daemon
+    env.update(keepalive_env(launch.idle_ms))
     env[MARK] = f"{prefix}{STOP}"  # $FFD_STOP_FILE, whose unique value also identifies the replica's processes.
 
     _add_gpu_variables(env, host, launch, rank)

@@ -369,11 +369,12 @@ class SlurmRuntime:
         return self._open_parts.replicas.obstacles(workflow) | self._scripts.obstacles(workflow)
 
     def is_unobserved(self, attempt: AttemptId) -> bool:
-        return not all(worker.is_ready for worker in self._open_parts.replicas.workers_of(attempt))
+        return any(worker.is_unheard for worker in self._open_parts.replicas.workers_of(attempt))
 
     async def unseen_activity_ms(self, attempt: AttemptId, ranks: Collection[int] | None = None) -> int:
-        """Return the present while the logs of a worker that has just connected may still be copied, or else 0."""
+        """Ping the workers. Return the present if one has just connected, so that its logs may lag, or else 0."""
         workers = self._open_parts.replicas.workers_of(attempt)
+        await asyncio.gather(*(worker.ping() for worker in workers))
         is_new = any(time.monotonic() - worker.connected_at_s < RECONNECT_S for worker in workers)
         return time.time_ns() // 1_000_000 if is_new else 0
 

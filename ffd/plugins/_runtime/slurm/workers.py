@@ -33,6 +33,7 @@ from ffd.plugins._runtime.slurm.journal import Journal
 from ffd.plugins._runtime.slurm.protocol import Key, Link
 
 TAINT = "slurm-unavailable"
+PING_TIMEOUT_S, PING_POLL_S = 3.0, 0.05
 MAX_CHECK_GAP_S = 1.0
 OUTPUT_BYTES = 1_024
 OUTPUT_LINES_COUNT = 8
@@ -90,6 +91,8 @@ class Worker:
         self.is_ready = self.has_notice = self.is_released = self.has_ended = self.is_settled = False
         self.other_version = hello.version if hello and hello.version != ffd.__version__ else ""
         self.closing = "it runs another version of ffd" if self.other_version else ""
+        self._is_ping_overdue = False
+        self._pinged_at_s = 0.0
         self.heard_at_s = self.busy_at_s = self.connected_at_s = self._checked_at_s = time.monotonic()
         self.ready_at_s = 0.0  # when this daemon could first use the node
         self.suspended_at_s, self.is_draining = 0.0, False
@@ -151,6 +154,22 @@ class Worker:
         for future in self._answers.values():
             if not future.done():
                 future.set_exception(ConnectionError("the worker is not connected"))
+
+    @property
+    def is_unheard(self) -> bool:
+        """Whether the worker is disconnected, or has been silent since a `ping` that timed out."""
+        return not self.is_ready or (self._is_ping_overdue and self.heard_at_s < self._pinged_at_s)
+
+    async def ping(self) -> None:
+        """Update `is_unheard` with a new heartbeat, because a dead connection stays open until the lease ends."""
+        if self.is_unheard:
+            return
+        self._is_ping_overdue = False
+        self._pinged_at_s = time.monotonic()
+        self.send(protocol.Heartbeat(None))
+        while self.heard_at_s < self._pinged_at_s and not self.is_unheard:
+            await asyncio.sleep(PING_POLL_S)
+            self._is_ping_overdue = time.monotonic() - self._pinged_at_s > PING_TIMEOUT_S
 
     async def ask(self, request: Callable[[int], protocol.AnyMessage]) -> Any:
         """Send the message that `request` builds from an ID, and wait for `answer`. Raise OSError if none can come."""

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from ffd._portable.keepalive import keepalive_env
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.plugins._runtime.gang_roles import (
@@ -57,6 +58,7 @@ def container_env(
     if settings.pod_tokens and env.pop("FFD_TOKEN", ""):
         env["FFD_TOKEN_FILE"] = f"{IDENTITY}/{TOKEN}"
     env |= {"FFD_RANK": str(rank), "FFD_OUTPUT": OUTPUT, "FFD_SPOOL_DIR": HOME}
+    env |= keepalive_env(launch.idle_ms)
     if launch.secrets:
         env["FFD_SECRET_NAMES"] = ",".join(launch.confidential_secrets())
     env["FFD_OUTPUT_BYTES"] = str(output_bytes(launch))

@@ -59,6 +59,7 @@ MAX_CONCURRENT_READS = 16  # Maximum number of exited replicas whose logs are re
 # Delay between opening streams. Opening hundreds at once after a restart would delay all other API requests.
 STAGGER_S = 0.01
 START_NS = 2 * SECOND_NS  # A line this soon after a container's start, which is rounded down, counts as its first.
+PEEK_TIMEOUT_S = 10.0
 PEEK_BYTES = 64  # More than a line's timestamp.
 
 _log = logging.getLogger(__name__)
@@ -92,6 +93,10 @@ class LogState(msgspec.Struct, eq=False):
         unread_since_ns: When the latest response ended, or else when the container started.
         is_late: Whether the log was unread for long enough to be rotated before its first line was stored.
         is_streaming: Whether a response is open, so that new lines reach the stored log at once.
+        request: The scope of the open request, with which `_reopen` abandons it.
+        is_reopening: Whether a request was abandoned, and no later one has been answered.
+        streamed_ns: The timestamp of the latest line that a stream has delivered.
+        heard_at_ms: When the kubelet last answered a request.
         empty_since_ms: Since when `peek` has found the newest log file empty, or 0.
         write_failures_count: The number of consecutive requests whose lines could not be stored.
     """
@@ -111,6 +116,10 @@ class LogState(msgspec.Struct, eq=False):
     unread_since_ns: int = 0
     is_late: bool = False
     is_streaming: bool = False
+    request: asyncio.Timeout | None = None
+    is_reopening: bool = False
+    streamed_ns: int = 0
+    heard_at_ms: int = 0
     empty_since_ms: int = 0
     write_failures_count: int = 0
 
@@ -145,8 +154,14 @@ class LogCollector:
             self._active[key] = log, asyncio.get_running_loop().create_task(self._collect(log))
 
     def is_unreadable(self, key: Key) -> bool:
-        """Return whether the last request for a running replica's log failed."""
-        return key in self._active and self._api.health.is_failing(self._active[key][0])
+        """Return whether the last request for a running replica's log failed or was abandoned."""
+        if key not in self._active:
+            return False
+        log, _ = self._active[key]
+        return log.is_reopening or self._api.health.is_failing(log)
+
+    def heard_at_ms(self, key: Key) -> int:
+        return self._active[key][0].heard_at_ms if key in self._active else 0
 
     def obstacle(self, key: Key) -> str:
         """Return why a running replica's log is not being collected, or ""."""
@@ -159,25 +174,38 @@ class LogCollector:
             return "the daemon cannot write it yet; see `ffd daemon status`"
         return ""
 
-    async def peek(self, key: Key) -> int:
-        """Return when a replica last printed if its log is not being streamed, and otherwise 0.
+    async def peek(self, key: Key, pod: str) -> int | None:
+        """Ask the kubelet when a replica last printed. Return 0 if its stream has that line, and None on failure.
 
-        If the kubelet does not answer, return the current time. An empty log file may just have been rotated, so it
-        counts as output when it is first seen.
+        A dead stream looks like a quiet one, so it is reopened unless the answer confirms it. An empty log file may
+        just have been rotated, so it counts as output when it is first seen.
         """
-        log = self._active[key][0] if key in self._active else None
-        if log is None or log.is_streaming:
+        text = await self._read_last_line(pod)
+        reader = LineReader(Position(), 0)
+        reader.take(text or b"", is_last=True)
+        printed_ns = reader.position.at_ns
+        is_answered = text == b"" or printed_ns > 0  # Any other text is the kubelet's error message.
+        if key not in self._active:
+            return printed_ns // 1_000_000 if is_answered else None
+        log, _ = self._active[key]
+        if log.is_streaming and (not is_answered or printed_ns > log.streamed_ns):
+            _reopen(log)
+        if not is_answered:
+            return None
+        log.heard_at_ms = time.time_ns() // 1_000_000
+        log.empty_since_ms = 0 if text else log.empty_since_ms or log.heard_at_ms
+        is_rotated = not text and log.size_bytes > 0
+        if log.is_streaming and printed_ns <= log.streamed_ns and not is_rotated:
             return 0
+        return printed_ns // 1_000_000 or log.empty_since_ms
+
+    async def _read_last_line(self, pod: str) -> bytes | None:
         query = {"container": CONTAINER, "timestamps": "true", "tailLines": "1", "limitBytes": str(PEEK_BYTES)}
         try:
-            async with self._peeks, self._api.stream(f"{log.pod}/log", query, FINISH_TIMEOUT_S) as chunks:
-                text = b"".join([chunk async for chunk in chunks])
-        except (PluginError, Refused, Unavailable):
-            return time.time_ns() // 1_000_000
-        reader, now_ms = LineReader(Position(), 0), time.time_ns() // 1_000_000
-        reader.take(text, is_last=True)
-        log.empty_since_ms = 0 if text else log.empty_since_ms or now_ms
-        return reader.position.at_ns // 1_000_000 or log.empty_since_ms or now_ms
+            async with self._peeks, asyncio.timeout(PEEK_TIMEOUT_S), self._api.stream(f"{pod}/log", query, 0) as chunks:
+                return b"".join([chunk async for chunk in chunks])
+        except (PluginError, Refused, Unavailable, TimeoutError):
+            return None
 
     def add_note(self, key: Key, text: bytes) -> None:
         """Append lines when the log is complete. Until then, its offsets must match those of the pod's output."""
@@ -186,6 +214,8 @@ class LogCollector:
 
     async def finish(self, key: Key, last: str = "", wait_s: float = FINISH_TIMEOUT_S) -> bool:
         """Wait until an exited replica's log is complete or has stopped growing for `wait_s` seconds.
+
+        A request that has stalled is replaced once, because its connection may be dead.
 
         `last` holds the final log lines that Kubernetes keeps for a failed container. They are appended if the end of
         the log cannot be fetched. `wait_s` is 0 if the node is lost, and the log then always ends with a gap marker.
@@ -196,9 +226,10 @@ class LogCollector:
             return True
         log, task = self._active.pop(key)
         log.has_ended.set()
-        progress = None
-        while not task.done() and (progress != (progress := self._progress(log)) or log.is_being_written):
-            await asyncio.wait([task], timeout=FINISH_TIMEOUT_S if log.is_being_written else wait_s)
+        await self._wait_while_growing(log, task, wait_s)
+        if wait_s and log.request is not None:
+            _reopen(log)
+            await self._wait_while_growing(log, task, wait_s)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         is_written = True
@@ -222,6 +253,11 @@ class LogCollector:
         if self._hand_over is not None:
             await self._hand_over.finish_collecting(*key)
         return is_written
+
+    async def _wait_while_growing(self, log: LogState, task: asyncio.Task[Outcome], wait_s: float) -> None:
+        progress = None
+        while not task.done() and (progress != (progress := self._progress(log)) or log.is_being_written):
+            await asyncio.wait([task], timeout=FINISH_TIMEOUT_S if log.is_being_written else wait_s)
 
     def _progress(self, log: LogState) -> tuple[int, int]:
         """Return a value that changes when a log grows, or when it moves up in the line for a connection."""
@@ -308,13 +344,10 @@ class LogCollector:
         eof_ns, log.read_up_ns, log.is_cut = log.read_up_ns, 0, False
         had_exited = log.has_ended.is_set()
         try:
-            async with self._api.stream(f"{log.pod}/log", _query(position, is_tail), 0) as chunks:
-                self._api.health.clear(log)
-                log.is_streaming = True
-                try:
-                    await self._consume(log, reader, chunks)
-                finally:
-                    log.is_streaming, log.unread_since_ns = False, time.time_ns()
+            if not await self._stream(log, reader, _query(position, is_tail)):
+                if reader.position.size_bytes == log.size_bytes:  # Otherwise, a write was interrupted.
+                    _update_position(log, reader)
+                return "at once"
         except (PluginError, Refused, Unavailable) as error:
             # 400 means that the container is still being created, and 404 that the pod is deleted.
             if isinstance(error, Refused) and error.status in (400, 404):
@@ -340,6 +373,26 @@ class LogCollector:
         is_complete = had_exited or reader.has_kubelet_error or log.size_bytes < ONE_FILE_BYTES
         return "over" if is_complete else "at once"  # The log may have been rotated just before the exit.
 
+    async def _stream(self, log: LogState, reader: LineReader, query: dict[str, str]) -> bool:
+        """Send a request and store its response. Return False if `_reopen` has abandoned it."""
+        log.request = request = asyncio.timeout(None)
+        try:
+            async with request, self._api.stream(f"{log.pod}/log", query, 0) as chunks:
+                self._api.health.clear(log)
+                log.is_streaming, log.is_reopening = True, False
+                log.heard_at_ms = time.time_ns() // 1_000_000
+                try:
+                    await self._consume(log, reader, chunks)
+                finally:
+                    log.is_streaming, log.unread_since_ns = False, time.time_ns()
+        except TimeoutError:
+            if not request.expired():
+                raise
+            return False
+        finally:
+            log.request = None
+        return True
+
     async def _first_gap_after_ns(self, log: LogState) -> int | None:
         """Return `LineReader`'s `gap_after_ns` for a log that is read from its start."""
         if log.size_bytes:  # Repeat the decision of the daemon that stored the first lines, so that the offsets agree.
@@ -363,6 +416,7 @@ class LogCollector:
             if not chunk:
                 return
             await self._write(log, reader, reader.take(chunk))
+            log.streamed_ns = reader.position.at_ns
             if reader.needs_full_read:
                 return
             if time.monotonic() - saved_at_s > SAVE_INTERVAL_S:
@@ -401,6 +455,13 @@ async def _wait(event: asyncio.Event, timeout_s: float) -> None:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()
+
+
+def _reopen(log: LogState) -> None:
+    """Abandon a log's open request, so that the collector sends a new one."""
+    if log.request is not None and not log.request.expired() and not log.is_being_written:
+        log.is_reopening = True
+        log.request.reschedule(0)
 
 
 def _update_position(log: LogState, reader: LineReader) -> None:

@@ -44,11 +44,11 @@ from ffd.plugins._runtime.kubernetes.streams.logs import (
     LogCollector,
     Logs,
 )
+from ffd.plugins._runtime.kubernetes.streams.silence_check import SilenceCheck
 from ffd.plugins._runtime.log_receiver import LogReceiver, closed_error
 from ffd.plugins._runtime.lost_output import mark_incomplete
 from ffd.plugins._support.file_io import Disk
 
-PEEK_TIMEOUT_S = 10.0
 READS_COUNT = 5  # Tries to read a container's log.
 STALL_S = 60.0  # A read that waits for its turn is given up once no read has succeeded for this long.
 TAIL_LINES_COUNT, TAIL_BYTES = 10_000, 1 << 20  # The most that is taken from the task's container log.
@@ -68,11 +68,13 @@ class PodLogs:
         self._disk = Disk(is_shared)
         self._streams = LogCollector(api, store, root, log_bytes, streams_count, is_shared)
         self._batches = LogReceiver(store, root, log_bytes, is_shared)
+        self._silence = SilenceCheck(self._streams, self._batches)
         self._reads = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._read_at_s = 0.0  # The monotonic time of the latest successful read.
 
     def follow(self, replica: Replica) -> None:
         """Start collecting the log of a running or exited replica."""
+        self._silence.add(replica)
         if _has_sidecar(replica):
             self._batches.expect(replica.key)
         else:
@@ -94,20 +96,14 @@ class PodLogs:
         (self._batches if key in self._batches else self._streams).add_note(key, text)
 
     def is_unreadable(self, key: Key) -> bool:
-        return self._streams.is_unreadable(key)
+        return self._silence.is_excused(key)
 
     def obstacle(self, key: Key) -> str:
         return self._streams.obstacle(key)
 
     async def unseen_activity_ms(self, gang: Collection[Replica]) -> int:
         """Return the latest time at which a replica counts as active, although its stored log may not show that."""
-        times = [self._batches.active_at_ms(replica.key) for replica in gang if replica.key in self._batches]
-        try:
-            async with asyncio.timeout(PEEK_TIMEOUT_S):
-                times += await asyncio.gather(*[self._streams.peek(replica.key) for replica in gang])
-        except TimeoutError:
-            return time.time_ns() // 1_000_000
-        return max(times, default=0)
+        return await self._silence.active_at_ms(gang)
 
     async def finish(self, replica: Replica, last: str = "", is_lost: bool = False) -> str:
         """Complete an exited replica's log. `last` is its end according to the pod's status, which may be empty.
@@ -115,6 +111,7 @@ class PodLogs:
         Return the log's path if output was lost because the log could not be written, and otherwise "".
         """
         key = replica.key
+        self._silence.remove(key)
         path = f"{self._root}/{key[0].replica_path(key[1])}.log"
         if key not in self._batches:
             is_written = await self._streams.finish(key, last, 0 if is_lost else FINISH_TIMEOUT_S)
