@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -18,24 +17,15 @@ from support.waiting import eventually_async
 pytestmark = [pytest.mark.timeout(600), pytest.mark.safety]
 
 
-def kill_api_server(plane: ControlPlane) -> subprocess.Popen[bytes]:
-    (process,) = (each for each in plane._running if "kube-apiserver" in each.args[0])
-    process.kill()
-    process.wait()
-    plane._running.remove(process)
-    return process
-
-
 def test_gang_submitted_during_a_restart_runs_once(tmp_path: Path) -> None:
     async def scenario(plane: ControlPlane, kubeconfig: Path) -> None:
         async with real_world(tmp_path, plane, kubeconfig) as world, running_daemon(world) as (running, client):
             world.nodes.behave = lambda pod: Life()
             world.nodes._watching.cancel()  # The fake nodes do not survive an outage.
-            process = kill_api_server(plane)
+            command = plane.kill_api_server()
             workflow = str((await client.submit(GANG)).workflow)
             await eventually_async(lambda: degraded(running))
-            plane.run("kube-apiserver", process.args, plane.directory)
-            await asyncio.to_thread(plane._until_ready)
+            await asyncio.to_thread(plane.start_api_server, command)
             world.nodes._watching = asyncio.create_task(world.nodes._watch())
             await until_succeeded(client, workflow)
             await eventually_async(lambda: not degraded(running))

@@ -138,6 +138,18 @@ class ControlPlane:
                 return
             assert time.monotonic() < deadline_s, states
 
+    def kill_api_server(self) -> list[str]:
+        """Send SIGKILL to the API server, and return its command for `start_api_server`."""
+        (process,) = (each for each in self._running if "kube-apiserver" in each.args[0])
+        process.kill()
+        process.wait()
+        self._running.remove(process)
+        return process.args
+
+    def start_api_server(self, command: list[str]) -> None:
+        self.run("kube-apiserver", command, self.directory, os.environ | GO_SETTINGS)
+        self._until_ready()
+
     def write_daemon_kubeconfig(self, path: Path) -> Path:
         """Write a kubeconfig for the daemon, following the steps in docs/how-to/kubernetes.md."""
         if self._daemon_kubeconfig:

@@ -41,11 +41,13 @@ def make_images(directory: Path, busybox: Path, with_python: bool) -> None:
     libc_dir = next(path.parent for path in libraries if path.name.startswith("libc.so"))
     libraries += filter(Path.exists, (libc_dir / name for name in MANYLINUX))
     files = {os.path.normpath(path): Path(path) for path in (python, *modules, *libraries)}
+    # With these, it also serves as the sidecar's image for tasks that run in it.
+    sidecar_links = {"opt/ffd/python/bin/python3": str(python), "opt/ffd/python/bin/busybox": "/bin/busybox"}
     _pack(
         directory / "python.tar",
         PYTHON,
         {"bin/busybox": busybox, **files},
-        {**links, "bin/python3": str(python)},
+        {**links, "bin/python3": str(python), **sidecar_links},
         ENTRYPOINT,
     )
 

@@ -111,7 +111,7 @@ class Cluster:
             "SLURM_CONF": self.directory / "slurm.conf", **(env or {}),
         }  # fmt: skip
         become = [] if as_root else [_program("setpriv"), f"--reuid={UID}", f"--regid={UID}", "--clear-groups"]
-        enter = [_program("nsenter"), f"--target={self._init_pid(host)}", *NAMESPACES, *become]
+        enter = [_program("nsenter"), f"--target={self.init_pid(host)}", *NAMESPACES, *become]
         login = ["env", "-i", f"--chdir={cwd or self.home}", *(f"{key}={value}" for key, value in variables.items())]
         return [*enter, *login, *map(str, argv)]
 
@@ -148,14 +148,14 @@ class Cluster:
 
     def stop(self):
         """End all processes of the cluster, and wait until its directory has been removed."""
-        kill(self._init_pid(LOGIN))
+        kill(self.init_pid(LOGIN))
         until(lambda: not self.directory.exists(), "the removal of the directory")
 
     @cached_property
     def _namespaces(self):
         return json.loads((self.directory / "namespaces.json").read_text())
 
-    def _init_pid(self, host):
+    def init_pid(self, host):
         """Return the ID of the host's process 1, as seen from outside the cluster."""
         if not self._init_pids:
             self._init_pids = {process.host: process.pid for process in self.processes() if _is_init(process)}
