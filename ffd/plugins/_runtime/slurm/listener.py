@@ -20,7 +20,8 @@ from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime.slurm import layout, login_node, protocol, tls
 from ffd.plugins._runtime.slurm.allocations import Allocations
 from ffd.plugins._runtime.slurm.job import Job
-from ffd.plugins._runtime.slurm.protocol import Key, Link
+from ffd.plugins._runtime.slurm.outage import Outage
+from ffd.plugins._runtime.slurm.protocol import HEARTBEATS_PER_LEASE, Key, Link
 from ffd.plugins._runtime.slurm.replicas import Replicas
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins._runtime.slurm.streams import RemoteStream
@@ -28,7 +29,6 @@ from ffd.plugins._runtime.slurm.workers import JobFiles, Worker, ended_hosts, on
 from ffd.plugins.replica_access import Command, not_running
 
 TICK_S = 0.25
-HEARTBEATS_PER_LEASE = 8
 OPEN_S = 30.0
 FLUSH_S = 1.0
 MAX_SAMPLES_COUNT = 100_000
@@ -62,6 +62,7 @@ class Listener:
         self.api_path = ""  # the Unix socket of the daemon's API
         self.address = ""
         self.samples: list[ReplicaSample] = []
+        self.outage = Outage(replicas.is_stopping_all)
 
     async def open(self, store_dir: str, node_addresses: Sequence[str]) -> None:
         """Listen, and tell the workers where. May raise OSError for the shared file system."""
@@ -226,6 +227,7 @@ class Listener:
             await asyncio.sleep(TICK_S)
 
     async def check_workers(self) -> None:
+        await self.outage.check(self._allocations.jobs.values())
         for job in list(self._allocations.jobs.values()):
             if job.workers and job.is_starting(time.monotonic()):  # the others must not wait for one that has failed
                 for host in await on_shared_disk(ended_hosts, job.directory):

@@ -34,6 +34,8 @@ from ffd.plugins.replica_access import Command, TerminalSize
 MAX_MESSAGE_BYTES = 256 << 20
 COPY_BYTES = 1 << 16
 END_MARGIN_MS = 5_000  # all tasks have ended this long before the time limit
+HEARTBEATS_PER_LEASE = 8
+SILENT_SHARE = 2 / HEARTBEATS_PER_LEASE  # of `lost_after_ms`; a peer is silent after this long without a message
 _LENGTH = struct.Struct("!I")
 
 Key = tuple[AttemptId, int]

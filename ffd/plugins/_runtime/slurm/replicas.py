@@ -103,6 +103,10 @@ class Replicas:
         workers = (self.worker_of((attempt, rank)) for rank in self._ranks.get(attempt, ()))
         return list(dict.fromkeys(filter(None, workers)))
 
+    def is_stopping_all(self, worker: Worker) -> bool:
+        """Return whether a worker has replicas, and all of them have been asked to stop."""
+        return bool(worker.replicas) and worker.replicas.keys() <= self._stops.keys()
+
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         return {
             attempt: self._files.explain(in_use) if in_use else self._preparations.note()

@@ -272,6 +272,7 @@ class SlurmRuntime:
         allocations = self._parts.allocations
         problems = [
             Degradation("node-requests", allocations.problem),
+            Degradation("node-outage", self._parts.listener.outage.problem),
             *(Degradation("stuck-replica", worker.stuck) for worker in self._workers.values() if worker.is_alive),
             *(Degradation("paused-pool", text) for text in allocations.health.failures(only_paused=True)),
         ]

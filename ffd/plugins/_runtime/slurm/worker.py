@@ -175,7 +175,9 @@ class Worker:
                 self._address = msgspec.json.decode(text, type=tuple[str, int])
                 link = await self._dial(self._hello)
                 self._heard_at_s = time.monotonic()
-                async with asyncio.timeout(self._request.lost_after_ms / 1000):
+                # The daemon answers a worker with tasks at once, and a second try must fit into its lease.
+                share = protocol.SILENT_SHARE if self._running else 1
+                async with asyncio.timeout(share * self._request.lost_after_ms / 1000):
                     first = await link.receive()
                 await self._handle(link, first)
                 while True:
@@ -188,6 +190,15 @@ class Worker:
             if link is not None:
                 link.abort()
             await asyncio.sleep(RETRY_S * random.uniform(0.5, 1.5))
+
+    async def _touch_lease(self) -> None:
+        """Show a silent daemon through the shared file system that this worker is alive (see `outage`)."""
+        lease_s = self._request.lost_after_ms / 1000
+        while True:
+            await asyncio.sleep(lease_s / protocol.HEARTBEATS_PER_LEASE)
+            if self._link is None or time.monotonic() - self._heard_at_s > protocol.SILENT_SHARE * lease_s:
+                with suppress(OSError):
+                    await asyncio.to_thread(os.utime, f"{self._files}{layout.LEASE}")
 
     def _send(self, message: protocol.AnyMessage) -> None:
         if self._link is not None:
@@ -229,6 +240,7 @@ class Worker:
             self._spawn(self._report())
             self._spawn(self._report_use())
             self._spawn(self._report_logs())
+            self._spawn(self._touch_lease())
         self._runtime.configure(settings)
         self._link = link
         if self._closing:

@@ -95,6 +95,7 @@ class Worker:
         self._pinged_at_s = 0.0
         self.heard_at_s = self.busy_at_s = self.connected_at_s = self._checked_at_s = time.monotonic()
         self.ready_at_s = 0.0  # when this daemon could first use the node
+        self.extended_at_s = 0.0  # when an outage last extended its lease (see `outage`)
         self.suspended_at_s, self.is_draining = 0.0, False
         self.revoked_at_s = math.inf if hello else time.monotonic()
         self.is_refused = hello is None  # whether the worker may no longer connect
@@ -211,7 +212,7 @@ class Worker:
             self.disconnect()
             self.has_ended = True
             self.inbox.put_nowait(None)
-        elif not self.is_revoked and now_s - self.heard_at_s > lost_after_s:
+        elif not self.is_revoked and now_s - max(self.heard_at_s, self.extended_at_s) > lost_after_s:
             self.is_refused = True
             try:
                 await on_shared_disk(_remove, f"{self.files}{layout.LEASE}")
