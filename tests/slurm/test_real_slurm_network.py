@@ -51,12 +51,20 @@ def test_silent_links_and_a_power_cut_lose_no_work():
         def busy_node():
             return host_of(user, next(each.host for each in user.cluster.processes() if "python3" in each.command))
 
+        @contextmanager
+        def long_outage():
+            with cut(daemon, *nodes):
+                yield
+                assert "are alive but cannot reach the daemon" in user.ffd(
+                    "daemon", "status", "-o", "json", check=False
+                )
+
         faults = [
             Fault("the workers' connections die", lambda: forget_connections(daemon, *nodes)),
             Fault("the daemon loses power", lambda: login_node_off(user, run), stops_daemon=True),
             Fault("the daemon does not hear a node", lambda: one_way_cut(busy_node(), daemon)),
             Fault("a node does not hear the daemon", lambda: one_way_cut(daemon, busy_node())),
-            Fault("the daemon is cut off for longer than a lease", lambda: cut(daemon, *nodes), LONG_S),
+            Fault("the daemon is cut off for longer than a lease", long_outage, LONG_S),
             Fault("the daemon is cut off while the tasks end", lambda: cut(daemon, *nodes)),
         ]
         run.check(faults)
