@@ -7,8 +7,10 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, lasting, pages, run, submit
 
-from ffd.core.model import AttemptId
+from ffd._portable.keepalive import MAX_UNHEARD_MS, WAITING_NOTICE
+from ffd.core.model import AttemptId, Node
 from ffd.core.spec import Timeouts
+from ffd.plugins._runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.ports import ListQuery
 
 
@@ -162,3 +164,69 @@ async def test_a_log_that_has_disappeared_is_no_silence() -> None:
         assert not await failure_after(daemon, 300)
         assert not await pass_time(world, daemon, attempt, 1, is_heard=False, prints=True)
         assert await failure_after(daemon, 61)
+
+
+@run
+async def test_the_notice_of_the_sdk_postpones_the_timeout_without_a_wrapper() -> None:
+    world = World()
+    async with world.daemon() as daemon:
+        attempt = await started(daemon)
+        await daemon.engine.progress(attempt, 0, {"step": 1})
+        for _ in range(10):
+            await world.logs.write(attempt, 0, f"ffd: {WAITING_NOTICE}\n".encode(), world.clock.wall_ms())
+            assert not await failure_after(daemon, 30)
+        assert await pass_time(world, daemon, attempt, 120, is_heard=False, prints=True) == "no new step for 1m"
+
+
+def world_of_three_nodes() -> World:
+    world = World()
+    world.cluster = VirtualCluster(tuple(Node(f"n{number}", cpu_millis=64_000, slot_count=1) for number in range(3)))
+    return world
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hears_others", [False, True])
+@pytest.mark.parametrize("timeouts", [Timeouts(idle_ms=60_000), Timeouts(step_ms=60_000)])
+def test_a_cut_off_hang_is_stopped_at_the_limit_if_other_nodes_are_heard(
+    timeouts: Timeouts, hears_others: bool
+) -> None:
+    async def scenario() -> None:
+        world = world_of_three_nodes()
+        hung, other = AttemptId(1, "a", 0, 1), AttemptId(1, "b", 0, 1)
+        async with world.daemon() as daemon:
+            await submit(daemon, lasting("a", "9h", timeouts=timeouts), lasting("b", "9h"))
+            await anyio.sleep(1)
+            await daemon.engine.progress(hung, 0, {"step": 1})
+            await daemon.engine.report_phase(hung, 0, "keepalive", {})
+            for passed_ms in range(0, MAX_UNHEARD_MS + 140_000, 20_000):
+                if hears_others:
+                    await daemon.engine.report_phase(other, 0, "keepalive", {})
+                if passed_ms <= MAX_UNHEARD_MS + 20_000 or timeouts.step_ms:
+                    await world.logs.write(hung, 0, b"cannot reach the daemon\n", world.clock.wall_ms())
+                if failure := await failure_after(daemon, 20):
+                    break
+            assert passed_ms > MAX_UNHEARD_MS
+            assert bool(failure) == hears_others
+
+    run(scenario)()
+
+
+@run
+async def test_a_leader_is_degraded_while_most_reporting_tasks_are_silent() -> None:
+    async with World().daemon() as daemon:
+        await submit(daemon, *(lasting(name, "10m") for name in "abcde"))
+        await anyio.sleep(1)
+
+        async def problem_after_hearing(names: str) -> str:
+            await anyio.sleep(100)
+            for name in names:
+                await daemon.engine.report_phase(AttemptId(1, name, 0, 1), 0, "keepalive", {})
+            return daemon.engine.require_leader().problems().get("silent-tasks", "")
+
+        assert not await problem_after_hearing("abcd")
+        assert not await problem_after_hearing("ab")
+        assert "from 3 of 4 tasks" in await problem_after_hearing("a")
+        assert not daemon.engine.blocking_problem()
+        assert not await problem_after_hearing("abc")
+        assert "from 4 of 4 tasks" in await problem_after_hearing("")
+        assert not await problem_after_hearing("")  # They have ended.

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import threading
 from concurrent.futures import CancelledError
 from functools import partial
 
 import pytest
 from grpclib.const import Status
-from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, DropReply, Hold, Reject, Task, in_background
+from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, DropReply, Gate, Hold, Reject, Task, in_background
 
+import ffd.aio
+from ffd._portable.keepalive import WAITING_NOTICE
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.errors import Superseded
 from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
@@ -410,3 +414,79 @@ def test_a_barrier_gives_up_after_its_timeout(daemon: Daemon, task: Task) -> Non
     daemon.kill()
     with pytest.raises(TimeoutError, match="cannot be reached"):
         session.wait(session.barrier("stored", 30))
+
+
+def test_saves_without_waiting_return_in_an_outage_and_the_exit_delivers_the_last(
+    daemon: Daemon, task: Task, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    task.clock.hold()
+    session = task.session()
+    monkeypatch.setattr("ffd.sdk.session._session", session)
+    assert ffd.save_checkpoint({"step": 1}, wait=False) is False
+    assert asyncio.run(ffd.aio.save_checkpoint({"step": 2}, wait=False)) is False
+    assert ffd.load_checkpoint() == {"step": 2}
+    task.clock.wait_held()
+    daemon.script["SaveCheckpoint"] = [BUSY] * 5
+    daemon.start()
+    exiting = in_background(task.close)
+    daemon.wait_calls("SaveCheckpoint", 1)
+    task.clock.release()
+    exiting.result(TIMEOUT_S)
+    assert daemon.saved == {"step": 2}
+    assert os.listdir(task.spool_dir) == []
+
+
+def test_the_exit_waits_for_a_checkpoint_only_until_the_deadline(
+    task: Task, capsys: pytest.CaptureFixture[str]
+) -> None:
+    task.clock.hold()
+    session = task.session(FFD_SDK_DEADLINE_S="0.05")
+    session.wait(session.save_checkpoint("{}", wait=False))
+    task.close()
+    assert "the last checkpoint did not reach the daemon" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("waits", [(False, True, False), (True, True, False), (False, False, True)])
+def test_checkpoints_arrive_in_call_order(daemon: Daemon, task: Task, waits: tuple[bool, ...]) -> None:
+    gate = Gate(threading.Event())
+    daemon.script["SaveCheckpoint"] = [gate]
+    daemon.start()
+    session = task.session()
+    saves = []
+    for step, wait in enumerate(waits):
+        saves.append(session._submit(session.save_checkpoint(json.dumps({"step": step}), wait)))
+        daemon.wait_calls("SaveCheckpoint", 1)
+    session.wait(asyncio.sleep(0))
+    gate.open.set()
+    assert tuple(save.result(TIMEOUT_S) for save in saves) == waits
+    task.close()
+    steps = [call.request["step"] for call in daemon.calls if call.method == "SaveCheckpoint"]
+    assert steps == sorted(steps) and daemon.saved == {"step": 2}
+
+
+@pytest.mark.parametrize(
+    ("program", "notices_count"), [("waits", 3), ("reports", 3), ("hangs", 1), ("awaits a replica", 0)]
+)
+def test_the_notice_repeats_only_while_the_daemon_holds_up_a_working_program(
+    daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str], program: str, notices_count: int
+) -> None:
+    daemon.replicas = 2
+    daemon.script.update(SetOutput=[Hold()], Progress=[Hold()])
+    daemon.start()
+    task.clock.PERIODS_S = (*task.clock.PERIODS_S, 7)
+    session = task.session(FFD_KEEPALIVE_MS="7000")
+    if program == "waits":
+        session._submit(session.set_output("loss", "1"))
+    elif program == "awaits a replica":
+        session._submit(session.barrier("trained", None))
+    else:
+        session.progress(Progress(1, None, {}))
+    daemon.wait_for(lambda: bool(daemon.calls))
+    task.clock.move(1)
+    for _ in range(3):
+        if program == "reports":
+            session.progress(Progress(1, None, {}))
+        for _ in ("notice", "probe"):
+            task.clock.tick(7)
+            task.clock.wait_sleepers(7, count=2)
+    assert capsys.readouterr().err.count(WAITING_NOTICE) == notices_count

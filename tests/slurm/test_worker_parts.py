@@ -7,6 +7,7 @@ import os
 import random
 import ssl
 import threading
+import time
 
 import pytest
 
@@ -147,3 +148,19 @@ def test_a_restarted_daemon_learns_from_the_worker_which_tasks_can_move(tmp_path
 
     asyncio.run(reconnect())
     assert worker.replicas == {KEY: True, other: False}
+
+
+def test_a_worker_that_ignores_a_ping_is_unheard_until_its_next_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    def hear(message: object = None) -> None:
+        worker.heard_at_s = time.monotonic()
+
+    monkeypatch.setattr("ffd.plugins._runtime.slurm.workers.PING_TIMEOUT_S", 0)
+    worker = Worker("job", "n0", "", None)
+    worker.is_ready = True
+    asyncio.run(worker.ping())
+    assert worker.is_unheard
+    hear()
+    assert not worker.is_unheard
+    monkeypatch.setattr(worker, "send", hear)
+    asyncio.run(worker.ping())
+    assert not worker.is_unheard

@@ -14,7 +14,7 @@ import click
 
 from ffd._cli import output
 from ffd._cli.running import run_summary
-from ffd._cli.running.progress_text import describe_change, reasons, start_blockers
+from ffd._cli.running.progress_text import describe_change, reasons, start_blockers, storage_outage
 from ffd._cli.viewing.logs import Printer
 from ffd._view import terminal
 from ffd._view.workflow_tracker import Change, WorkflowTracker
@@ -31,6 +31,7 @@ START = "0.0"  # the beginning of the event log
 LOGS_SECONDS = 5  # how long to wait for the remaining log lines after the workflow ends
 SILENCE_SECONDS = 10  # after this long without events, the plain view prints why tasks are waiting
 LAUNCH_POLL_SECONDS = 3  # how often the plain view asks what launching tasks are doing
+STORAGE_POLL_SECONDS = 5  # how often every view asks whether the daemon's storage is full
 
 progress_option = click.option(
     "--progress",
@@ -160,6 +161,19 @@ class Plain(Quiet):
                 previous_reasons = current_reasons
 
 
+async def _report_full_storage(client: Client) -> None:
+    """Print once per outage that the daemon's storage is full. It cannot store an event that would say so."""
+    import anyio
+
+    previous: list[str] = []
+    while True:
+        await anyio.sleep(STORAGE_POLL_SECONDS)
+        lines = await storage_outage(client)
+        if lines and not previous:
+            terminal.say("\n".join(map(terminal.cell, lines)))
+        previous = lines
+
+
 def _clock(at_ms: int) -> str:
     return time.strftime("%H:%M:%S", time.localtime(at_ms / 1000))
 
@@ -228,6 +242,7 @@ class Follower:
         try:
             async with anyio.create_task_group() as group:
                 group.start_soon(self.view.keep_fresh, client)
+                group.start_soon(_report_full_storage, client)
                 if interrupts is not None and self.may_cancel:
                     group.start_soon(interrupts.listen, client, self, group.cancel_scope)
                 async with anyio.create_task_group() as log_group:

@@ -46,6 +46,20 @@ async def start_blockers(client: Client, board: WorkflowTracker) -> dict[str, st
     return by_task
 
 
+async def storage_outage(client: Client) -> list[str]:
+    """Fetch the lines that explain a stall on full storage. Return no lines if there is space."""
+    try:
+        page = await client.status()
+    except (Refusal, Unavailable):
+        return []
+    if "storage full: " not in page.degraded:
+        return []
+    hint = "the run continues once space is freed"
+    if page.lifetime == "temporary":
+        hint += "; to use another disk, run it again with --state DIR"
+    return [*(f"warning: {text}" for text in (page.degraded, *page.warnings)), f"hint: {hint}"]
+
+
 async def steps(client: Client, board: WorkflowTracker) -> dict[str, str]:
     """Fetch the progress reported by the first few running tasks, keyed by task name.
 

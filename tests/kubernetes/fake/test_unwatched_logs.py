@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
@@ -12,7 +14,10 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster, 
 from support.kubernetes.pod_logs import log_of
 
 from ffd.plugins._interfaces.optional import unseen_activity_ms
+from ffd.plugins._runtime import log_receiver
 from ffd.plugins._runtime.kubernetes.client.objects import timestamp_ms
+from ffd.plugins._runtime.kubernetes.replica import Replica
+from ffd.plugins._runtime.kubernetes.streams import silence_check
 from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP
 from ffd.testing.conformance.runtime import launched_waiting, opened
 
@@ -60,3 +65,75 @@ def test_a_log_that_is_first_read_late_is_marked_unless_it_has_its_start(
             next(world.directory.glob("state/runs/*/*.position")).unlink()
 
     scenario(tmp_path)
+
+
+async def dead_stream(request: web.Request) -> web.StreamResponse:
+    """Send one line and then nothing, like a proxy whose server has lost power."""
+    response = web.StreamResponse()
+    await response.prepare(request)
+    await response.write(f"{STARTED} one\n".encode())
+    while request.transport is not None:
+        await asyncio.sleep(0.05)
+    return response
+
+
+@pytest.mark.parametrize("has_exited", [False, True])
+def test_a_dead_stream_is_replaced_before_any_conclusion(
+    has_exited: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ffd.plugins._runtime.kubernetes.streams.pod_logs.FINISH_TIMEOUT_S", 2)
+
+    @in_cluster
+    async def scenario(world: KubernetesWorld) -> None:
+        world.api.on_request("GET", "/log", dead_stream)
+        async with opened(world) as watched:
+            (found,) = await launched_waiting(watched, world, A)
+            await log_of(world, b"one\n")
+            world.nodes.pod(world.name(A)).lines = [(STARTED, "one"), (LATER, "two")]
+            if has_exited:
+                await world.finish(found)
+                await watched.exits(A)
+                assert await log_of(world) == b"one\ntwo\n"
+            else:
+                assert await unseen_activity_ms(watched.runtime, A, 0) == timestamp_ms(LATER)
+                assert await log_of(world, b"two\n") == b"one\ntwo\n"
+                assert await unseen_activity_ms(watched.runtime, A, 0) <= timestamp_ms(LATER)  # This silence is real.
+
+    scenario(tmp_path)
+
+
+@pytest.mark.parametrize("has_sidecar", [False, True])
+def test_an_unheard_pod_is_excused_up_to_the_limit_while_another_node_answers(
+    has_sidecar: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s, time_ns=time.time_ns)
+    monkeypatch.setattr(silence_check, "time", clock)
+    monkeypatch.setattr(log_receiver, "time", clock)
+    monkeypatch.setattr(silence_check, "path_of", lambda pod: pod.spec.node_name)
+    answers: dict[str, int] = {}
+
+    async def peek(key: object, node: str) -> int | None:
+        return answers.get(node)
+
+    streams = SimpleNamespace(peek=peek, heard_at_ms=lambda key: 0, is_unreadable=lambda key: not has_sidecar)
+    batches = log_receiver.LogReceiver(None, str(tmp_path), 0)
+    check = silence_check.SilenceCheck(streams, batches)
+    pods = [SimpleNamespace(spec=SimpleNamespace(node_name=name)) for name in ("sick", "other")]
+    sick, other = (Replica((A, rank), pod) for rank, pod in enumerate(pods))
+    check.add(sick)
+    check.add(other)
+    if has_sidecar:
+        batches.expect(sick.key)
+
+    def is_excused_after(minutes: int) -> bool:
+        clock.now_s += 60 * minutes
+        is_active = asyncio.run(check.active_at_ms([sick])) > 0
+        assert is_active == check.is_excused(sick.key)
+        return is_active
+
+    assert is_excused_after(2) and is_excused_after(600)  # Nobody answers.
+    answers["other"] = 0
+    assert is_excused_after(1) and is_excused_after(29)
+    assert not is_excused_after(2)
+    answers["sick"] = 7
+    assert asyncio.run(check.active_at_ms([sick])) == 7

@@ -318,6 +318,13 @@ class TestClock:
         with self._changed:
             self._wake(next(entry for entry in self._sleepers if entry[0] == period_s))
 
+    def wait_sleepers(self, period_s: float, count: int) -> None:
+        """Block until `count` sleeps of length `period_s` are in progress."""
+        with self._changed:
+            assert self._changed.wait_for(
+                lambda: [each[0] for each in self._sleepers].count(period_s) == count, TIMEOUT_S
+            )
+
     def move(self, seconds: float) -> None:
         self._now_s += seconds
 
