@@ -82,7 +82,7 @@ class LoadedTerm:
         self.run_numbers = RunNumbers(state, self.commits, self.inbox, self.records)
         self._secrets = LaunchSecrets(parts, self.records)
         self.submitter_envs = SubmitterEnvs(parts, state)
-        self.submitted_files = SubmittedFiles(parts, state.workflows)
+        self.submitted_files = SubmittedFiles(parts, state)
         self.history: WorkflowHistory = store  # joined with the archive if there is one
         self.archive: Archive | None = None
         if (archive := parts.settings.plugins.get("archive")) and archive.enabled:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from typing import Any
 
-SETTINGS_VARIABLE = "FFD_READS"  # lines of NAME=VALUE, in which a name can repeat
+SETTINGS_VARIABLE = "FFD_READS"  # NAME=VALUE,NAME=VALUE with percent escapes; a name can repeat
 SNAPSHOT_VARIABLE = "FFD_READS_SNAPSHOT"  # the task wrapper's list of the files that it unpacked
 READ, LISTED, WRITTEN = "r", "l", "w"
 EXPECTED = "e"  # the names that the run's outputs will add to a listed directory
@@ -47,6 +47,7 @@ NAMES_COUNT = 100_000  # A larger directory is not recorded.
 LOGGED_NAMES_CHARS = 3_000
 CHUNK_BYTES = 64 << 10
 MIN_SECRET_CHARS = 6
+CLOCK_TICK_NS = 4_000_000  # File times can lag behind the clock by this much.
 
 _END = "\0\0"
 _SYSTEM_DIRS = ("/proc", "/sys", "/dev/fd", "/dev/stdin", "/etc", "/lib", "/usr/lib", "/usr/share", "/var/cache")
@@ -390,10 +391,12 @@ def _prefixes(paths: Iterable[str]) -> tuple[str, ...]:
 def start() -> None:
     """Record this process's reads from now on."""
     settings: dict[str, list[str]] = {}
-    for line in os.environ[SETTINGS_VARIABLE].split("\n"):
-        name, _, value = line.partition("=")
-        settings.setdefault(name, []).append(value)
+    for entry in os.environ[SETTINGS_VARIABLE].split(","):
+        name, _, value = entry.partition("=")
+        plain, *escaped = value.split("%")
+        settings.setdefault(name, []).append(plain + "".join(chr(int(part[:2], 16)) + part[2:] for part in escaped))
     handlers = _Recorder(settings).handlers()
+    close(open_fd(settings["log"][0], os.O_RDONLY | os.O_CREAT, 0o600))  # The log shows that the recording started.
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
         if event in handlers:

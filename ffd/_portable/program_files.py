@@ -36,7 +36,9 @@ def _inputs_of(word: Word, path: str, text: str) -> Iterable[Word]:
     """Return what a file runs or reads. Only the imports of Python code count, because it may write what it names."""
     shebang = text.partition("\n")[0] if text.startswith("#!") else ""
     if path.endswith(".py") or "python" in shebang:
-        return command_words.parse_imports(text, word.directory)
+        parts = word.text.split(".") if word.role == "module" else []  # `-m a.b` imports the package `a` first.
+        packages = [Word(".".join(parts[: index + 1]), "import", word.directory) for index in range(len(parts))]
+        return [*packages, *command_words.parse_imports(text, word.directory)]
     if word.role == "makefile":
         recipes = _recipes(text, word.targets)
         return command_words.without_outputs(parse_command(recipes, posixpath.dirname(word.path)))

@@ -158,6 +158,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
         lost_input: See `Cause.lost_input`. It counts only for the kind `input`.
         changed_inputs: The new size and checksum, by path, of each changed input in `artifact_warnings`.
         reads: The files that the replica read, if it had a `Launch.recording`.
+        named_reads: The inputs that a cached task's command names. The daemon fills in this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
     """
@@ -186,6 +187,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     uncaught: tuple[str, str] | None = None
     reads: _Reads | None = None
     is_stuck: bool = False
+    named_reads: _Reads | None = None
 
 
 class LaunchFailed(Report, frozen=True, gc=False):
@@ -351,6 +353,7 @@ class _ChangedReads(msgspec.Struct, frozen=True, gc=False):
 
     changed: tuple[str, ...] = ()
     unchecked: tuple[str, ...] = ()
+    gone: tuple[str, ...] = ()  # those of `changed` that were deleted, or are directories that have lost files
 
 
 class ArtifactsChecked(Report, frozen=True, gc=False):

@@ -265,6 +265,7 @@ class Cache(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     version: str = ""  # replaces the code snapshot in the default cache key
     unkeyed_files: dict[str, str] = {}  # path -> version at submission, for files that the task reads outside its key
     unkeyed_round: int = 1  # the round of the workflow for which those versions were read
+    rerun_on_change: bool = False  # a changed file outside the key causes a miss instead of a doubt
 
     @property
     def _replaces_snapshot(self) -> bool:

@@ -60,6 +60,8 @@ def test_a_queued_command_has_a_doubt_only_if_a_file_that_it_names_has_changed(u
 
     ffd(user, "retry", "--yes", "edited/main")
     assert doubts(user, "edited") == []
+    for name in ("first", *commands):
+        ffd(user, "rm", "--yes", f"{name}.1")
     eventually(lambda: not list(user.home.glob("state/**/submitted-files/*")))
 
 

@@ -12,15 +12,18 @@ from support.conformance.runtime_worlds import launch_of
 from support.waiting import eventually
 
 from ffd._daemon.execution.submitted_files import Record, _files_of
-from ffd._host import file_versions
-from ffd._host.file_versions import edited_names, is_unchanged, last_device, read_version
+from ffd._host.file_changes import sources
+from ffd._host.file_changes.named_paths import Command, Search
+from ffd._host.file_changes.sources import Disk, compare, last_device
+from ffd._host.file_changes.submitted import edited_names, is_unchanged, read_submitted
+from ffd._host.file_changes.versions import decode_version, encode_version
 from ffd.testing.conformance.runtime import attempt_of
 
 
 @pytest.fixture
 def hashing(monkeypatch):
-    monkeypatch.setattr(file_versions, "sha256", Mock(wraps=file_versions.sha256))
-    return file_versions.sha256
+    monkeypatch.setattr(sources, "sha256", Mock(wraps=sources.sha256))
+    return sources.sha256
 
 
 def write(path, text):
@@ -38,16 +41,16 @@ def test_each_version_is_read_once(tmp_path, hashing, monkeypatch, change):
     write(tmp_path / "b", "2")
     link = tmp_path / "link"
     link.symlink_to("a")
-    file = read_version(str(link))
+    file = read_submitted(str(link))
     eventually(lambda: not is_edited(file) and is_unchanged(file))
-    assert last_device(file) == os.stat(file.path).st_dev
+    assert last_device(file.path) == os.stat(file.path).st_dev
 
     if change == "link":
         link.unlink()
         link.symlink_to("b")
     elif change != "none":
         write(link, "1" if change == "same text" else "2")
-    monkeypatch.setattr(file_versions, "time", Mock(time_ns=lambda: time.time_ns() + 10**10))
+    monkeypatch.setattr(sources, "time", Mock(time_ns=lambda: time.time_ns() + 10**10))
     hashing.reset_mock()
     assert {is_edited(file) for _ in range(5)} == {change in ("same size and time", "link")}
     assert hashing.call_count == (change != "none")
@@ -55,8 +58,30 @@ def test_each_version_is_read_once(tmp_path, hashing, monkeypatch, change):
 
 def test_the_status_of_a_file_that_was_just_written_is_not_trusted(tmp_path, monkeypatch):
     write(tmp_path / "a", "1")
-    monkeypatch.setattr(file_versions, "time", Mock(time_ns=lambda: (tmp_path / "a").stat().st_ctime_ns + 1))
-    assert not is_unchanged(read_version(str(tmp_path / "a")))
+    monkeypatch.setattr(sources, "time", Mock(time_ns=lambda: (tmp_path / "a").stat().st_ctime_ns + 1))
+    assert not is_unchanged(read_submitted(str(tmp_path / "a")))
+
+
+@pytest.mark.parametrize(("name", "text"), [("a", "10:5d1f03aa"), ("a", "?9@17"), ("a/", "?1c291ca3/b/c")])
+def test_the_stored_versions_of_0_7_keep_their_text(name, text):
+    assert encode_version(decode_version(name, text)) == text
+
+
+def test_a_huge_or_endless_directory_costs_bounded_work(tmp_path, monkeypatch):
+    monkeypatch.setattr(sources, "ENTRIES_COUNT", 20)
+    monkeypatch.setattr(sources, "file_version", Mock(wraps=sources.file_version))
+    for name in ("huge", "endless"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "endless/again").symlink_to(".")
+    for number in range(200):
+        write(tmp_path / f"huge/{number}", "1")
+    disk = Disk(str(tmp_path))
+    found = Search(disk).record(Command("ls huge endless", (), {}, "", time.time_ns()))
+    assert found.incomplete == ["huge", "endless"] and sources.file_version.call_count == 20
+    assert compare(disk, "huge", found.versions["huge"]) == "same"
+    time.sleep(0.02)  # File times lag behind the clock.
+    write(tmp_path / "huge/new", "1")
+    assert compare(disk, "huge", found.versions["huge"]) == "changed"
 
 
 def test_a_record_of_version_0_6_still_reveals_an_edit(tmp_path):

@@ -49,13 +49,13 @@ def test_the_reads_of_a_fan_out_do_not_evict_its_results():
 
 def test_a_hung_file_is_tried_once_for_all_items_and_a_pipe_is_not_opened(tmp_path, monkeypatch):
     os.mkfifo(tmp_path / "pipe")
-    release, has_changed, hung = threading.Event(), read_checks.has_changed, []
+    release, compare, hung = threading.Event(), read_checks.compare, []
 
-    def hanging(path, version):
+    def hanging(source, path, version):
         if path.endswith("mount/data"):
             hung.append(path)
             release.wait()
-        return has_changed(path, version)
+        return compare(source, path, version)
 
     async def check_twice():
         checker = read_checks.ReadChecker(read_blob=None)
@@ -64,7 +64,7 @@ def test_a_hung_file_is_tried_once_for_all_items_and_a_pipe_is_not_opened(tmp_pa
             found = await checker.changes(_ReadsCheck(items, "default", "", str(tmp_path)))
             assert found == dict.fromkeys(items, _ChangedReads(("pipe",), ("mount/data",)))
 
-    monkeypatch.setattr(read_checks, "has_changed", hanging)
+    monkeypatch.setattr(read_checks, "compare", hanging)
     monkeypatch.setattr(read_checks, "TIMEOUT_S", 0.5)
     try:
         anyio.run(check_twice)

@@ -1,4 +1,7 @@
-"""After an edit of any file, a cached Python task gives the result of a run by hand, or its doubt names the file."""
+"""After an edit of any file, a cached Python task gives the result of a run by hand, or its doubt names the file.
+
+With `cache.rerun_on_change`, it always gives that result.
+"""
 
 import os
 import subprocess
@@ -28,6 +31,19 @@ LIBRARIES = {
     "tableN.csv": ("x\n{}\n", "int(pandas.read_csv('tableN.csv').x[0])"),
     "conf/model/mN.yaml": ("layers: {}", "config.model.layers"),
 }
+# These read without Python's `open`, so the command names their paths. `CONVERT` turns a text into their format.
+NATIVE = {
+    "tableN.parquet": ("{}", "pq.read_table('tableN.parquet').to_pydict()"),
+    "setN/day=1/a.parquet": ("{}", "pq.read_table('setN').to_pydict()"),
+    "weightsN.safetensors": ("{}", "st.load_file('weightsN.safetensors')['x'].tolist()"),
+    "modelN/model.safetensors": ("{}", "st.load_file('modelN/model.safetensors')['x'].tolist()"),
+}
+NATIVE_IMPORTS = "import numpy, pyarrow, pyarrow.parquet as pq, safetensors.numpy as st"
+CONVERT = f"""{NATIVE_IMPORTS}, sys
+for path in sys.argv[1:]:
+    data = dict(x=numpy.array([int(open(path).read())]))
+    pq.write_table(pyarrow.table(data), path) if path.endswith("parquet") else st.save_file(data, path)
+"""
 PROGRAM = """
 import glob, importlib, json, os, pathlib, subprocess, sys
 {header}
@@ -44,28 +60,57 @@ def check_edits(runner, seed, kinds, header="", env=None):
     texts = {path.replace("N", number): text for path, (text, _) in kinds.items() for number in "01"}
     chosen = {path: rng.choice("01") for path in kinds}
     expressions = ", ".join(kinds[path][1].replace("N", number) for path, number in chosen.items())
-    write({path: text.format(1) for path, text in texts.items()})
+
+    def save(paths, value):
+        write({path: texts[path].format(value) for path in paths})
+        if kinds is NATIVE:
+            subprocess.run([sys.executable, "-c", CONVERT, *paths], env={**os.environ, **env}, check=True)
+
+    def name_of(path):
+        return path.partition("/")[0] if kinds is NATIVE else path
+
+    save(texts, 1)
     write({"conf/config.yaml": f"defaults: [{{model: m{chosen.get('conf/model/mN.yaml')}}}]"})
     write({"train.py": PROGRAM.format(header=header, expressions=expressions) + f"# {Path.cwd()}"})
     command = [sys.executable, "train.py"]
+    if kinds is NATIVE:
+        command += [name_of(path.replace("N", number)) for path, number in chosen.items()]
     tasks = {
         "t": {"command": command, "env": env or {}, "outputs": {"value": "string"}, "cache": {"files": ["train.py"]}}
     }
+    tasks["rerun"] = tasks["t"] | {"cache": {"rerun_on_change": True}}
+    if seed % 2:  # Otherwise, the key would cover the whole snapshot.
+        tasks["rerun"]["cache"]["files"] = ["train.py"]
     fields = {"code": "."} if seed % 2 else {}
     assert succeed(runner, tasks, **fields).doubts == []
 
     stale_count = 0
     for path in rng.sample(sorted(texts), len(texts)):
-        write({path: texts[path].format(rng.randrange(10, 100))})
+        save([path], rng.randrange(10, 100))
         by_hand = subprocess.check_output(command, env={**os.environ, **(env or {}), "FFD_OUTPUT": "/dev/stdout"})
         cached = succeed(runner, tasks, **fields)
+        assert by_hand.decode() == f"value={cached['rerun'].outputs['value']}\n", path
         if by_hand.decode() == f"value={cached['t'].outputs['value']}\n":
             assert cached.doubts == [], path
         else:
-            assert changed_files(cached) == {"t": path}
+            assert changed_files(cached) == {"t": name_of(path)}
+            assert name_of(path) in cached["rerun"].why()
             stale_count += 1
-        write({path: texts[path].format(1)})
+        save([path], 1)
     assert stale_count == len(kinds)
+
+    succeed(runner, tasks, **fields)
+    unchanged = succeed(runner, tasks, **fields)
+    assert unchanged.doubts == [] and all("cached result" in unchanged[name].why() for name in tasks)
+
+
+def library_env(name, module, *packages):
+    def install(path):
+        options = ("--python", sys.executable, "--target", path / "site-packages", "--compile-bytecode")
+        run(uv.find_uv_bin(), "pip", "install", *options, *packages)
+
+    root = installed(f"{name}-{sys.implementation.cache_tag}", f"site-packages/{module}/__init__.py", install)
+    return {"PYTHONPATH": str(root / "site-packages")}
 
 
 @pytest.mark.ci_cases(1)
@@ -78,9 +123,12 @@ def test_reads_of_the_standard_library(runner, seed):
 @pytest.mark.server
 @effort.each_seed((0,), fresh=3)
 def test_reads_of_hydra_and_pandas(runner, seed):
-    def install(path):
-        options = ("--python", sys.executable, "--target", path / "site-packages", "--compile-bytecode")
-        run(uv.find_uv_bin(), "pip", "install", *options, "hydra-core==1.*", "pandas")
+    check_edits(runner, seed, LIBRARIES, HYDRA, library_env("hydra-pandas", "pandas", "hydra-core==1.*", "pandas"))
 
-    root = installed(f"hydra-pandas-{sys.implementation.cache_tag}", "site-packages/pandas/__init__.py", install)
-    check_edits(runner, seed, LIBRARIES, HYDRA, {"PYTHONPATH": str(root / "site-packages")})
+
+@pytest.mark.full
+@pytest.mark.server
+@effort.each_seed((0, 1), fresh=2)
+def test_reads_of_pyarrow_and_safetensors(runner, seed):
+    env = library_env("pyarrow-safetensors", "pyarrow", "numpy", "pyarrow", "safetensors")
+    check_edits(runner, seed, NATIVE, NATIVE_IMPORTS, env)

@@ -1,4 +1,4 @@
-"""Run one table of command forms through all checks for edits: while queued, before a retry and before a cache hit."""
+"""Cross command forms with kinds of edits, in the checks at a launch, a retry, a cache hit and a work queue."""
 
 from __future__ import annotations
 
@@ -8,17 +8,25 @@ import shutil
 import time
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support.conformance.runtime_worlds import launch_of
+from support.e2e.file_edits import EDITS, apply_edit
 from support.e2e.staging import daemon, submit, submit_directory
 from support.forked_cli import run_ffd
 
 from ffd._api.submit.unkeyed_files import missing_code
+from ffd._daemon.backend.edited_scripts import _find, _Results
+from ffd._daemon.execution.file_history import QueueData
 from ffd._daemon.execution.named_files import NamedFiles
 from ffd._daemon.execution.submitted_files import _files_of, _read_record
-from ffd._host.file_versions import edited_names
+from ffd._host.file_changes.named_paths import Command, Search
+from ffd._host.file_changes.sources import Disk, compare
+from ffd._host.file_changes.submitted import find_edits
+from ffd._host.file_changes.versions import decode_version, encode_version
 from ffd._portable.program_files import read_file
+from ffd.core._document.script import command_of
 from ffd.testing._builders import from_yaml
 from ffd.testing.conformance.runtime import attempt_of
 
@@ -35,7 +43,7 @@ PROJECT = {
     "module.sh": "python3 \\\n  -m pkg.train",
     "jobs/outer.sh": 'sh "$(dirname "$0")/inner.sh"',
     "jobs/inner.sh": "cd src\npython3 other.py",
-    "pkg/__init__.py": "",
+    "pkg/__init__.py": "pass",
     "pkg/__main__.py": "from . import train",
     "pkg/train.py": "from .net import n",
     "pkg/net.py": "n = 1",
@@ -60,6 +68,7 @@ FORMS = [
     ({"run": "bash a.sh"}, "a.py"),
     ({"run": "python3 -m a"}, "a.py"),
     ({"run": "python3 -m pkg.train"}, "pkg/train.py"),
+    ({"run": "python3 -m pkg.train"}, "pkg/__init__.py"),
     ({"run": "python3 -u -m pkg"}, "pkg/net.py"),
     ({"run": "python3 -c 'from pkg import net'"}, "pkg/net.py"),
     ({"run": "python3 a.py -m a.yaml"}, "a.yaml"),
@@ -95,7 +104,8 @@ def edit(*names):
             file.write("\n")
 
 
-def test_each_check_notices_only_the_marked_file(task, marked):
+@pytest.mark.parametrize("kind", EDITS)
+def test_each_check_notices_only_the_marked_file(task, marked, kind):
     spec = from_yaml(json.dumps({"tasks": {"t": {**task, "cache": True}}}))
     fields = {name: getattr(spec.tasks[0], name) for name in ("script", "argv", "function", "workdir")}
     launch = launch_of(attempt_of("t"), base_dir=os.getcwd(), **fields)
@@ -106,11 +116,36 @@ def test_each_check_notices_only_the_marked_file(task, marked):
 
     record = _read_record(spec, NamedFiles(spec.tasks, {}, os.getcwd()))
     cached = versions()
-    edit(marked, *UNUSED)
-    queued = edited_names(_files_of(launch, record), until_ms=time.time_ns())
-    assert [os.path.join(launch.workdir, name) for name in queued] == [marked]
-    assert NamedFiles(spec.tasks, {}, os.getcwd()).search().edited_since(["t"], 1_000) == [marked]
-    assert [path for path, _ in versions() - cached] == [marked]
+    command = Command(
+        command_of(spec.tasks[0]), launch.argv, {}, launch.workdir, time.time_ns(), excluded=("out.yaml",)
+    )
+    named = Search(Disk(os.getcwd())).record(command).versions
+    ended_at_ms = time.time_ns() // 1_000_000
+    record.history.queues["t"] = QueueData(ended_at_ms, named)
+    apply_edit(kind, marked)
+    edit(*UNUSED)
+    expected = [marked] * EDITS[kind].is_change
+
+    def at_a_retry(is_queue, data):
+        row = SimpleNamespace(base_dir=os.getcwd(), params={}, ended_at_ms=ended_at_ms)
+        results = _Results("t", ended_at_ms, ended_at_ms, ended_at_ms, is_open_queue=is_queue, is_sbatch=False)
+        return list(dict(_find(row, spec, [results], {"t": data}, record)).get("t", ()))
+
+    edits = find_edits(_files_of(launch, record), until_ms=time.time_ns())
+    assert [os.path.join(launch.workdir, file.name) for file in edits] == expected
+    assert at_a_retry(is_queue=False, data={}) == expected
+
+    assert [path for path, _ in versions() - cached] == expected
+    stored = {name: decode_version(name, encode_version(version)) for name, version in named.items()}
+    changed = [name for name in stored if compare(Disk(os.getcwd()), name, stored[name]) != "same"]
+    assert [name for name in changed if name != os.path.dirname(marked)] == expected
+
+    # A queue starts over if the file's time shows the change. In any case, its next launch sees two versions.
+    assert at_a_retry(is_queue=True, data={}) == expected * EDITS[kind].is_newer
+    assert at_a_retry(is_queue=True, data={marked: os.path.abspath(marked)}) == expected
+    for file, version in edits.items():
+        record.history.note_launch("t", ended_at_ms + 1, file, version)
+    assert len(record.versions("t", os.path.abspath(marked), ended_at_ms)) == 1 + len(expected)
 
 
 @pytest.mark.full
@@ -118,7 +153,10 @@ def test_each_check_notices_only_the_marked_file(task, marked):
 def test_a_daemon_raises_each_doubt(daemon, task, marked, is_marked):
     if "make" in str(task) and not shutil.which("make"):
         pytest.skip("needs make")
-    names = [marked] if is_marked else UNUSED
+    kinds = [kind for kind, each in EDITS.items() if each.is_change == is_marked]
+    kind = kinds[FORMS.index((task, marked)) % len(kinds)]
+    # No program here writes its --out, and a named file that a task leaves alone counts as its input.
+    unused = UNUSED[:1] if "--out" in str(task) or "a.sh" in str(task) else UNUSED
 
     def ffd(*words):
         return run_ffd(*words, env={"HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}).stdout
@@ -130,12 +168,14 @@ def test_a_daemon_raises_each_doubt(daemon, task, marked, is_marked):
         return [doubt["kind"] for doubt in page["doubts"]]
 
     run = submit(daemon, {"gate": {"run": "until [ -e go ]; do sleep 0.05; done"}, "t": {**task, "needs": ["gate"]}})
-    edit(*names, "go")
+    apply_edit(kind, marked)
+    edit(*UNUSED, "go")
     assert doubts(run) == ["edited_file"] * is_marked
 
     run = submit(daemon, {"t": {**task, "cache": True}, "last": {"needs": ["t"], "run": "test -e fixed"}})
     ffd("wait", run.handle)
-    edit(*names, "fixed")
+    apply_edit(kind, marked)
+    edit(*unused, "fixed")
     ffd("retry", "--yes", run.handle)
     assert doubts(run) == ["kept_result"] * is_marked
 

@@ -96,7 +96,8 @@ def test_only_modules_count_in_the_hidden_directories_of_the_home(daemon, tmp_pa
     paths = [f"{tmp_path}/{name}" for name in (".worktrees/features.py", ".cache/generated.py", ".config/token")]
     write(dict.fromkeys((*paths, "flows/empty"), "1"))
     os.chdir("flows")
-    tasks = {"t": python(f"list(map(open, {paths}))", env={"HOME": str(tmp_path)})}
+    write({"reader.py": f"list(map(open, {paths}))"})  # A path in the command itself would count.
+    tasks = {"t": python("import reader", env={"HOME": str(tmp_path)})}
     succeed(daemon, tasks, code=".")
     write(dict.fromkeys(paths, "2"))
     assert changed_files(succeed(daemon, tasks, code=".")) == {"t": paths[0]}

@@ -84,13 +84,13 @@ def test_an_imported_module_outside_cache_files(daemon, header):
 @pytest.mark.full
 def test_the_absolute_path_of_a_data_file(daemon, tmp_path):
     def document(cache):
-        command = ["echo", "${{ params.data }}", "--out", str(tmp_path / "model")]
+        command = ["sh", "-c", 'cat "$0" >"$2"', "${{ params.data }}", "--out", str(tmp_path / "model")]
         return json.dumps({"params": {"data": ""}, "tasks": {"t": {"command": command, "cache": cache}}})
 
     write({"w.json": document(True), "data": "old", "model": "earlier"})
     option = f"-pdata={tmp_path / 'data'}"
     assert f"receives the path {tmp_path / 'data'}, so" in run(daemon, option)
-    write({"model": "later"})
+    write({"model": "later", "data": "old"})
     assert "changed since" not in run(daemon, option)
     write({"data": "edited"})
     assert f"but {tmp_path / 'data'} changed since" in run(daemon, option)

@@ -194,6 +194,8 @@ class Review(msgspec.Struct):
                 self.warnings += (refusal.message,)  # The run itself may have deleted the file, and must continue.
 
     async def _check_unkeyed_files(self) -> None:
+        if not self.capabilities.has_files:
+            self.warnings += unkeyed.unrecorded_warnings(self.spec)
         tasks = unkeyed.searched_tasks(self.spec)
         findings: list[unkeyed.Finding] = []
         listing = [task for task in tasks if task.cache and task.cache.files]  # Any other key covers the snapshot.

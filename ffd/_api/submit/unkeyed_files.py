@@ -5,7 +5,8 @@
     cache: true, and an argument is the existing /data/train.csv      /data/train.csv
 
 The submission warns about each. It also records their versions in `Cache.unkeyed_files`, so that a later cache hit can
-tell that one has changed (`core._cache.hit_doubts`).
+tell that one has changed (`core._cache.hit_doubts`). They count only for files that were not recorded when the task
+ran, as in a pod or in an earlier release.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from msgspec.structs import replace
 
 from ffd._portable.command_words import Word, is_source, parse_command, without_outputs
 from ffd._portable.program_files import Read, used_files
-from ffd.core._document.cache import cache_file_paths, is_covered
+from ffd.core._document.cache import RERUN_HINT, cache_file_paths, is_covered
 from ffd.core._document.cache_arguments import plain_arguments
 from ffd.core._document.script import command_of, written_paths
 from ffd.core._packed_env import artifact_locations
@@ -54,6 +55,17 @@ class Finding(NamedTuple):
 def searched_tasks(spec: Spec) -> list[Task]:
     """Return the cached tasks, except those with `cache.key`, whose authors have chosen the inputs."""
     return list(islice((task for task in spec.tasks if task.cache and not task.cache.key), TASKS_COUNT))
+
+
+def unrecorded_warnings(spec: Spec) -> tuple[str, ...]:
+    """Warn of `cache.rerun_on_change` on a runtime that records no files."""
+    names = [task.name for task in spec.tasks if task.cache and task.cache.rerun_on_change]
+    if not names:
+        return ()
+    return (
+        f"this runtime does not record the files of {some(names)}, so `cache.rerun_on_change` misses changed data "
+        "outside the cache key; run with --no-cache after such a change",
+    )
 
 
 def summarize(spec: Spec, findings: Sequence[Finding], round_: int) -> tuple[Spec, tuple[str, ...]]:
@@ -114,7 +126,7 @@ def missing_code(tasks: Sequence[Task], read_project: Read, paths: Iterable[str]
                 versions[path] = sha256(content).hexdigest()[:DIGEST_CHARS]
         warning = ""
         indirect = [path for path in versions if origins[path]]  # The compiler has warned about the others.
-        if indirect and task.cache.files:
+        if indirect and task.cache.files and not task.cache.rerun_on_change:
             origin = origins[indirect[0]]
             verb = "imports" if origin.endswith(".py") else "uses"
             warning = (
@@ -167,9 +179,9 @@ def existing_files(arguments: Sequence[tuple[Task, list[str]]], base_dir: str) -
             remedy = "annotate the argument as ffd.File, or " if task.function else ""
             warning = (
                 f"the cached task {task.name} receives the path {some(list(versions))}, so an edit of the file does "
-                f"not invalidate its result; {remedy}list the file in `cache.files` by a relative path"
+                f"not invalidate its result; {remedy}{RERUN_HINT}"
             )
-            findings.append(Finding(task.name, versions, warning))
+            findings.append(Finding(task.name, versions, "" if task.cache.rerun_on_change else warning))
     return findings
 
 

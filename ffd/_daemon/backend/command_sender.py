@@ -234,7 +234,7 @@ async def _record_files_again(
         return attachment
     params = row.params | command.given
     skips_data = is_running or row._awaited is not None
-    return await term.submitted_files.record(updated or spec, params, base_dir, attachment, skips_data)
+    return await term.submitted_files.record(updated or spec, params, base_dir, attachment, skips_data, run=row)
 
 
 def row_and_spec(workflow: int, state: State) -> tuple[Workflow, Spec]:

@@ -1,65 +1,132 @@
-"""Find the scripts that were edited after their tasks succeeded, for a retry (`core._workflow.kept_results`)."""
+"""Find the scripts that differ from what a run's results were made with, for a retry (`core._workflow.kept_results`).
+
+The record of the run's files decides. For a file that it lacks, as in runs of 0.7.0, the modification time does.
+
+An edit that is found here makes an unfinished work queue start over. That discards work, so the file's time must show
+the edit too. For any other edit, the queue continues, and its next launch raises a doubt (`submitted_files`).
+"""
 
 from __future__ import annotations
 
-from itertools import islice
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
 
 import anyio
 import anyio.to_thread
+from msgspec.structs import replace
 
 from ffd._daemon.backend.replaced_data import changed_since, named_paths
 from ffd._daemon.execution.named_files import SCANNED_TASKS_COUNT, NamedFiles
+from ffd._daemon.execution.submitted_files import Record
 from ffd._daemon.loaded_term import LoadedTerm
-from ffd._daemon.queries.reads import Reads
+from ffd._host.file_changes.sources import Disk, compare
+from ffd._host.file_changes.submitted import version_of
+from ffd._portable.command_words import CODE_SUFFIXES, MAKEFILES, join_path
 from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.effects import _SubmittedFile
 from ffd.core.model import Workflow
 from ffd.core.spec import Spec
 
 TIMEOUT_S = 10.0  # Files that cannot be checked in this time, e.g. on a hung mount, count as unchanged.
 
 
+class _Results(NamedTuple):
+    """When a task made its results."""
+
+    task: str
+    opened_at_ms: int
+    first_at_ms: int  # its first success or the start of its work queue; with 0, all its scripts count as edited
+    last_at_ms: int
+    is_open_queue: bool
+    is_sbatch: bool
+
+
 async def edited_scripts(term: LoadedTerm, row: Workflow | None) -> dict[str, tuple[str, ...]]:
-    """Return the value of `Retry.edited_scripts`. For an unfinished work queue, replaced data counts as well."""
+    """Return the value of `Retry.edited_scripts`. For an unfinished work queue, replaced data counts as well.
+
+    In a run that has not ended, only tasks with a work queue are checked, for a restart.
+    """
     if row is None:
         return {}
-    edited = await _scripts(term.reads, row)
-    if not row.ended_at_ms or not term.submitted_files.is_enabled:  # Pods do not see the daemon's files.
-        return edited
-    named = await term.reads.read(row.id, lambda state: named_paths(state.workflows[row.id]))
-    with anyio.move_on_after(TIMEOUT_S):
-        for task, paths in named.items():
-            if names := await anyio.to_thread.run_sync(changed_since, paths, row.ended_at_ms, abandon_on_cancel=True):
-                edited[task] = tuple(dict.fromkeys((*edited.get(task, ()), *names)))
-    return edited
-
-
-async def _scripts(reads: Reads, row: Workflow) -> dict[str, tuple[str, ...]]:
-    """Return, by task, the scripts and settings files that its command uses and that changed after its success.
-
-    For a task with a work queue, any change since its first worker started counts. In a run that has not ended, only
-    such tasks are checked, for a restart. A run with a code snapshot is not checked.
-    """
-    if not row.base_dir:
+    spec, tasks = await term.reads.read(row.id, lambda state: _results_of(state.workflows[row.id]))
+    data: dict[str, dict[str, str]] = {}
+    if row.ended_at_ms and term.submitted_files.is_enabled:  # Pods do not see the daemon's files.
+        data = await term.reads.read(row.id, lambda state: named_paths(state.workflows[row.id]))
+    if not data and not (row.base_dir and any(each.first_at_ms for each in tasks)):
         return {}
-    spec, times = await reads.read(row.id, lambda state: _success_times(state.workflows[row.id]))
-    if not any(times.values()):
-        return {}
-    named = NamedFiles((*spec.tasks, *spec.finally_tasks), row.params, row.base_dir)
+    record = term.submitted_files.record_of(row)
+    edited: dict[str, tuple[str, ...]] = {}
     with anyio.move_on_after(TIMEOUT_S):
-        await anyio.to_thread.run_sync(named.search, abandon_on_cancel=True)
-        return {task: tuple(paths) for task, at_ms in times.items() if (paths := named.edited_since([task], at_ms))}
-    return {}
+        await anyio.to_thread.run_sync(edited.update, _find(row, spec, tasks, data, record), abandon_on_cancel=True)
+    return edited.copy()
 
 
-def _success_times(live: LiveWorkflow) -> tuple[Spec, dict[str, int]]:
-    """Return when each task's first item succeeded. That is 0 without a success, so that all its scripts count."""
-    times = {}
-    for name, task in islice(live.tasks.items(), SCANNED_TASKS_COUNT):
-        if (queue := task.row.work_queue) is not None:
-            times[name] = max(queue.since_at_ms, task.row.opened_at_ms)  # A retry has dealt with earlier edits.
+def _find(
+    row: Workflow, spec: Spec, tasks: list[_Results], data: dict[str, dict[str, str]], record: Record
+) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield each task's edited scripts, and then again together with its data, which is more likely to hang."""
+    named = NamedFiles((*spec.tasks, *spec.finally_tasks) if row.base_dir else (), row.params, row.base_dir).search()
+    scripts = {}
+    for each in tasks:
+        files = [file for file in named.sources_of(each.task) if _is_edited(file, each, record)]
+        scripts[each.task] = tuple(map(named.name_of, files))
+        if files:
+            yield each.task, scripts[each.task]
+    for each in tasks:
+        paths = data.get(each.task, {})
+        touched = changed_since(paths, row.ended_at_ms)
+        if names := [name for name in touched if not _has_same_content(paths[name], each, record, row.base_dir)]:
+            yield each.task, tuple(dict.fromkeys((*scripts[each.task], *names)))
+
+
+def _is_edited(file: _SubmittedFile, results: _Results, record: Record) -> bool:
+    if not results.first_at_ms:
+        return True
+    since_ms = results.first_at_ms
+    if results.is_open_queue:
+        since_ms = max(since_ms, results.opened_at_ms)  # A retry has dealt with earlier edits.
+    is_newer = file.modified_ns // 1_000_000 > since_ms
+    got = record.versions(results.task, file.path, results.first_at_ms, results.last_at_ms)
+    if not got:
+        return is_newer
+    if not any(version.differs_from(version_of(file)) for version in got):
+        return False
+    if results.is_open_queue:
+        return is_newer
+
+    # A program may rewrite its own settings, and a Slurm job reads its files long after its launch.
+    is_code = file.is_script or file.path.endswith(CODE_SUFFIXES) or os.path.basename(file.path) in MAKEFILES
+    if is_code and not results.is_sbatch:
+        return True
+    with suppress(OSError):
+        return not results.opened_at_ms <= Disk("/").changed_ns(file.path) // 1_000_000 <= results.first_at_ms
+    return False
+
+
+def _has_same_content(path: str, results: _Results, record: Record, base_dir: str) -> bool:
+    """Return whether checksums prove that a path has the content from which a work queue's values were made."""
+    for name, version in record.history.queue_data(results.task, results.first_at_ms).items():
+        if version.is_hashed and join_path(base_dir, name) == path:
+            with suppress(OSError):
+                return compare(Disk("/"), path, replace(version, is_optional=False)) == "same"
+    return False
+
+
+def _results_of(live: LiveWorkflow) -> tuple[Spec, list[_Results]]:
+    results = []
+    for position, (name, task) in enumerate(live.tasks.items()):
+        row = task.row
+        if row.work_queue is not None:
+            times = [row.work_queue.since_at_ms, sys.maxsize]
+        elif live.row.ended_at_ms and position < SCANNED_TASKS_COUNT:
+            times = [item.since_at_ms or row.ended_at_ms for item in task.items if item.state == "succeeded"] or [0]
+        else:
             continue
-        if not live.row.ended_at_ms:
-            continue
-        successes = [item.since_at_ms or task.row.ended_at_ms for item in task.items if item.state == "succeeded"]
-        times[name] = min(successes, default=0)
-    return live.dag.spec, times
+        is_open_queue = row.work_queue is not None and row.state != "succeeded"
+        is_sbatch = task.vertex.spec.kind == "sbatch"
+        opened_at_ms = live.row.accepted_at_ms if is_sbatch and not is_open_queue else row.opened_at_ms
+        results.append(_Results(name, opened_at_ms, min(times), max(times), is_open_queue, is_sbatch))
+    return live.dag.spec, results

@@ -1,6 +1,7 @@
 """Find the data of an unfinished work queue that was replaced before a retry, such as a model under the same path.
 
 While a run lasts, a path that a task names may be its own output. So only changes after the end of the run count.
+The times decide only where no recorded checksum shows that the content is the same (`edited_scripts`).
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import stat
 from contextlib import suppress
 from itertools import islice
 
+from ffd._host.file_changes.sources import change_time_ns
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import COMMENT, WORD, join_path, parse_command
 from ffd.core._document.script import command_of, written_paths
@@ -66,19 +68,12 @@ def _changed_at_ns(path: str) -> int:
     status = os.stat(path)
     if status.st_mode & stat.S_ISVTX or path.startswith(("/proc/", "/sys/")):  # Everyone writes to /tmp.
         return 0
-    times = [_file_time_ns(status), _file_time_ns(os.lstat(path))]
+    times = [change_time_ns(status), change_time_ns(os.lstat(path))]
     if stat.S_ISDIR(status.st_mode):
         if status.st_ctime_ns > status.st_mtime_ns:  # The directory itself was moved here.
             times.append(status.st_ctime_ns)
         with os.scandir(path) as entries:
             for entry in islice(entries, ENTRIES_COUNT):
                 if not entry.name.startswith(".") and entry.is_file():
-                    times += [_file_time_ns(entry.stat()), _file_time_ns(entry.stat(follow_symlinks=False))]
+                    times += [change_time_ns(entry.stat()), change_time_ns(entry.stat(follow_symlinks=False))]
     return max(times)
-
-
-def _file_time_ns(status: os.stat_result) -> int:
-    """Return the change time, since `mv` and `rsync` keep the modification time. A new hard link is no change."""
-    if not (stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)):
-        return 0
-    return status.st_ctime_ns if status.st_nlink == 1 else status.st_mtime_ns

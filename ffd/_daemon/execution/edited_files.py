@@ -4,7 +4,8 @@ One check at the end of an attempt is enough. If the files have their submitted 
 attempt was admitted, then the attempt read the submitted content. An edit that was undone before the attempt started
 does no harm. An edit that was undone later still shows in the file's change time (ctime).
 
-Reading files can be slow, so the check holds back only the reports of the attempts that it concerns.
+Reading files can be slow, so the check holds back only the reports of the attempts that it concerns. The same
+stage records the data that their commands name (`named_data`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from ffd._config.limits import Limits
 from ffd._daemon.execution.file_digests import current_digest
+from ffd._daemon.execution.named_data import NamedData
 from ffd.core._state.apply import State
 from ffd.core._workflow.same_work import declared_files
 from ffd.core.model import AttemptId
@@ -42,9 +44,10 @@ class _Submitted(NamedTuple):
 
 
 class EditedFilesCheck:
-    """The stage between the watcher and the inbox that sets `ReplicaExited.edited_files`."""
+    """The stage between the watcher and the inbox that sets `ReplicaExited.edited_files` and `named_reads`."""
 
     def __init__(self, state: State, limits: Limits, forward: Callable[[Sequence[AnyReport]], Awaitable[None]]) -> None:
+        self.named_data: NamedData | None = None  # set if the tasks see the daemon's files
         self._state = state
         self._limits = limits
         self._forward = forward
@@ -64,13 +67,19 @@ class EditedFilesCheck:
             attempt = getattr(report, "attempt", None)
             if attempt in self._held:
                 self._held[attempt].append(report)
-            elif attempt is not None and (submitted := _submitted_files(report, self._state)):
+            elif attempt is not None and self._needs_check(report):
                 self._held[attempt] = [report]
-                self._unchecked.setdefault(submitted.directory, []).append(attempt)
+                row = self._state.workflows[attempt.workflow].row
+                self._unchecked.setdefault(row.base_dir or row.code, []).append(attempt)
                 self._has_work.set()
             else:
                 others.append(report)
         return others
+
+    def _needs_check(self, report: AnyReport) -> bool:
+        if self.named_data is not None and self.named_data.concerns(report):
+            return True
+        return _submitted_files(report, self._state) is not None
 
     async def run(self) -> None:
         """Check and forward the reports that were held back, until cancelled. Directories are checked independently."""
@@ -87,6 +96,8 @@ class EditedFilesCheck:
             # A report that arrives during this check needs another one, because its replica was still running.
             batch = {attempt: self._held[attempt][:] for attempt in attempts}
             reports = [report for held in batch.values() for report in held]
+            if self.named_data is not None:
+                reports = await self.named_data.record(reports)
             await self._forward(await self._with_edited_files(directory, reports))
             for attempt, forwarded in batch.items():
                 del self._held[attempt][: len(forwarded)]
@@ -99,6 +110,8 @@ class EditedFilesCheck:
     async def _with_edited_files(self, directory: str, reports: list[AnyReport]) -> list[AnyReport]:
         expected = [_submitted_files(report, self._state) for report in reports]
         current = {path: ("", 0) for submitted in expected if submitted for path, _ in submitted.files}
+        if not current:
+            return reports
         with anyio.move_on_after(CHECK_TIMEOUT_S):
             current = await anyio.to_thread.run_sync(
                 lambda: {path: current_digest(directory, path, self._limits) for path in current},

@@ -21,6 +21,7 @@ from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd._daemon.execution.idle_stacks import IdleStacks
 from ffd._daemon.execution.launch_secrets import LaunchSecrets
 from ffd._daemon.execution.launcher import Launcher
+from ffd._daemon.execution.named_data import NamedData
 from ffd._daemon.execution.overwritten_models import OverwrittenModelsCheck
 from ffd._daemon.execution.read_checks import ReadChecker
 from ffd._daemon.execution.submitted_files import SubmittedFiles
@@ -84,6 +85,7 @@ class Executor:
         if has_file_system and deps.settings.daemon.runtime in ("local", "slurm"):
             self.watcher.models_check = OverwrittenModelsCheck(state)
             self.watcher.checkpoint_links = CheckpointLinks(deps, state)
+            self.files_check.named_data = NamedData(state, submitted_files, blobs.read)
             self._artifact_checker.read_checker = ReadChecker(blobs.read)
         notify_demand = optional.demand_of(runtime)
         self.demand = Demand(deps, state, partial(self._notify_demand, notify_demand)) if notify_demand else None

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any
 
-from ffd._host.file_versions import read_version
+from ffd._host.file_changes.submitted import read_submitted
 from ffd._portable.command_words import Word, is_source, join_path, may_be_path, parse_command
 from ffd._portable.program_files import FILES_COUNT, locate, used_files
 from ffd.core._document.script import command_of, written_paths
@@ -61,11 +61,13 @@ class NamedFiles:
             self._by_task.setdefault(task.name, []).extend(self.used[key])
         return self
 
-    def edited_since(self, tasks: Iterable[str], since_ms: int) -> list[str]:
-        """Return the names of the tasks' scripts and settings files that were modified after the given time."""
-        files = {path: self.files[path] for task in tasks for path in self._by_task.get(task, ())}.values()
-        edited = [file for file in files if not is_data(file) and file.modified_ns // 1_000_000 > since_ms]
-        return [file.path.removeprefix(os.path.join(self._base_dir, "")) for file in edited]
+    def sources_of(self, task: str) -> list[_SubmittedFile]:
+        """Return the task's scripts and settings files."""
+        files = (self.files[path] for path in dict.fromkeys(self._by_task.get(task, ())))
+        return [file for file in files if not is_data(file)]
+
+    def name_of(self, file: _SubmittedFile) -> str:
+        return file.path.removeprefix(os.path.join(self._base_dir, ""))
 
     def _read_in_project(self, name: str) -> bytes | None:
         """Read a file if it is below `base_dir`, or if a command names it."""
@@ -80,7 +82,7 @@ class NamedFiles:
             return self._contents.get(path)
         self._contents[path] = None
         is_utf8 = path == path.encode(errors="replace").decode()
-        if is_utf8 and os.path.isabs(path) and not path.startswith(KERNEL_PATHS) and (file := read_version(path)):
+        if is_utf8 and os.path.isabs(path) and not path.startswith(KERNEL_PATHS) and (file := read_submitted(path)):
             self._left_bytes -= len(file.content)
             self._contents[path] = file.content
             self.files[path] = file

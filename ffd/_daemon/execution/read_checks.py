@@ -11,24 +11,25 @@ import os
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import cache, lru_cache
 from pathlib import PurePath
 
 import anyio
 import anyio.to_thread
+from msgspec.structs import replace
 
-from ffd._host import read_recorder as recorder
+from ffd._host.file_changes.sources import Disk, Snapshot, Verdict, compare
+from ffd._host.file_changes.versions import Version, decode_version
 from ffd.core.effects import _ReadsCheck
 from ffd.core.reports import _ChangedReads
 from ffd.errors import FfdError
 
 TIMEOUT_S = 10.0  # for each file
-HASHED_BYTES = 1 << 30  # No recorded checksum is of a larger file, not even in a snapshot.
 PARENTS_COUNT = 6  # how many levels of a submit directory may be the root of its checkout
 HUNG_THREADS_COUNT = 8  # With so many, no file is checked until one of them returns.
 
-Read = tuple[str, str]  # name and recorded version
-Verdicts = dict[Read, bool]  # whether each has changed; a file that could not be checked is absent
+Read = tuple[str, Version]  # name and recorded version
+Verdicts = dict[Read, Verdict]  # A file that could not be checked is absent.
 
 
 class ReadChecker:
@@ -40,7 +41,11 @@ class ReadChecker:
 
     async def changes(self, check: _ReadsCheck) -> dict[int, _ChangedReads]:
         """Return the findings for each item that has any. A file that many items read is examined once."""
-        items = dict(check.items)
+        decode = cache(decode_version)
+        items = {
+            item: {name: version for name, text in texts.items() if (version := decode(name, text))}
+            for item, texts in check.items.items()
+        }
         for item, other_dir in check.other_dirs.items():
             items[item] = _counterparts(items[item], other_dir, check.base_dir) | items[item]
         reads = list({read: None for versions in items.values() for read in versions.items()})
@@ -54,10 +59,13 @@ class ReadChecker:
 
         found = {}
         for item, versions in items.items():
-            changed = tuple(read[0] for read in versions.items() if verdicts.get(read))
-            unchecked = tuple(read[0] for read in versions.items() if read not in verdicts)
+            by_name = {read[0]: verdicts.get(read) for read in versions.items()}
+            changed = tuple(name for name, verdict in by_name.items() if verdict in ("changed", "gone"))
+            unchecked = tuple(name for name in by_name | check.items[item] if not by_name.get(name))
             if changed or unchecked:
-                found[item] = _ChangedReads(changed, unchecked)
+                found[item] = _ChangedReads(
+                    changed, unchecked, tuple(name for name in changed if by_name[name] == "gone")
+                )
         return found
 
     async def _scan_disk(self, base_dir: str, reads: list[Read]) -> Verdicts:
@@ -102,13 +110,13 @@ class _DiskScan(threading.Thread):
             self.path = os.path.join(self._base_dir, name)
             if os.path.dirname(self.path) not in self._avoided:
                 with suppress(OSError, ValueError):
-                    self.verdicts[name, version] = has_changed(self.path, version)
+                    self.verdicts[name, version] = compare(Disk(self._base_dir), name, version)
             self.finished_count += 1
         with suppress(RuntimeError):  # The loop may have closed.
             self._loop.call_soon_threadsafe(self.done.set)
 
 
-def _counterparts(reads: dict[str, str], other_dir: str, base_dir: str) -> dict[str, str]:
+def _counterparts(reads: dict[str, Version], other_dir: str, base_dir: str) -> dict[str, Version]:
     """Return the paths that the absolute `reads` of a run from `other_dir` would have in the checkout of `base_dir`.
 
     If a run from /a/flows read /a/src/model.py, one from /b/flows may read /b/src/model.py instead. Its environment
@@ -119,7 +127,7 @@ def _counterparts(reads: dict[str, str], other_dir: str, base_dir: str) -> dict[
     for name, version in reads.items():
         root = next((root for root in roots if name.startswith(root)), "")
         for match in roots.get(root, ()):
-            found[match + name.removeprefix(root)] = recorder.OPTIONAL + version.removeprefix(recorder.OPTIONAL)
+            found[match + name.removeprefix(root)] = replace(version, is_optional=True)
     return found
 
 
@@ -139,34 +147,13 @@ def _matching_roots(other_dir: str, base_dir: str) -> dict[str, list[str]]:
     return roots
 
 
-def has_changed(path: str, recorded: str) -> bool:
-    """Return whether a file, or a directory with a final slash, differs from its version. May raise OSError."""
-    version = recorded.removeprefix(recorder.OPTIONAL)
-    try:
-        if path.endswith("/"):
-            return _has_other_names(recorder.names_in(path), version)
-        size = os.stat(path).st_size
-        is_hashed = version.startswith(f"{size}:") and size <= HASHED_BYTES
-        return recorder.file_version(path, is_hashed) != version
-    except (FileNotFoundError, NotADirectoryError):
-        return not recorded.startswith(recorder.OPTIONAL)
-
-
-def _scan_snapshot(snapshot: bytes, reads: list[Read]) -> Verdicts:
+def open_snapshot(content: bytes) -> Snapshot:
     from ffd.sdk._code.archive import Archive  # imported lazily because most daemons never need it
 
-    verdicts = {}
-    with Archive(snapshot) as archive:
-        for name, recorded in reads:
-            version = recorded.removeprefix(recorder.OPTIONAL)
-            if name.endswith("/"):
-                verdicts[name, recorded] = _has_other_names(recorder.names_below(name[:-1], archive.paths), version)
-            else:
-                content = archive.read(name)
-                verdicts[name, recorded] = content is None or recorder.content_version([content]) != version
-    return verdicts
+    archive = Archive(content)  # It is in memory, so it need not be closed.
+    return Snapshot(archive.paths, archive.read)
 
 
-def _has_other_names(names: list[str], version: str) -> bool:
-    digest, *own_names = version.split("/")
-    return recorder.names_version(set(names).difference(own_names)) != digest
+def _scan_snapshot(content: bytes, reads: list[Read]) -> Verdicts:
+    snapshot = open_snapshot(content)
+    return {read: compare(snapshot, *read) for read in reads}

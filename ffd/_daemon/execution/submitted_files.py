@@ -8,8 +8,9 @@
 | Data                                       | The run gets a doubt, unless a task may have written it          |
 | A file that a task appears to write        | Nothing happens                                                  |
 
-The record is written to `<state>/submitted-files/<workflow>` before the run is committed, and deleted when the run
-ends. A retry of an ended run and a restart record the files again, because the user asks for their current content.
+The record is written to `<state>/submitted-files/<workflow>` before the run is committed, and deleted with the run.
+A retry of an ended run and a restart record the files again, because the user asks for their current content. The
+record's `file_history` keeps the versions that earlier launches got.
 
 A task starts with its launch, so the check happens there. Only an `sbatch` task waits in another queue afterwards. Its
 launch therefore carries the files, and the Slurm runtime checks them.
@@ -18,7 +19,8 @@ launch therefore carries the files, and the Slurm runtime checks them.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container
+import sys
+from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -30,18 +32,26 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.execution.file_history import History, QueueData
 from ffd._daemon.execution.named_files import NamedFiles, is_data, script_candidates, use_key, value_words
 from ffd._host.atomic_file import replace_file
-from ffd._host.file_versions import edit_doubt, edited_names, is_unchanged, last_device
+from ffd._host.file_changes.named_paths import NamedVersions
+from ffd._host.file_changes.sources import Disk, compare, last_device
+from ffd._host.file_changes.submitted import doubt_about_edits, edited_names, find_edits, is_unchanged, version_of
+from ffd._host.file_changes.versions import FileVersion
 from ffd._portable.command_words import Word, join_path, parse_command
 from ffd._portable.program_files import locate
 from ffd.core._document.script import VARIABLE as EXPRESSION_PREFIX
+from ffd.core._state.apply import State
 from ffd.core._text import some
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.one_line import is_one_line
+from ffd.core._workflow.work_queue.doubts import mixed_versions_doubt
+from ffd.core._workflow.work_queue.owners import done_count
 from ffd.core.commands import Accepted, Answer, Done
 from ffd.core.effects import Launch, _SubmittedFile
 from ffd.core.model import AttemptId, Workflow, _Doubt
-from ffd.core.spec import Spec
+from ffd.core.spec import Spec, Task
 from ffd.errors import FfdError
 from ffd.plugins._interfaces.records import Attachment, Changes
 
@@ -65,6 +75,7 @@ class Record(msgspec.Struct, omit_defaults=True, eq=False):
         first_launch_at_ms: When it was launched. From then on, a task may have written the data files.
         used: For a file that a command names (see `use_key`), the absolute paths of the files that it leads to.
         at_ms: When the files were recorded.
+        history: What the tasks got. Records of 0.7.0 and earlier have none.
     """
 
     files: dict[str, _SubmittedFile] = {}
@@ -72,6 +83,11 @@ class Record(msgspec.Struct, omit_defaults=True, eq=False):
     first_launch_at_ms: int = 0
     used: dict[str, list[str]] = {}
     at_ms: int = 0
+    history: History = msgspec.field(default_factory=History)
+
+    def versions(self, task: str, path: str, since_ms: int, until_ms: int = sys.maxsize) -> list[FileVersion]:
+        """Return the versions of a script that a task had in a period, or [] if they are unknown."""
+        return self.history.versions(task, path, self.files.get(path), since_ms, until_ms)
 
     def data_paths(self) -> list[str]:
         return [path for path, file in self.files.items() if is_data(file)]
@@ -111,11 +127,12 @@ class DataInUse:
 
 
 class SubmittedFiles:
-    """The records of all unfinished runs. `live` contains the IDs of those runs."""
+    """The records of all runs. Those of unfinished runs are in memory."""
 
-    def __init__(self, deps: Dependencies, live: Container[int]) -> None:
+    def __init__(self, deps: Dependencies, state: State) -> None:
         self._deps = deps
-        self._live = live
+        self._state = state
+        self._live = state.workflows
         self._directory: Path | None = None
         if deps.variables_dir is not None and deps.settings.daemon.runtime in ("local", "slurm"):
             self._directory = deps.variables_dir.with_name("submitted-files")
@@ -134,41 +151,60 @@ class SubmittedFiles:
         return self._directory is not None
 
     def recover(self) -> None:
-        """Load the records of unfinished runs, and delete all others as leftovers."""
+        """Load the records of unfinished runs, and delete those of submissions that were never committed."""
         for path in self._directory.glob("*") if self._directory else ():
-            try:
-                if path.name.isdecimal() and int(path.name) in self._live:
-                    record = self._records[int(path.name)] = msgspec.json.decode(path.read_bytes(), type=Record)
-                    if record.first_attempt is not None:
-                        self._in_use.start(int(path.name), record)
-                else:
+            if not path.name.isdecimal() or (workflow := int(path.name)) >= self._state.next_workflow:
+                with suppress(OSError):
                     path.unlink()
-            except (OSError, msgspec.DecodeError) as error:
-                self._deps.log.error("cannot read the record of a run's files", path=str(path), reason=str(error))
+            elif workflow in self._live and (record := self._load(workflow)):
+                self._records[workflow] = record
+                if record.first_attempt is not None:
+                    self._in_use.start(workflow, record)
+
+    def record_of(self, row: Workflow) -> Record:
+        """Return a run's record if its history is complete, or else an empty one."""
+        record = self._records.get(row.id) or self._load(row.id)
+        if record and (record.history.accepted_at_ms, record.history.round) == (row.accepted_at_ms, row.round):
+            return record
+        return Record()
 
     async def record(
-        self, spec: Spec, params: dict[str, Any], base_dir: str, attachment: Attachment | None, skips_data: bool = False
+        self,
+        spec: Spec,
+        params: dict[str, Any],
+        base_dir: str,
+        attachment: Attachment | None,
+        skips_data: bool = False,
+        run: Workflow | None = None,
     ) -> Attachment | None:
         """Read the files that a run's commands name, and return `attachment`, extended to save their record.
 
         Pass the result with the command that submits, retries or restarts the run. Set `skips_data` if the data files
-        are expected to change, because the run's own tasks or the run in its `after` may write them.
+        are expected to change, because the run's own tasks or the run in its `after` may write them. `run` is the
+        run to retry or restart.
         """
         if not self.is_enabled:
             return attachment
         named = NamedFiles((*spec.tasks, *spec.finally_tasks), params, base_dir)
+        previous = self.record_of(run) if run else None
+        record = Record()
         async with self._in_order:
-            if not named.words:
-                return attachment
-            record = await self._in_thread(lambda: _read_record(spec, named)) or Record()
+            if named.words:
+                record = await self._in_thread(lambda: _read_record(spec, named)) or record
         if skips_data:
             record.files = {path: file for path, file in record.files.items() if not is_data(file)}
-        if not record.files:
+        if not record.files and not (previous and previous.history.round):
             return attachment
 
         def save_before_commit(answer: Answer | FfdError | None) -> Changes:
             if isinstance(answer, Accepted | Done) and not answer.duplicate and answer.workflow in self._live:
                 record.at_ms = self._deps.clock.wall_ms()
+                if previous is not None:
+                    record.history = previous.history
+                    record.history.note_retry(previous.files, record.files)
+                row = self._live[answer.workflow].row
+                record.history.accepted_at_ms = row.accepted_at_ms
+                record.history.round = row.round
                 if replaced := self._records.get(answer.workflow):
                     self._in_use.end(answer.workflow, replaced, record.at_ms)
                 self._records[answer.workflow] = record
@@ -195,12 +231,56 @@ class SubmittedFiles:
         files = tuple(
             file for file in _files_of(launch, record) if not self._in_use.by_others(workflow, file.path, record.at_ms)
         )
+        edits: dict[_SubmittedFile, FileVersion] = {}
+        is_cheap = len(files) <= INLINE_FILES_COUNT and all(
+            last_device(file.path) in self._own_devices for file in files
+        )
         if launch.is_sbatch:
-            return replace(launch, submitted_files=files), None
-        is_cheap = len(files) <= INLINE_FILES_COUNT and all(last_device(file) in self._own_devices for file in files)
-        if not files or (is_cheap and all(map(is_unchanged, files))):
+            launch = replace(launch, submitted_files=files)
+        elif not (is_cheap and all(map(is_unchanged, files))):
+            edits = await self._in_thread(lambda: find_edits(files, now_ms)) or {}
+        if not (edits or record.history.original or record.history.queues):
             return launch, None
-        return launch, await self._in_thread(lambda: edit_doubt(files, now_ms))
+        queue_doubt = await self._note_launch(launch.attempt, record, files, edits)
+        return launch, doubt_about_edits([file.name for file in edits]) or queue_doubt
+
+    async def _note_launch(
+        self,
+        attempt: AttemptId,
+        record: Record,
+        files: Iterable[_SubmittedFile],
+        edits: Mapping[_SubmittedFile, FileVersion],
+    ) -> _Doubt | None:
+        """Add a launch to the history. Return a doubt if its work queue has done values from other versions."""
+        if (current := self._state.current(attempt)) is None:
+            return None
+        live, task, _, running = current
+        scripts = [file for file in files if not is_data(file)]
+        noted = [
+            record.history.note_launch(attempt.task, running.admitted_at_ms, file, edits.get(file)) for file in scripts
+        ]
+        if any(noted):
+            self._save(attempt.workflow)
+
+        queue = task.row.work_queue
+        if queue is None or not 0 < done_count(task.items) < queue.count:
+            return None
+        names = [file.name for file in scripts if len(record.versions(attempt.task, file.path, queue.since_at_ms)) > 1]
+        if not names and (data := record.history.queue_data(attempt.task, queue.since_at_ms)):
+            names = await self._in_thread(lambda: _changed_names(live.row.base_dir, data)) or []
+        return mixed_versions_doubt(live, attempt.task, some(names)) if names else None
+
+    def note_queue_data(self, live: LiveWorkflow, task: LiveTask, versions: NamedVersions, written: list[str]) -> None:
+        """Record the paths that an exited worker named, of which the `written` ones changed while it ran."""
+        row = live.row
+        assert task.row.work_queue is not None
+        since_at_ms = task.row.work_queue.since_at_ms
+        queues = self._records.setdefault(row.id, Record(history=History(row.accepted_at_ms, row.round))).history.queues
+        name = task.vertex.spec.name
+        if name not in queues or queues[name].since_at_ms != since_at_ms:
+            queues[name] = QueueData(since_at_ms)
+        if queues[name].add(versions, written):
+            self._save(row.id)
 
     async def retry_warnings(self, row: Workflow, spec: Spec, again: Container[str]) -> tuple[str, ...]:
         """Say which text of an edited job script a retry of the tasks `again` would submit."""
@@ -212,20 +292,39 @@ class SubmittedFiles:
             names = await self._in_thread(lambda: edited_names(kept, self._deps.clock.wall_ms()))
             effect = "the run keeps the submitted text; to use the new text, retry after the run has ended"
         else:
-            since_ms = row.accepted_at_ms if row.round == 1 else row.started_at_ms
-            named = NamedFiles(tasks, row.params, row.base_dir)
-            names = await self._in_thread(lambda: named.search().edited_since([task.name for task in tasks], since_ms))
-            names = [name for name in names or () if named.files[join_path(row.base_dir, name)].is_script]
+            record = self.record_of(row)
+            names = await self._in_thread(lambda: _edited_job_scripts(row, tasks, record))
             effect = "the retry submits the current text"
         return (f"{some(names)} changed after submission, and {effect}",) if names else ()
 
     def forget(self, workflow: int) -> None:
-        """Delete the record of a run that has ended, unless a retry has already reopened it."""
-        if workflow in self._live or workflow not in self._records or self._directory is None:
+        """Unload the record of a run that has ended, unless a retry has already reopened it."""
+        if workflow in self._live or workflow not in self._records:
             return
         self._in_use.end(workflow, self._records.pop(workflow), self._deps.clock.wall_ms())
-        with suppress(OSError):  # The next daemon tries again.
-            (self._directory / str(workflow)).unlink()
+
+    async def delete(self, workflows: Iterable[int]) -> None:
+        """Delete the records of runs that are gone."""
+
+        def unlink(directory: Path) -> None:
+            for workflow in workflows:
+                with suppress(OSError):
+                    (directory / str(workflow)).unlink()
+
+        if self._directory is not None:
+            await anyio.to_thread.run_sync(unlink, self._directory)
+
+    def _load(self, workflow: int) -> Record | None:
+        if self._directory is None:
+            return None
+        path = self._directory / str(workflow)
+        try:
+            return msgspec.json.decode(path.read_bytes(), type=Record)
+        except FileNotFoundError:
+            return None
+        except (OSError, msgspec.DecodeError) as error:
+            self._deps.log.error("cannot read the record of a run's files", path=str(path), reason=str(error))
+            return None
 
     def _save(self, workflow: int) -> None:
         """Write a run's record. If that fails, this daemon still has it in memory."""
@@ -244,6 +343,29 @@ class SubmittedFiles:
             return await anyio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)
         self._deps.log.warning("the files that a run's commands name cannot be read in time")
         return None
+
+
+def _changed_names(base_dir: str, versions: NamedVersions) -> list[str]:
+    names = []
+    for name, version in versions.items():
+        with suppress(OSError):
+            if compare(Disk(base_dir), name, version) == "changed":
+                names.append(name)
+    return names
+
+
+def _edited_job_scripts(row: Workflow, tasks: tuple[Task, ...], record: Record) -> list[str]:
+    """Return the scripts that differ from those of an ended run's last round. Without a record, their times decide."""
+    named = NamedFiles(tasks, row.params, row.base_dir).search()
+    since_ms = row.accepted_at_ms if row.round == 1 else row.started_at_ms
+
+    def is_edited(file: _SubmittedFile) -> bool:
+        if recorded := record.files.get(file.path):
+            return version_of(recorded).differs_from(version_of(file))
+        return file.modified_ns // 1_000_000 > since_ms
+
+    scripts = dict.fromkeys(file for task in tasks for file in named.sources_of(task.name) if file.is_script)
+    return [named.name_of(file) for file in scripts if is_edited(file)]
 
 
 def _read_record(spec: Spec, named: NamedFiles) -> Record:

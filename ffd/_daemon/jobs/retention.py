@@ -252,7 +252,8 @@ class Retention:
 
 
 async def _remove_runtime_files(term: LoadedTerm, workflows: Sequence[int]) -> None:
-    """Delete the workflows' files in the work directory that their runtime declared, even if it is no longer in use."""
+    """Delete the records of the workflows' files, and their work directories, even those of an earlier runtime."""
+    await term.submitted_files.delete(workflows)
     periods = await read_periods(term.records.get) if workflows else ()
     for workflow in workflows:
         if runs_dir := period_of(periods, workflow).runs_dir:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from ffd._portable.command_words import WORD, parse_command
 from ffd.core._cache.result_cache import ResultCache
-from ffd.core._document.cache import outputs_read, template_sources
+from ffd.core._document.cache import RERUN_HINT, outputs_read, template_sources
 from ffd.core._document.cache_arguments import VERSION_HINT, uncovered_arguments
 from ffd.core._document.script import command_of
 from ffd.core._expr import ExprError, references
@@ -48,12 +48,34 @@ def unkeyed_inputs(live: LiveWorkflow, task: LiveTask, item: int, reads: _Reads)
         arguments = {name: _digest(value) for name, value in values.items()}
     except (ExprError, ValueError, OverflowError):
         arguments = {}  # A hit evaluates only the key, so it does not fail for this.
-    files = spec.cache.unkeyed_files
-    if live.row.round != spec.cache.unkeyed_round:  # A retry without an update does not examine the files again.
-        files = {}
+    files = _submitted_versions(live, spec)
+    if spec.cache.rerun_on_change:  # An absolute path is only presumed to be an input, and `reads` has the real ones.
+        files = {path: version for path, version in files.items() if not path.startswith("/")}
     submit_dir = (live.row.base_dir or live.row.submit_dir) if any(name.startswith("/") for name in reads) else ""
     orders = _key_orders(live, spec, item) if live.dag.spec.is_python else {}
     return _Unkeyed(arguments, files, reads, submit_dir, orders) if arguments or files or reads or orders else None
+
+
+def _submitted_versions(live: LiveWorkflow, task: Task) -> dict[str, str]:
+    """Return `Cache.unkeyed_files`, unless a retry without an update has left them outdated."""
+    assert task.cache is not None
+    return task.cache.unkeyed_files if live.row.round == task.cache.unkeyed_round else {}
+
+
+def changed_files(before: _Unkeyed | None, live: LiveWorkflow, task: Task, reads: _ChangedReads) -> list[str]:
+    """Return the files outside the key that have changed since a result was cached.
+
+    What was recorded when the task ran overrules what its submission saw. A directory is left out if a file in it is
+    named.
+    """
+    names: list[str] = []
+    if before is not None:
+        for name in _changed(before.files, _submitted_versions(live, task)):
+            if name not in before.reads and name.removeprefix(f"{live.row.base_dir}/") not in before.reads:
+                names.append(name)
+    names += reads.changed
+    parents = {name.rpartition("/")[0] for name in names}
+    return [name for name in names if name not in parents]
 
 
 def _key_orders(live: LiveWorkflow, task: Task, item: int) -> dict[str, str]:
@@ -87,7 +109,6 @@ def hit_doubts(
     before = results.unkeyed_inputs(key)
     now = None if before is None else unkeyed_inputs(live, task, item, {})
     reused = f"reused the result of {result.origin.ref}"
-    files: list[str] = []
     if before is not None and now is not None:
         if changed := _changed(before.arguments, now.arguments):
             names = some([f"`{name}`" for name in changed])
@@ -96,23 +117,8 @@ def hit_doubts(
             names = some([f"`{name}`" for name in changed])
             text = f"{reused}, which had the keys of {names} in another order; if that matters, run with --no-cache"
             doubts.append(new_doubt("cached_argument", text))
-        files = _changed(before.files, now.files)
-    files += [name for name in reads.changed if name not in files and f"{live.row.base_dir}/{name}" not in files]
-    if files and all(name.endswith("/") for name in files):
-        text = (
-            f"{reused}, but the names in {some(files)} changed since, and ffd cannot tell which of them the task uses; "
-            "run with --no-cache, and keep its inputs in a directory of their own"
-        )
-        doubts.append(new_doubt("cached_file", text))
-    elif files:
-        remedy = "list what the task reads in `cache.files` or pass it as an ffd.File"
-        if live.row.code and files[0].startswith("/") and files[0].endswith(".py"):
-            remedy = "set `code` to a directory that contains the modules that the task imports"
-        text = f"{reused}, but {some(files)} changed since; run with --no-cache, and {remedy}"
-        doubts.append(new_doubt("cached_file", text))
-    elif reads.unchecked:
-        text = f"{reused}, but ffd could not read {some(reads.unchecked)} to check for changes; run with --no-cache"
-        doubts.append(new_doubt("cached_file", text))
+    if problem := _file_problem(changed_files(before, live, task.vertex.spec, reads), reads, bool(live.row.code)):
+        doubts.append(new_doubt("cached_file", f"{reused}, but {problem}"))
 
     newest_key = results.newest_of(series_of(live, task))
     entry = None if newest_key == key else results.find(newest_key)
@@ -123,6 +129,24 @@ def hit_doubts(
         )
         doubts.append(new_doubt("cached_overwritten", text))
     return tuple(doubts)
+
+
+def _file_problem(files: list[str], reads: _ChangedReads, has_code: bool) -> str:
+    """Say what is wrong with a hit whose `files` have changed, and what to do. Return "" if nothing is."""
+    changed = f"{some(files)} changed since" if files else ""
+    if reads.gone:
+        return f"{changed}; {some(reads.gone)} is missing in whole or in part, so restore it, or run with --no-cache"
+    if reads.unchecked:
+        unread = f"ffd could not read {some(reads.unchecked)} to check for changes; run with --no-cache"
+        return f"{changed}, and {unread}" if files else unread
+    if not files:
+        return ""
+    advice = f"{RERUN_HINT} and run again, or run with --no-cache"
+    if all(name.endswith("/") for name in files):
+        return f"the names in {changed}, and ffd cannot tell which of them the task uses; {advice}"
+    if has_code and files[0].startswith("/") and files[0].endswith(".py"):
+        advice += ", and set `code` to a directory that contains the modules that the task imports"
+    return f"{changed}; {advice}"
 
 
 def _file_reader(live: LiveWorkflow, task: LiveTask, reused: Result, newest: Result) -> str:

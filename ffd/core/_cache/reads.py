@@ -1,8 +1,9 @@
 """Decide which of a cached task's reads are recorded, and which of them are stored with its result.
 
-    Launch.recording ─► ReplicaExited.reads ─► _Unkeyed.reads ─► CheckArtifacts.reads ─► the doubt `cached_file`
+    Launch.recording ─► ReplicaExited.reads ─► _Unkeyed.reads ─► CheckArtifacts.reads ─► a miss or a doubt
 
-The runtime records them (`ffd._host.read_recorder`), and the daemon compares them before each cache hit.
+The runtime records them (`ffd._host.read_recorder`). The daemon adds the paths that the command names, as
+`ReplicaExited.named_reads`, and compares them all before each cache hit.
 """
 
 from __future__ import annotations
@@ -29,16 +30,32 @@ def recording_of(dag: Dag, task: Task, launch: Launch) -> _Recording | None:
     if cache is None or task.resolves_python:
         return None
     artifacts = [each.path for each in launch.inputs if not each.is_literal or each.task in task.written_needs]
-    if dag.writers is None:
-        outputs = [(path, name) for name in dag.file_order[:WRITERS_COUNT] for path in _output_paths(dag.tasks[name])]
-        dag.writers = dict(outputs[:WRITERS_COUNT])
     return _Recording(
         keyed=(*cache.files, *artifacts),
         written=tuple([word.path for word in parse_command(task.script) if word.role == "redirection"]),
         includes_snapshot=cache._replaces_snapshot,
         ignores_code=bool(cache.key or cache.version),
-        run_outputs=tuple([path for path, name in dag.writers.items() if name not in task.written_needs]),
+        run_outputs=tuple([path for path, name in run_outputs(dag).items() if name not in task.written_needs]),
     )
+
+
+def run_outputs(dag: Dag) -> dict[str, str]:
+    """Return the paths that a run's tasks appear to write, each with the name of its task."""
+    if dag.writers is None:
+        outputs = [(path, name) for name in dag.file_order[:WRITERS_COUNT] for path in _output_paths(dag.tasks[name])]
+        dag.writers = dict(outputs[:WRITERS_COUNT])
+    return dag.writers
+
+
+def declared_outputs(task: Task) -> list[str]:
+    """Return the literal paths that a task certainly writes. An option such as --checkpoint may name an input."""
+    workdir = task.workdir
+    if not isinstance(workdir, str):
+        return []
+    declared = [*artifact_locations(task.env).values(), task.checkpoint.path if task.checkpoint else ""]
+    if ">" in task.script:
+        declared += [word.path for word in parse_command(task.script) if word.role == "redirection"]
+    return [join_path(workdir, path) for path in declared if path and isinstance(path, str)]
 
 
 def _output_paths(task: Task) -> list[str]:

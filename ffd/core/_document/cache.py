@@ -34,6 +34,7 @@ from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
 PER_RUN_NAMES = ("run.id", "run.handle", "run.scheduled_at")  # Expression variables that differ in every run.
 ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory deleted with the workflow.
 ADD_CODE_HINT = ", or add `code: .` to the workflow"  # Ends the hint of each warning that a snapshot resolves.
+RERUN_HINT = "add the option `cache: {rerun_on_change: true}`"
 _OUTPUT = re.compile(r"tasks\.(\w+)\.(?:succeeded\.)?(?:outputs|artifacts)\.(\w+)")
 _INSTALLED_MODULES = frozenset(
     {"pip", "venv", "torch", "accelerate", "deepspeed", "pytest", "http", "json", "ipykernel", "uv"}
@@ -52,7 +53,7 @@ def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -
     for index, file in enumerate(files):
         if file != "." and not is_file_path(file.removesuffix("/")):
             message = f"expected a path inside the directory you submit from, e.g. train.py or src, got {quote(file)}"
-            faults.add((*path, "files", index), message)
+            faults.add((*path, "files", index), message, hint=f"for a file elsewhere, remove it here and {RERUN_HINT}")
         elif "${{" in file:
             message = f"expected a path without expressions, got {quote(file)}"
             faults.add(
@@ -71,7 +72,8 @@ def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -
             faults.add((*path, "ttl"), error.message, hint=error.hint)
     key_parts = tuple([texts.text(name, word, (*path, "key", index)) for index, word in enumerate(key)])
     version = _read_version(name, raw, (*path, "version"), texts)
-    return Cache(key_parts, tuple(posixpath.normpath(file) for file in files), ttl_ms, version)
+    files = tuple([posixpath.normpath(file) for file in files])
+    return Cache(key_parts, files, ttl_ms, version, rerun_on_change=raw.rerun_on_change is True)
 
 
 def _read_version(name: str, raw: RawCache, path: Path, texts: TextReader) -> str:
@@ -224,6 +226,8 @@ def check_caches(tasks: Sequence[Task], path: Path, faults: Diagnostics, has_cod
             faults.add(task_path, message, hint=hint, key=True, warning=True)
         _check_needs(task, by_name, task_path, faults)
         if task.cache.version:  # Its author has chosen to track the code by hand.
+            continue
+        if task.cache.rerun_on_change:
             continue
         if task.cache.files or not has_code:  # otherwise, the key covers the whole snapshot
             for each in role_tasks(task):

@@ -132,6 +132,7 @@ class RawCache(Raw, frozen=True, gc=False):
     files: list[str] | UnsetType = UNSET
     ttl: Duration | UnsetType = UNSET
     version: Scalar | UnsetType = UNSET
+    rerun_on_change: bool | UnsetType = UNSET
 
 
 class RawArtifact(Raw, frozen=True, gc=False):

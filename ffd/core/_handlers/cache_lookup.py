@@ -5,6 +5,7 @@
 
 A hit with file or stored artifacts first waits for the daemon to verify them, and becomes a miss if one has changed.
 It also waits for a comparison of the files that its task read, so that a doubt about them precedes its success.
+With `cache.rerun_on_change`, a changed file makes it a miss instead.
 
 The lookup happens before an item enters the queue or waits for a `max_parallel` slot. Each step looks up a limited
 batch of items (see `core._queue.deferred_work`). The cache key and the cache itself are in `core._cache`.
@@ -19,7 +20,7 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core._cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
-from ffd.core._cache.hit_doubts import hit_doubts, series_of, unkeyed_inputs
+from ffd.core._cache.hit_doubts import changed_files, hit_doubts, series_of, unkeyed_inputs
 from ffd.core._cache.misses import explain_miss, key_parts, may_record
 from ffd.core._cache.reads import COMPLETE_ITEMS_COUNT, added_reads, reads_limit_bytes
 from ffd.core._document.staging import BUCKET_SCHEMES
@@ -28,6 +29,7 @@ from ffd.core._handlers.step_context import StepContext
 from ffd.core._packed_env import artifact_destination
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
+from ffd.core._text import some
 from ffd.core._workflow.artifact_changes import is_reusable
 from ffd.core._workflow.doubts import of_result
 from ffd.core._workflow.input_artifacts import file_artifacts
@@ -93,8 +95,8 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
         if artifacts or number in reads:
             live.artifact_checks[name, number] = (hit.key, hit.result)  # for `artifacts_checked`
             hits_to_verify.append((number, tuple(artifacts)))
-        else:
-            _reuse(work, live, task, number, hit.key, hit.result, NO_CHANGES)
+        elif not _reuse(work, live, task, number, hit.key, hit.result, NO_CHANGES):
+            misses.append(number)
 
     if misses:
         work.state.enter_queue(live, name, misses)
@@ -120,7 +122,8 @@ def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
             continue  # the item was cancelled in the meantime
         if is_intact and not live.is_aborted(name):
             key, result = checked
-            _reuse(work, live, live.tasks[name], number, key, result, report.reads.get(number, NO_CHANGES))
+            if not _reuse(work, live, live.tasks[name], number, key, result, report.reads.get(number, NO_CHANGES)):
+                misses.append(number)
         else:
             if not is_intact:
                 _record_rejection(work, live, live.tasks[name], number, checked[1], "has a changed or missing artifact")
@@ -131,12 +134,21 @@ def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
 
 def _reuse(
     work: StepContext, live: LiveWorkflow, task: LiveTask, number: int, key: str, result: Result, reads: _ChangedReads
-) -> None:
-    """Let an item succeed with the cached `result`, which was found under `key`."""
+) -> bool:
+    """Let an item succeed with the cached `result`, which was found under `key`. Return False if it must run instead.
+
+    A task does not run again while an input is gone or unreadable, because it could fail or destroy its outputs.
+    """
+    spec = task.vertex.spec
+    may_rerun = spec.cache is not None and spec.cache.rerun_on_change and not reads.gone and not reads.unchecked
+    if may_rerun and (files := changed_files(work.state.result_cache.unkeyed_inputs(key), live, spec, reads)):
+        _record_rejection(work, live, task, number, result, f"was made before {some(files)} changed")
+        return False
     attempt = AttemptId(live.row.id, task.vertex.spec.name, number, task.items[number].number)
     raise_for_cached(work, live, attempt, result)
     raise_for_item(work, live, attempt, hit_doubts(work.state.result_cache, key, result, live, task, number, reads))
     work.emit(ev.ItemEnded(attempt, "succeeded", None, result))
+    return True
 
 
 def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> _Hit | None:
@@ -276,7 +288,11 @@ def note_reads(work: StepContext, task: LiveTask, running: Attempt, report: Repl
     known = running.reads or {}
     limit_bytes = reads_limit_bytes(work.state.limits.results_bytes, number, len(task.items))
     added = added_reads(known, report.reads or {}, limit_bytes, prefers_data=number >= COMPLETE_ITEMS_COUNT)
-    work.exit_reads[report.attempt] = {**known, **added}
+    # Only the last exit shows what the whole gang left unchanged. Named data gets its room first.
+    recorded = {**known, **added}
+    named = {name: recorded.get(name, version) for name, version in (report.named_reads or {}).items()}
+    data = added_reads({}, {name: named[name] for name in named if not name.endswith(".py")}, limit_bytes, False)
+    work.exit_reads[report.attempt] = {**data, **added_reads(data, {**recorded, **named}, limit_bytes, False)}
     if added and len(running.places) > 1:
         work.emit(ev.FilesRead(report.attempt, added))
 

@@ -198,7 +198,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         if report.uncaught:
             doubts += crash_doubts(report.uncaught, replica_spec, _may_contain_secrets(report, replica_spec))
         raise_for_item(work, live, report.attempt, doubts)
-    if report.reads or attempt.reads:
+    if report.reads or report.named_reads or attempt.reads:
         note_reads(work, task, attempt, report)
 
     _replica_ended(work, report, current, cause, outputs, warnings, metric_values)

@@ -11,6 +11,8 @@ from string import Template
 from msgspec.structs import replace
 
 from ffd._host import read_recorder as recorder
+from ffd._host.file_changes.versions import ListingVersion, decode_listing, encode_version
+from ffd._host.read_recorder import CLOCK_TICK_NS
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import CODE_SUFFIXES, SETTINGS_SUFFIXES
 from ffd.core.effects import Launch
@@ -18,10 +20,10 @@ from ffd.core.model import _Reads
 from ffd.core.reports import ReplicaExited
 
 SUFFIX = ".reads"
-CLOCK_TICK_NS = 4_000_000  # File times can lag behind the clock by this much.
 PATHS_COUNT = 50  # of each setting, because every process resolves them as it starts
 PATH_CHARS = 300
 OWN_NAMES_COUNT = 20  # A listed directory in which the task writes more names is one of its outputs.
+_ESCAPED = re.compile(r"(?![\w./-])[\x00-\x7f]")  # A shell can then read the output of `env` back.
 _STORABLE = re.compile("[^\0\ud800-\udfff]{1,4096}")
 
 
@@ -57,8 +59,12 @@ def recorder_settings(
         "source_suffix": CODE_SUFFIXES + SETTINGS_SUFFIXES,  # People edit these, whereas tasks write data.
         "shared": [os.path.dirname(prefix), launch.base_dir] if is_remote else (),  # on the daemon's file systems
     }
-    lines = [f"{name}={value}" for name, values in settings.items() for value in values[:PATHS_COUNT] if value]
-    return "\n".join(line for line in lines if "\n" not in line and "\0" not in line)
+    entries = [(name, value) for name, values in settings.items() for value in values[:PATHS_COUNT] if value]
+    return ",".join(f"{name}={_escape(value)}" for name, value in entries if "\0" not in value)
+
+
+def _escape(value: str) -> str:
+    return _ESCAPED.sub(lambda match: f"%{ord(match[0]):02x}", value)
 
 
 def _absolute(directory: str, paths: Iterable[str]) -> list[str]:
@@ -73,7 +79,7 @@ def with_reads(exited: ReplicaExited, log: bytes) -> ReplicaExited:
     if dropped := [name for kind, name, _ in entries if kind == recorder.DROPPED]:
         warnings["unrecorded reads"] = (
             f"the task read too many files to record, so a cache hit can miss an edit of {dropped[0][:PATH_CHARS]!r} "
-            "or a later file; list them in `cache.files`, or run with --no-cache after such an edit"
+            "or a later file; run with --no-cache after such an edit"
         )
     return replace(exited, reads=_versions(entries), artifact_warnings=warnings)
 
@@ -98,9 +104,11 @@ def _versions(entries: list[tuple[str, str, str]]) -> _Reads:
         ):
             continue
         if kind == recorder.LISTED:
-            version = _without_own_names(version, own_names.get(name, set()))
-            if version and name in expected:
-                version += f"/{expected[name]}"
+            listing = _without_own_names(decode_listing(version), own_names.get(name, set()))
+            if listing is None:
+                continue
+            later_names = expected[name].split("/") if name in expected else []
+            version = encode_version(replace(listing, ignored=(*listing.ignored, *later_names)))
             name += "/"
         if _STORABLE.fullmatch(version):
             reads.setdefault(name, version)
@@ -113,12 +121,12 @@ def _is_below_any(path: str, roots: set[str]) -> bool:
     return bool(path)
 
 
-def _without_own_names(listing: str, own_names: set[str]) -> str:
-    """Return a directory's version, followed by the names that it leaves out, or "" if it cannot be compared."""
-    version, *names = listing.split("/")
+def _without_own_names(logged: ListingVersion, own_names: set[str]) -> ListingVersion | None:
+    """Return a directory's version without the names that the task wrote, or None if it cannot be compared."""
+    names = logged.ignored  # In the log, the checksum is followed by all names, if they are few.
     if not own_names:
-        return version
+        return replace(logged, ignored=())
     if not names or len(own_names) > OWN_NAMES_COUNT:
-        return ""
-    marker = recorder.OPTIONAL if version.startswith(recorder.OPTIONAL) else ""
-    return "/".join((marker + recorder.names_version(set(names) - own_names - {""}), *sorted(own_names)))
+        return None
+    checksum = recorder.names_version(set(names) - own_names - {""})
+    return replace(logged, checksum=checksum, ignored=tuple(sorted(own_names)))

@@ -92,6 +92,7 @@ CACHE: Samples = {
     "files": (["train.py"], {"files"}),
     "ttl": ("7d", {"ttl_ms"}),
     "version": ("v1", {"version"}),
+    "rerun_on_change": (True, {"rerun_on_change"}),
 }
 RETRY: Samples = {
     "max": (5, {"max_count"}),

@@ -10,7 +10,7 @@ from ffd.core._text import some
 from ffd.core._workflow.doubts import Doubts, new_doubt
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.work_queue.owners import NO_VALUE
-from ffd.core.model import Workflow
+from ffd.core.model import Workflow, _Doubt
 from ffd.core.reports import _ValueRequested
 from ffd.core.spec import Task, Text
 
@@ -18,7 +18,6 @@ from ffd.core.spec import Task, Text
 def joining_doubts(live: LiveWorkflow, task: LiveTask, worker: Worker, report: _ValueRequested) -> Doubts:
     """Return the doubts about an attempt's first request. `worker` is what the item's earlier attempts have left."""
     doubts = []
-    advice = f"once the run has ended, start over with `ffd retry {live.handle}/{report.attempt.task}`"
     if worker.done_count and (names := _artifacts_of_attempt(live.row, task.vertex.spec)):
         text = (
             f"the artifact {some(names)} lacks whatever earlier attempts wrote to it, and durable=True skips their "
@@ -26,9 +25,13 @@ def joining_doubts(live: LiveWorkflow, task: LiveTask, worker: Worker, report: _
         )
         doubts.append(new_doubt("artifact", text))
     if names := _replaced_inputs(task, report):
-        text = f"the work queue has results from two versions of the input {some(names)}; {advice}"
-        doubts.append(new_doubt("kept_result", text))
+        doubts.append(mixed_versions_doubt(live, report.attempt.task, f"the input {some(names)}"))
     return tuple(doubts)
+
+
+def mixed_versions_doubt(live: LiveWorkflow, task: str, subject: str) -> _Doubt:
+    advice = f"once the run has ended, start over with `ffd retry {live.handle}/{task}`"
+    return new_doubt("kept_result", f"the work queue has results from two versions of {subject}; {advice}")
 
 
 def _replaced_inputs(task: LiveTask, report: _ValueRequested) -> list[str]:

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd._host.atomic_file import replace_file
-from ffd._host.file_versions import edit_doubt
+from ffd._host.file_changes.submitted import edit_doubt
 from ffd.core._packed_env import metric_output_key
 from ffd.core._workflow.doubts import new_doubt
 from ffd.core.effects import Launch

@@ -1,0 +1,187 @@
+"""Record the files and directories that a command names, whichever program or library reads them.
+
+    python eval.py --weights=$MODEL "test set" logs
+
+    eval.py, and the modules that it imports      recorded
+    /models/v2, the value of MODEL                recorded, with the files below it
+    test set                                      recorded
+    logs                                          left out, because a file in it changed while the task ran
+
+Any word may be a path. The search runs when the task has ended, and the change times tell its inputs from its outputs.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from itertools import islice
+from string import Template
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ffd._host import read_recorder as recorder
+from ffd._host.file_changes.sources import Disk, Snapshot, Source, Tree, tree_root
+from ffd._host.file_changes.versions import FileVersion, TreeVersion
+from ffd._portable.checkpoint_dir import is_inside
+from ffd._portable.command_words import CODE_SUFFIXES, COMMENT, PATH_CHARS, join_path, may_be_path, parse_command
+from ffd._portable.program_files import has_name, read_file, shell_scripts, used_files
+
+WORDS_COUNT = 1_000  # of one command or script
+COMMAND_CHARS = 100_000
+DIRECTORIES_COUNT = 5  # to which one script changes
+PATHS_COUNT = 200  # recorded for one command
+TREES_COUNT = 20  # of those paths
+_SYSTEM_DIRS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/", "/etc/", "/usr/lib/", "/usr/share/")
+_SHELL_WORD = re.compile(r"""(?:"[^"\n]*"|'[^'\n]*'|[^\s;&|<>"'])+""")
+_UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+
+NamedVersions = dict[str, FileVersion | TreeVersion]
+
+
+class Command(NamedTuple):
+    """What one attempt ran, with its expressions evaluated. Paths are absolute, or relative to the project."""
+
+    script: str  # or the joined arguments
+    values: tuple[str, ...]  # arguments, each of which may be a path as a whole
+    env: Mapping[str, str]
+    workdir: str
+    started_ns: int
+    excluded: tuple[str, ...] = ()  # what the cache key covers, and the run's declared outputs
+    outputs: tuple[str, ...] = ()  # what the run appears to write, which is no part of a named directory
+    ignores_code: bool = False
+    run_started_ns: int = 0  # when the run's first task started, if that was another one
+    other_commands: str = ""  # of the run's tasks that have started
+
+
+class Found(NamedTuple):
+    versions: NamedVersions
+    written: list[str]  # the paths that changed while the command ran
+    incomplete: list[str]  # the paths that exceed a limit or cannot be read
+    runs_python: bool
+
+
+def path_words(script: str, values: tuple[str, ...], env: Mapping[str, str]) -> list[str]:
+    """Return all that may be a path in a script and in argument values, relative to the working directory."""
+    script = Template(COMMENT.sub("", script[:COMMAND_CHARS])).safe_substitute(env)[:COMMAND_CHARS]
+    parsed = parse_command(script)
+    directories = list(dict.fromkeys(("", *(word.directory for word in parsed))))[:DIRECTORIES_COUNT]
+    texts = [*values]
+    for word in _SHELL_WORD.findall(script)[:WORDS_COUNT]:
+        texts.append(word.replace('"', "").replace("'", "").rstrip(")"))
+    texts += [part for text in texts for part in text.partition("=")[2].split(",")]
+
+    # `parse_command` knows the directory of its words, but cuts `data/*.csv` down to `data/`.
+    known = {word.text for word in parsed}
+    paths = []
+    for word in parsed[:WORDS_COUNT]:
+        is_cut = word.text not in texts and any(text.startswith(word.text) for text in texts)
+        if word.role not in ("module", "import") and not (is_cut and word.text.endswith("/")):
+            paths.append(word.path)
+    for text in texts[:WORDS_COUNT]:
+        if text and text not in known and ("*" not in text or may_be_path(text)):
+            paths += [join_path(directory, os.path.expanduser(text.replace("\0", ""))) for directory in directories]
+    unread = {*directories, *(word.path for word in parsed if word.role == "redirection")}
+    return [path for path in dict.fromkeys(paths) if len(path) <= PATH_CHARS and path not in unread]
+
+
+class Search:
+    """One look at a project's files, for any number of commands. Without a project, only absolute paths count."""
+
+    def __init__(self, project: Source | None) -> None:
+        self._project = project
+        self._prefix = os.path.join(project.root, "") if isinstance(project, Disk) else ""
+        self._read = cache(self._read_text)
+        self._tree = cache(Tree)
+        self._tree_time = cache(Tree.changed_ns)
+        self._tree_version = cache(Tree.version)
+
+    def record(self, command: Command) -> Found:
+        names = list(dict.fromkeys(self._names(command)))
+        has_interpreter = any(os.path.basename(name).rstrip("0123456789.") == "python" for name in names)
+        found = Found({}, [], [], has_interpreter)
+        trees_count = 0
+        for name in names:
+            source = Disk("/") if os.path.isabs(name) else self._project
+            if source is None or self._is_excluded(name, command):
+                continue
+            is_tree = "*" in name or source.is_directory(name)
+            try:
+                changed_ns = source.changed_ns(tree_root(name))
+                if not is_tree and source.file(name, 0) is None:
+                    continue
+            except (OSError, ValueError):  # Most words name no file.
+                continue
+            trees_count += is_tree
+            if len(found.versions) >= PATHS_COUNT or (is_tree and trees_count > TREES_COUNT):
+                found.incomplete.append(name)
+                continue
+            try:
+                self._add(found, command, source, name, None if is_tree else changed_ns)
+            except OSError:
+                found.incomplete.append(name)
+        return found
+
+    def _add(self, found: Found, command: Command, source: Source, name: str, changed_ns: int | None) -> None:
+        """Record a path unless the run has written it. `changed_ns` is None for a tree."""
+        tree = None
+        if changed_ns is None:
+            tree = self._tree(source, name, self._tree_rules(name, command))
+            changed_ns = self._tree_time(tree)
+        is_from_this_run = 0 < command.run_started_ns <= changed_ns and not name.endswith(CODE_SUFFIXES)
+        if changed_ns >= command.started_ns or (is_from_this_run and has_name(command.other_commands, name)):
+            found.written.append(name)
+            return
+        hashed_bytes = sum(each.size for each in found.versions.values() if type(each) is FileVersion and each.crc32)
+        limit = recorder.HASHED_FILE_BYTES if hashed_bytes < recorder.HASHED_TOTAL_BYTES else recorder.SMALL_FILE_BYTES
+        version = self._tree_version(tree) if tree else source.file(name, limit)
+        if isinstance(version, TreeVersion) and version.is_truncated:
+            found.incomplete.append(name)
+        if version is not None:
+            found.versions[name] = replace(version, is_optional=is_from_this_run)
+
+    def _tree_rules(self, name: str, command: Command) -> TreeVersion:
+        prefix = f"{tree_root(name)}/".removeprefix("./")
+        outputs = (path.removeprefix(self._prefix) for path in command.outputs)
+        ignored = {path.removeprefix(prefix) for path in outputs if path.startswith(prefix)}
+        return TreeVersion(ignored=tuple(sorted(ignored)), ignores_code=command.ignores_code)
+
+    def _names(self, command: Command) -> Iterator[str]:
+        """Yield the words of the command and of its shell scripts, and then the modules that they lead to."""
+        words = path_words(command.script, command.values, command.env)
+        script = command.script[:COMMAND_CHARS]
+        for text in shell_scripts(script, lambda path: self._read(join_path(command.workdir, path))).values():
+            words += path_words(text, (), command.env)
+        paths = [join_path(command.workdir, word) for word in islice(words, WORDS_COUNT * DIRECTORIES_COUNT)]
+        for path in (*paths, *used_files(parse_command(script), self._read, command.workdir, limit=PATHS_COUNT // 2)):
+            yield join_path(self._prefix, path).removeprefix(self._prefix)
+
+    def _is_excluded(self, name: str, command: Command) -> bool:
+        path = join_path(self._prefix, name)
+        if _UNSTORABLE.search(name) or name == "." or is_inside(join_path(self._prefix, command.workdir), path):
+            return True
+        if any(each == name or is_inside(path, join_path(self._prefix, each)) for each in command.excluded):
+            return True
+        if command.ignores_code and (name.endswith(CODE_SUFFIXES) or (self._read(name) or b"").startswith(b"#!")):
+            return True
+        return os.path.isabs(name) and is_system_path(name)
+
+    def _read_text(self, path: str) -> bytes | None:
+        if isinstance(self._project, Snapshot) and not os.path.isabs(path):
+            return self._project.read(path)
+        path = join_path(self._prefix, path)
+        is_wanted = bool(self._prefix) and path.startswith(self._prefix)
+        return read_file("/", path) if is_wanted or (os.path.isabs(path) and not is_system_path(path)) else None
+
+
+def is_system_path(path: str) -> bool:
+    """Return whether an absolute path is installed software, or a directory such as /tmp, to which everyone writes."""
+    if not path.strip("/") or f"{path}/".startswith(_SYSTEM_DIRS) or os.path.dirname(path).endswith("/bin"):
+        return True
+    with suppress(OSError, ValueError):
+        return bool(os.stat(path).st_mode & stat.S_ISVTX)
+    return False

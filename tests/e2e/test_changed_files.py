@@ -1,0 +1,212 @@
+"""Retries, work queues and cache hits compare a file with the content that the task got."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+import anyio
+import pytest
+from support.e2e.file_edits import EDITS, apply_edit
+from support.e2e.recorded_reads import changed_files, write
+from support.e2e.staging import WAIT_S, daemon, submit, submit_directory, succeed
+from support.forked_cli import run_ffd
+from support.waiting import eventually
+
+import ffd
+
+__all__ = ["daemon", "submit_directory"]  # fixtures
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
+
+PYTHON = shlex.quote(sys.executable)
+RERUN = {"rerun_on_change": True}
+WORKER = """
+import os, ffd, model
+def work(value):
+    assert value < 2 or os.path.exists("mended")
+    print(value, file=open("out/done", "a"), flush=True)
+ffd.work_queue(range(3), work, durable=True)
+"""
+QUEUE_FILES = {"infer.py": WORKER, "model.py": "1", "weights/a.bin": "1", "out/done": ""}
+QUEUE = {"run": f"{PYTHON} infer.py weights out"}
+
+
+def cli(daemon, *words):
+    return run_ffd(*words, env={"HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}, merges_stderr=True)
+
+
+def record_path(daemon):
+    return max(Path(daemon.state, "submitted-files").iterdir(), key=lambda path: int(path.name))
+
+
+def test_a_kept_task_keeps_its_versions_through_retries_and_restarts(daemon):
+    prep = "touch began; until [ -e go ]; do sleep 0.02; done; date >$1"
+    write({"prep.sh": prep, "own.yaml": "", "fit.sh": "false"})
+    tasks = {
+        "prep": {"run": "sh prep.sh own.yaml"},
+        "fit": {"needs": ["prep"], "run": "sh fit.sh"},
+        "last": {"needs": ["fit"], "run": "false"},
+    }
+    run = submit(daemon, tasks)
+    eventually(Path("began").exists)
+    apply_edit("mv", "prep.sh")
+    write({"go": ""})
+    run.wait(WAIT_S)
+    write({"fit.sh": "true"})
+    for _ in range(2):
+        said = cli(daemon, "retry", run.handle, "--wait").stdout
+        assert "warning: prep.sh changed after prep succeeded" in said and "fit.sh" not in said
+        assert [doubt.partition(" changed")[0] for doubt in run.doubts] == ["prep: prep.sh"]
+        daemon.stop()
+        anyio.run(daemon.start)
+
+    cli(daemon, "retry", f"{run.handle}/prep", "--yes", "--wait")  # as the doubt advises
+    assert "changed after" not in cli(daemon, "retry", run.handle, "--wait").stdout
+    path = record_path(daemon)
+    cli(daemon, "rm", run.handle, "--yes")
+    eventually(lambda: not path.exists())
+
+
+@pytest.mark.ci_cases(3)
+@pytest.mark.parametrize(
+    ("path", "kind", "has_record"),
+    [(path, kind, True) for path in ("model.py", "infer.py", "weights/a.bin") for kind in EDITS]
+    + [("model.py", "append", False), ("infer.py", "mv", False), ("weights/a.bin", "mv", False)],
+)
+def test_a_work_queue_continues_quietly_only_with_the_same_content(daemon, path, kind, has_record):
+    write(QUEUE_FILES)
+    run = submit(daemon, {"t": QUEUE}).wait(WAIT_S)
+    if not has_record:
+        record_path(daemon).unlink()
+    apply_edit(kind, path)
+    write({"mended": ""})
+    edit = EDITS[kind]
+    retried = cli(daemon, "retry", run.handle, "--wait")
+    if edit.is_change and (edit.is_newer or path != "model.py"):
+        assert retried.returncode and "will start over" in retried.stdout
+    else:
+        assert retried.returncode == 0, retried.stdout
+        assert Path("out/done").read_text().split() == ["0", "1", "2"]
+        assert [f"two versions of {path}" in doubt for doubt in run.doubts] == [True] * edit.is_change
+
+
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("kind", ["mv", "stash"])
+def test_a_model_is_replaced_between_two_attempts_of_a_running_queue(daemon, kind):
+    write(QUEUE_FILES)
+    run = submit(daemon, {"t": QUEUE, "gate": {"run": "until [ -e go ]; do sleep 0.05; done"}}, fail_fast=False)
+    eventually(lambda: run["t"].state == "failed")
+    apply_edit(kind, "weights/a.bin")
+    write({"mended": ""})
+    cli(daemon, "retry", run.handle)
+    write({"go": ""})
+    run.wait(WAIT_S, check=True)
+    assert ["two versions of weights" in doubt for doubt in run.doubts] == [True] * EDITS[kind].is_change
+    cli(daemon, "retry", f"{run.handle}/t", "--yes", "--wait")
+    assert Path("out/done").read_text().split() == ["0", "1", "2"] * 2 and not run.doubts
+
+
+def test_the_advice_of_a_stale_hit_works_for_an_absolute_path(daemon, tmp_path):
+    data = tmp_path / "data.csv"
+    write({"data.csv": "1", "project/empty": ""})
+    os.chdir("project")
+
+    def tasks(cache):
+        return {"t": {"run": f"cat '{data}' >copy", "cache": cache}, "later": {"needs": ["t"], "run": "true"}}
+
+    succeed(daemon, tasks(True))
+    write({data: "2"})
+    said = cli(daemon, "run", "flow.json").stdout
+    advice = f"{data} changed since; add the option `cache: {{rerun_on_change: true}}`"
+    assert said.index(advice) < said.index("later succeeded")
+
+    run = succeed(daemon, tasks(RERUN))
+    assert Path("copy").read_text() == "2" and not run.doubts
+    assert f"was made before {data} changed" in run["t"].why()
+
+    data.unlink()
+    [doubt] = succeed(daemon, tasks(RERUN)).doubts
+    assert "restore it" in doubt and Path("copy").read_text() == "2"
+    write({data: "2"})
+    run = succeed(daemon, tasks(RERUN))
+    assert "cached result" in run["t"].why() and not run.doubts
+
+
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("header", [{}, {"code": "."}])
+def test_each_way_of_naming_a_path(daemon, header):
+    readers = {
+        "model": {"run": "ls model"},
+        "my data": {"run": 'cat "my data"'},
+        "best.pt": {"command": ["true", "--checkpoint=best.pt"]},
+        "sets/a.bin": {"run": "cat sets/${{ params.set }}.bin"},
+        "from-env": {"run": "cat $DATA", "env": {"DATA": "from-env"}},
+        "parts/x-*.bin": {"run": "cat parts/x-*.bin"},
+        "sets/inner": {"run": "sh job.sh"},
+        "ranks": {"run": "cat ranks", "gang": {"replicas": 2}},
+    }
+    inputs = ("model/1/w", "my data", "best.pt", "sets/a.bin", "from-env", "parts/x-1.bin", "sets/inner", "ranks")
+    others = ("model/.lock", "sets/b.bin", "parts/y.bin")
+    write(dict.fromkeys(inputs + others, "1") | {"job.sh": "cd sets; cat inner"})
+    tasks = {f"t{number}": task | {"cache": {"version": "1"}} for number, task in enumerate(readers.values())}
+    header = header | {"params": {"set": "a"}}
+    succeed(daemon, tasks, **header)
+    write(dict.fromkeys(inputs, "1") | dict.fromkeys(others, "2"))
+    assert not succeed(daemon, tasks, **header).doubts
+    write(dict.fromkeys(inputs, "2"))
+    assert changed_files(succeed(daemon, tasks, **header)) == dict(zip(tasks, readers, strict=True))
+
+
+def test_what_the_run_writes_does_not_count(daemon):
+    write({"data/a": "1", "out/old": "", "slow": "", "stamp.sh": 'echo $FFD_RUN >"$1"', "made": ""})
+    cache = RERUN | {"key": ["writes"]}
+    tasks = {
+        "first": {"run": "sh stamp.sh made"},
+        "t": {"needs": ["first"], "run": "ls made data out; sh stamp.sh out/$FFD_RUN", "cache": cache},
+        "gang": {
+            "run": "[ $FFD_RANK = 0 ] || { sleep 0.2; sh stamp.sh slow; }",
+            "gang": {"replicas": 2},
+            "cache": cache,
+        },
+        "later": {"needs": ["t"], "run": "sh stamp.sh data/b", "artifacts": {"b": {"path": "data/b"}}},
+    }
+    succeed(daemon, tasks)
+    shutil.rmtree("out")
+    run = succeed(daemon, tasks)
+    assert not run.doubts and all("cached result" in run[name].why() for name in ("t", "gang"))
+
+
+def test_a_recording_that_cannot_start_is_reported(daemon):
+    commands = {"set": f"PYTHONPATH=lib {PYTHON} -c 1", "isolated": f"{PYTHON} -I -c 1", "plain": f"{PYTHON} -c 1"}
+    commands["shell"] = 'project=mine; was=$FFD_READS; env | grep -A20 ^FFD_READS | grep -v " " >e; . ./e\n'
+    commands["shell"] += 'test "$project$FFD_READS" = "mine$was"'
+    os.mkdir("a,b=%20;$é")
+    os.chdir("a,b=%20;$é")
+    write({"data": "1", "read.py": "open('data')"})
+    commands["reader"] = f"{PYTHON} read.py"
+    tasks = {name: {"run": command, "cache": True} for name, command in commands.items()}
+    run = succeed(daemon, tasks)
+    assert [task["task"] for task in run.tasks if "did not start" in task.get("warning", "")] == ["set", "isolated"]
+    write({"data": "2"})
+    assert changed_files(succeed(daemon, tasks)) == {"reader": "data"}
+
+
+@pytest.mark.full
+def test_the_option_in_a_python_workflow(daemon, tmp_path):
+    flow = f"""
+import ffd, subprocess
+@ffd.task(cache={RERUN})
+def load(path: str) -> int: return int(subprocess.check_output(["cat", path]))
+@ffd.workflow
+def pipeline(): return load.step({str(tmp_path / "data")!r})
+"""
+    write({"project/flow.py": flow})
+    os.chdir("project")
+    for value, is_hit in ((1, False), (1, True), (2, False)):
+        write({"../data": str(value)})
+        said = cli(daemon, "run", "flow.py").stdout
+        assert "warning" not in said and ("cached result" in said) == is_hit, said
+        assert list(ffd.connect(daemon.address).run("pipeline")["load"].outputs.values()) == [value]
