@@ -308,5 +308,6 @@ def test_a_job_keeps_its_score_and_its_command(user: User) -> None:
         ({}, {"main.loss.last": "nan"}),
     ]
     assert "0.1 (so far)" in user.ffd("ls --sort loss --name long")
+    user.ffd("ls --sort loss --name long -o name", code=6)  # A script must not take it for the best result.
     assert "Description: baseline Command: echo loss 0.5" in " ".join(user.ffd("describe short.1").split())
     assert "main.loss=0.1 (so far)" in user.ffd("rm long.1 -y")

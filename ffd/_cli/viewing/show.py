@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
+from msgspec.structs import replace
 
 from ffd._cli import hints, output, refs
 from ffd._cli.output import Column
@@ -265,6 +266,8 @@ def ls(
         return pages, {}
 
     found, reasons = session.read(work)
+    if form in ("name", "csv"):  # These cannot mark an incomplete score, so it must not decide their first row.
+        found = [replace(page, unranked_metrics={}) for page in found]
     sorted_by = ""
     if sort:
         sorted_by = run_order.find_column(found, sort)

@@ -159,7 +159,7 @@ function markedCell({ values, marks }, name, isExact) {
 /** Return the parts of a run's description that some other run lacks, such as `--lr 0.1`. @param {Api.WorkflowPage} run @param {Api.WorkflowPage[]} runs */
 function distinctWords(run, runs) {
   /** @type {(page: Api.WorkflowPage) => string[]} */
-  const words = (page) => page.description?.match(OPTION_OR_WORD) ?? [];
+  const words = (page) => [page.description, page.command].join(" ").match(OPTION_OR_WORD) ?? [];
   const others = runs.map((each) => new Set(words(each)));
   const text = words(run).filter((word) => others.some((each) => !each.has(word))).join(" ");
   return text.length > LEGEND_CHARS ? `${text.slice(0, LEGEND_CHARS)}…` : text;

@@ -117,9 +117,11 @@ async function readReasons(runs, signal) {
 function reasonOf(run, reasons) {
   const { cause } = run;
   if (!cause) return mayWait(run) ? reasons.get(run.id) ?? "" : "";
+  if (cause.kind === "cancelled" && !cause.task && cause.message) return cause.message;
   const item = (cause.item ?? 0) > 0 ? `[${cause.item}]` : "";
   const subject = cause.task && (item || run.task_count !== 1) ? `${cause.task}${item}: ` : "";
-  return subject + format.causeText(cause);
+  const node = cause.node ? ` (on ${cause.node})` : ""; // It comes last, because a narrow list cuts the text.
+  return subject + format.causeText({ ...cause, node: "" }) + (cause.hang ? "" : node);
 }
 
 function listParams() {
@@ -247,7 +249,7 @@ function runsTable(page, shown, selection, reasons) {
     .map((pair) => filterLink("label", pair.join("="), pair.join("="), "chip"));
   /** @param {string | undefined} text */
   const remark = (text, className = "") => text && h("div", { class: `description ${className}`, title: text }, text);
-  const hasItems = runs.some((run) => format.sum(Object.values(run.counts ?? {})) > 1);
+  const hasItems = (/** @type {Api.WorkflowPage} */ run) => format.sum(Object.values(run.counts ?? {})) > 1;
   const showsLabels = runs.length === 1 ? labels(runs[0]).length > 0 : differ(runs, (run) => labels(run).map((chip) => chip.textContent));
   return table(runs, [
     [h("span", { class: "hidden-label" }, `Select up to ${MAX_COMPARED}`), (run) => selection.box(String(run.id), run.handle), "select"],
@@ -259,7 +261,7 @@ function runsTable(page, shown, selection, reasons) {
       remark(run.warning && `Warning: ${run.warning}`, "reason warn"),
     ]],
     ["State", (run) => (run.counts?.unapproved ? badge("unapproved", "needs approval") : badge(format.runState(run)))],
-    hasItems && ["Items", (run) => progressBar(run.counts), "widest"],
+    runs.some(hasItems) && ["Items", (run) => hasItems(run) && progressBar(run.counts), "widest"],
     differ(runs, (run) => run.project) && ["Project", (run) => filterLink("project", run.project, run.project)],
     differ(runs, (run) => run.by) && ["User", (run) => filterLink("user", run.by ?? "", format.user(run.by, run.by_display_name)), "wide"],
     ...shown.map((column) => valueColumn(page, column)),
