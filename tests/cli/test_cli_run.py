@@ -17,7 +17,7 @@ from ffd._cli.lifecycle import embedded, runner
 from ffd._portable.contexts import Config
 from ffd.core._document import Fault
 from ffd.core.model import Cause
-from ffd.core.pages import Explain, ItemPage, TaskPage, WorkflowPage
+from ffd.core.pages import DaemonPage, Explain, ItemPage, TaskPage, WorkflowPage
 from ffd.errors import PluginError, Refusal, Unavailable
 
 WORKFLOW_YAML = "name: hello\ntasks:\n  hi: {run: exit 3}\n"
@@ -564,6 +564,28 @@ def test_plain_progress_reports_a_slow_step_of_a_launch_once(
     network.on["why"] = on_why
     result = ffd("run", str(workflow_file), *ADDRESS)
     assert result.stderr.count("hi is starting: installing the Python packages") == 1
+
+
+@pytest.mark.parametrize("mode", ["plain", "tty", "quiet"])
+def test_full_storage_is_reported_once(
+    ffd: Ffd, workflow_file: Path, event_log: EventLog, monkeypatch: pytest.MonkeyPatch, mode: str
+) -> None:
+    network, hold, polls = event_log.network, anyio.Event(), []
+    problem = "storage full: task launches are paused"
+    network.daemon = DaemonPage(version=network.daemon.version, role="leader", degraded=problem, lifetime="temporary")
+    network.hold = hold
+    monkeypatch.setattr("ffd._cli.running.progress.STORAGE_POLL_SECONDS", 0.001)
+
+    def on_status(request: object) -> None:
+        polls.append(request)
+        if len(polls) == 6:
+            end(event_log, "cancelled")
+            hold.set()
+
+    network.on["status"] = on_status
+    result = ffd("run", str(workflow_file), "--progress", mode, *ADDRESS)
+    assert result.stderr.count(problem) == 1
+    assert "--state" in result.stderr
 
 
 def test_plain_progress_explains_why_tasks_are_pending(
