@@ -8,6 +8,7 @@ import os
 import threading
 from concurrent.futures import CancelledError
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 from grpclib.const import Status
@@ -15,6 +16,7 @@ from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, DropReply, Gate, Hold, Reje
 
 import ffd.aio
 from ffd._portable.keepalive import WAITING_NOTICE
+from ffd._runner import keepalive
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.errors import Superseded
 from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
@@ -471,7 +473,7 @@ def test_the_notice_repeats_only_while_the_daemon_holds_up_a_working_program(
     daemon: Daemon, task: Task, capsys: pytest.CaptureFixture[str], program: str, notices_count: int
 ) -> None:
     daemon.replicas = 2
-    daemon.script.update(SetOutput=[Hold()], Progress=[Hold()])
+    daemon.script.update(SetOutput=[Hold()], ReportProgress=[Hold()])
     daemon.start()
     task.clock.PERIODS_S = (*task.clock.PERIODS_S, 7)
     session = task.session(FFD_KEEPALIVE_MS="7000")
@@ -490,3 +492,23 @@ def test_the_notice_repeats_only_while_the_daemon_holds_up_a_working_program(
             task.clock.tick(7)
             task.clock.wait_sleepers(7, count=2)
     assert capsys.readouterr().err.count(WAITING_NOTICE) == notices_count
+
+
+def test_the_notices_of_the_wrapper_end_at_the_limit_of_each_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(now_s=0, monotonic=lambda: clock.now_s)
+    minutes = []
+
+    def wait(seconds: float) -> bool:
+        clock.now_s += seconds
+        return clock.now_s > 120 * 60
+
+    def send() -> None:
+        if clock.now_s != 59 * 60:
+            raise Unavailable("cut off")
+
+    monkeypatch.setattr(keepalive, "time", clock)
+    monkeypatch.setattr(keepalive, "DaemonLink", lambda silence_s: SimpleNamespace(send_keepalive=send))
+    monkeypatch.setattr(keepalive, "notice", lambda text: minutes.append(clock.now_s // 60))
+    stopped = SimpleNamespace(wait=wait, is_set=lambda: False)
+    in_background(lambda: keepalive._send(60, 3_600, stopped)).result(TIMEOUT_S)
+    assert minutes == [1, 21, 30, 61, 81, 90]
