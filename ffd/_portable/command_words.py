@@ -75,8 +75,11 @@ class Word(NamedTuple):
 
 
 @lru_cache(REMEMBERED_COUNT)
-def parse_command(command: str, directory: str = "") -> tuple[Word, ...]:
-    """Return the words of a command or a shell script that may name files or modules, if it starts in `directory`."""
+def parse_command(command: str, directory: str = "", all_words: bool = False) -> tuple[Word, ...]:
+    """Return the words of a command or a shell script that may name files or modules, if it starts in `directory`.
+
+    An argument needs a dot or a slash, unless `all_words` is set.
+    """
     command = COMMENT.sub("", command)
     roles = {match.end(): role for role, rule in _RULES.items() for match in rule.finditer(command)}
     make_arguments = {match.start(1): match[1] for match in _MAKE.finditer(command)}
@@ -94,7 +97,7 @@ def parse_command(command: str, directory: str = "") -> tuple[Word, ...]:
             directory = join_path(directory, text)[:PATH_CHARS]
         elif match.end() in make_arguments:
             words += _makefiles(make_arguments[match.end()], directory)
-        elif role != "argument" or may_be_path(text):
+        elif all_words or role != "argument" or may_be_path(text):
             words.append(Word(text, role, directory))
     words += parse_imports(command, directory)
     return tuple(dict.fromkeys(words))

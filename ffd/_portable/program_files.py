@@ -32,19 +32,25 @@ _MODULE_ROLES = ("module", "module_or_path", "import")
 _MAKE_RULE = re.compile(r"^(\w[^:=\n]*):(?!=)(.*(?:\n+\t.*)*)", re.MULTILINE)
 
 
-def _inputs_of(word: Word, path: str, text: str) -> Iterable[Word]:
+def inputs_of(word: Word, path: str, text: str) -> Iterable[Word]:
     """Return what a file runs or reads. Only the imports of Python code count, because it may write what it names."""
-    shebang = text.partition("\n")[0] if text.startswith("#!") else ""
-    if path.endswith(".py") or "python" in shebang:
+    if _is_python(path, text):
         parts = word.text.split(".") if word.role == "module" else []  # `-m a.b` imports the package `a` first.
         packages = [Word(".".join(parts[: index + 1]), "import", word.directory) for index in range(len(parts))]
         return [*packages, *command_words.parse_imports(text, word.directory)]
+    return command_words.without_outputs(parse_command(*commands_of(word, path, text)))
+
+
+def commands_of(word: Word, path: str, text: str) -> tuple[str, str]:
+    """Return the shell commands that a file runs, which may be "", and the directory in which they start."""
     if word.role == "makefile":
-        recipes = _recipes(text, word.targets)
-        return command_words.without_outputs(parse_command(recipes, posixpath.dirname(word.path)))
-    if shebang or _is_shell(word):
-        return command_words.without_outputs(parse_command(text, word.directory))
-    return ()
+        return _recipes(text, word.targets), posixpath.dirname(word.path)
+    is_script = (text.startswith("#!") or _is_shell(word)) and not _is_python(path, text)
+    return text if is_script else "", word.directory
+
+
+def _is_python(path: str, text: str) -> bool:
+    return path.endswith(".py") or (text.startswith("#!") and "python" in text.partition("\n")[0])
 
 
 def _recipes(makefile: str, targets: tuple[str, ...]) -> str:
@@ -55,7 +61,7 @@ def _recipes(makefile: str, targets: tuple[str, ...]) -> str:
 
 
 def used_files(
-    words: Iterable[Word], read: Read, workdir: str = "", words_in: WordsIn = _inputs_of, limit: int = FILES_COUNT
+    words: Iterable[Word], read: Read, workdir: str = "", words_in: WordsIn = inputs_of, limit: int = FILES_COUNT
 ) -> dict[str, str]:
     """Return each file that `words` lead to, with the file that names it, or "" if one of `words` does.
 

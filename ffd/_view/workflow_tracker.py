@@ -169,6 +169,8 @@ class WorkflowTracker:
             return _first_warning(self._row(event.task), event)
         if event.type == "item.needs_attention":
             return [_attention_warning(self._row(event.task), event)]
+        if event.type == "workflow.doubted" and (doubt := event.data["doubt"])["kind"] == "cached_file":
+            return [Change(WARNED, self._row(doubt["task"]), detail=doubt["text"])]  # Later tasks will use the result.
         commit = event.id.partition(".")[0]
         if event.type in ("workflow.accepted", "workflow.retried", "workflow.requeued"):
             self._began_in = commit

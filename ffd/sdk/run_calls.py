@@ -250,27 +250,39 @@ class RunCalls:
             TimeoutError: If the workflow does not end within `timeout_s` seconds.
             RunFailed: If `check` is true and the workflow did not succeed.
         """
+        printed: set[tuple[str, str]] = set()
         try:
-            page = await within(timeout_s, self._until_ended())
+            page = await within(timeout_s, self._until_ended(printed))
         except asyncio.TimeoutError:
             raise TimeoutError(f"{self.handle} did not end within {timeout_s:g} s") from None
-        for text in _doubt_texts(page):
-            notice(f"warning: {self.handle}: {text}")
+        self._print_doubts(page.get("doubts", ()), printed)
         if check and page["state"] != "succeeded":
             raise RunFailed(await self.why(), hint=f"run `ffd describe {self.handle}` for details")
         return page
 
-    async def _until_ended(self) -> Page:
+    def _print_doubts(self, doubts: list[Page], printed: set[tuple[str, str]], only_kind: str = "") -> None:
+        """Print the doubts whose kind and task are not in `printed`, and add them to it."""
+        for doubt in doubts:
+            key = (doubt["kind"], doubt.get("task", ""))
+            if key not in printed and only_kind in ("", doubt["kind"]):
+                printed.add(key)
+                notice(f"warning: {self.handle}: {_doubt_texts({'doubts': [doubt]})[0]}")
+
+    async def _until_ended(self, printed: set[tuple[str, str]]) -> Page:
         """Watch the workflow's events until it ends, and return its final status.
 
         This method fetches the status first and then streams all events since that status, so no change is missed.
+        It prints the doubt about an outdated cache hit at once, because later tasks will use that result.
         """
         page = await self.get()
         while page["state"] not in ENDED:
+            self._print_doubts(page.get("doubts", []), printed, "cached_file")
             stream = self._calls.events(f"{self._path}/events", token=f"{page.get('number', 0)}.0", version=1)
             try:
                 async for event in stream:
                     entries = json.loads(event.data)["events"]
+                    doubts = [entry["data"]["doubt"] for entry in entries if entry["type"] == "workflow.doubted"]
+                    self._print_doubts(doubts, printed, "cached_file")
                     if event.kind == "gap" or any(entry["type"] == "workflow.ended" for entry in entries):
                         page = await self.get()
                         if page["state"] in ENDED:

@@ -42,6 +42,7 @@ def record_path(daemon):
     return max(Path(daemon.state, "submitted-files").iterdir(), key=lambda path: int(path.name))
 
 
+@pytest.mark.full
 def test_a_kept_task_keeps_its_versions_through_retries_and_restarts(daemon):
     prep = "touch began; until [ -e go ]; do sleep 0.02; done; date >$1"
     write({"prep.sh": prep, "own.yaml": "", "fit.sh": "false"})
@@ -160,6 +161,24 @@ def test_each_way_of_naming_a_path(daemon, header):
     assert changed_files(succeed(daemon, tasks, **header)) == dict(zip(tasks, readers, strict=True))
 
 
+def test_the_sdk_prints_the_doubt_while_the_run_continues(daemon, capfd):
+    tasks = {"t": {"run": "cat data", "cache": True}}
+    write({"data": "1"})
+    succeed(daemon, tasks)
+    write({"data": "2"})
+    run = submit(daemon, tasks | {"gate": {"run": "until [ -e go ]; do sleep 0.05; done"}})
+
+    def has_warned():
+        with pytest.raises(TimeoutError):
+            run.wait(0.5)
+        return "data changed since" in capfd.readouterr().err
+
+    eventually(has_warned)
+    write({"go": ""})
+    run.wait(WAIT_S)
+    assert capfd.readouterr().err.count("data changed since") == 1
+
+
 def test_what_the_run_writes_does_not_count(daemon):
     write({"data/a": "1", "out/old": "", "slow": "", "stamp.sh": 'echo $FFD_RUN >"$1"', "made": ""})
     cache = RERUN | {"key": ["writes"]}
@@ -189,7 +208,8 @@ def test_a_recording_that_cannot_start_is_reported(daemon):
     commands["reader"] = f"{PYTHON} read.py"
     tasks = {name: {"run": command, "cache": True} for name, command in commands.items()}
     run = succeed(daemon, tasks)
-    assert [task["task"] for task in run.tasks if "did not start" in task.get("warning", "")] == ["set", "isolated"]
+    warned = [name for name in tasks if "did not start" in cli(daemon, "get", f"{run.handle}/{name}").stdout]
+    assert warned == ["set", "isolated"]
     write({"data": "2"})
     assert changed_files(succeed(daemon, tasks)) == {"reader": "data"}
 

@@ -104,6 +104,7 @@ def edit(*names):
             file.write("\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", EDITS)
 def test_each_check_notices_only_the_marked_file(task, marked, kind):
     spec = from_yaml(json.dumps({"tasks": {"t": {**task, "cache": True}}}))

@@ -2,7 +2,7 @@ name: digits
 code: .
 defaults:
   python: {requirements: requirements.txt}
-  cache: true
+  cache: {rerun_on_change: true}
 tasks:
   prepare:
     run: python -m digits.prepare data

@@ -58,8 +58,14 @@ def searched_tasks(spec: Spec) -> list[Task]:
 
 
 def unrecorded_warnings(spec: Spec) -> tuple[str, ...]:
-    """Warn of `cache.rerun_on_change` on a runtime that records no files."""
-    names = [task.name for task in spec.tasks if task.cache and task.cache.rerun_on_change]
+    """Warn of `cache.rerun_on_change` in pods, which record no files, if a task can see files outside its key."""
+    names = [
+        task.name
+        for task in spec.tasks
+        if task.cache
+        and task.cache.rerun_on_change
+        and (task.volumes or task.template or task.cache._replaces_snapshot)
+    ]
     if not names:
         return ()
     return (

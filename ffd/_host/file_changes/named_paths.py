@@ -15,10 +15,9 @@ from __future__ import annotations
 import os
 import re
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
-from itertools import islice
 from string import Template
 from typing import NamedTuple
 
@@ -28,12 +27,21 @@ from ffd._host import read_recorder as recorder
 from ffd._host.file_changes.sources import Disk, Snapshot, Source, Tree, tree_root
 from ffd._host.file_changes.versions import FileVersion, TreeVersion
 from ffd._portable.checkpoint_dir import is_inside
-from ffd._portable.command_words import CODE_SUFFIXES, COMMENT, PATH_CHARS, join_path, may_be_path, parse_command
-from ffd._portable.program_files import has_name, read_file, shell_scripts, used_files
+from ffd._portable.command_words import (
+    CODE_SUFFIXES,
+    COMMENT,
+    PATH_CHARS,
+    WORD,
+    Word,
+    join_path,
+    may_be_path,
+    parse_command,
+)
+from ffd._portable.program_files import commands_of, has_name, inputs_of, read_file, used_files
 
 WORDS_COUNT = 1_000  # of one command or script
 COMMAND_CHARS = 100_000
-DIRECTORIES_COUNT = 5  # to which one script changes
+CANDIDATES_COUNT = 5_000  # of a command with all its scripts
 PATHS_COUNT = 200  # recorded for one command
 TREES_COUNT = 20  # of those paths
 _SYSTEM_DIRS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/", "/etc/", "/usr/lib/", "/usr/share/")
@@ -65,28 +73,39 @@ class Found(NamedTuple):
     runs_python: bool
 
 
-def path_words(script: str, values: tuple[str, ...], env: Mapping[str, str]) -> list[str]:
-    """Return all that may be a path in a script and in argument values, relative to the working directory."""
-    script = Template(COMMENT.sub("", script[:COMMAND_CHARS])).safe_substitute(env)[:COMMAND_CHARS]
-    parsed = parse_command(script)
-    directories = list(dict.fromkeys(("", *(word.directory for word in parsed))))[:DIRECTORIES_COUNT]
-    texts = [*values]
-    for word in _SHELL_WORD.findall(script)[:WORDS_COUNT]:
-        texts.append(word.replace('"', "").replace("'", "").rstrip(")"))
-    texts += [part for text in texts for part in text.partition("=")[2].split(",")]
+def _path_words(script: str, directory: str, env: Mapping[str, str]) -> list[str]:
+    """Return all that may be a path in a script that starts in `directory`.
 
-    # `parse_command` knows the directory of its words, but cuts `data/*.csv` down to `data/`.
-    known = {word.text for word in parsed}
+    `parse_command` follows `cd` and finds paths in quoted code, but splits `data/*.csv` and "test set". So each word of
+    the shell counts as a whole too, in the directory of its first piece.
+    """
+    script = Template(COMMENT.sub("", script[:COMMAND_CHARS])).safe_substitute(env)[:COMMAND_CHARS]
+    parsed = parse_command(script, directory, all_words=True)[:WORDS_COUNT]
+    pieces = [word for word in parsed if word.role not in ("module", "import")]
+    directories: dict[str, list[str]] = {}
+    for piece in pieces:
+        directories.setdefault(piece.text, []).append(piece.directory)
+
     paths = []
-    for word in parsed[:WORDS_COUNT]:
-        is_cut = word.text not in texts and any(text.startswith(word.text) for text in texts)
-        if word.role not in ("module", "import") and not (is_cut and word.text.endswith("/")):
-            paths.append(word.path)
-    for text in texts[:WORDS_COUNT]:
-        if text and text not in known and ("*" not in text or may_be_path(text)):
-            paths += [join_path(directory, os.path.expanduser(text.replace("\0", ""))) for directory in directories]
-    unread = {*directories, *(word.path for word in parsed if word.role == "redirection")}
-    return [path for path in dict.fromkeys(paths) if len(path) <= PATH_CHARS and path not in unread]
+    first_pieces = set()
+    for text in _with_option_values(_SHELL_WORD.findall(script)[:WORDS_COUNT]):
+        first = WORD.search(text)
+        path = os.path.expanduser(re.sub("[\"'\0]", "", text).rstrip(")"))
+        if first and ("*" not in path or may_be_path(path)):
+            paths += [join_path(each, path) for each in directories.get(first[0], ())]
+            first_pieces.add(first[0])
+    for piece in pieces:
+        if may_be_path(piece.text) and not (piece.text.endswith("/") and piece.text in first_pieces):
+            paths.append(piece.path)
+    redirected = {piece.path for piece in pieces if piece.role == "redirection"}
+    return [path for path in paths if path not in redirected]
+
+
+def _with_option_values(words: Iterable[str]) -> Iterator[str]:
+    """Yield each word, and also `a` and `b` for `--data=a,b`."""
+    for word in words:
+        yield word
+        yield from filter(None, word.partition("=")[2].split(","))
 
 
 class Search:
@@ -103,7 +122,8 @@ class Search:
     def record(self, command: Command) -> Found:
         names = list(dict.fromkeys(self._names(command)))
         has_interpreter = any(os.path.basename(name).rstrip("0123456789.") == "python" for name in names)
-        found = Found({}, [], [], has_interpreter)
+        programs = [word.text for word in parse_command(command.script[:COMMAND_CHARS]) if word.role == "program"]
+        found = Found({}, [], [], runs_python=has_interpreter or any(name.endswith(".py") for name in programs))
         trees_count = 0
         for name in names:
             source = Disk("/") if os.path.isabs(name) else self._project
@@ -152,12 +172,17 @@ class Search:
 
     def _names(self, command: Command) -> Iterator[str]:
         """Yield the words of the command and of its shell scripts, and then the modules that they lead to."""
-        words = path_words(command.script, command.values, command.env)
-        script = command.script[:COMMAND_CHARS]
-        for text in shell_scripts(script, lambda path: self._read(join_path(command.workdir, path))).values():
-            words += path_words(text, (), command.env)
-        paths = [join_path(command.workdir, word) for word in islice(words, WORDS_COUNT * DIRECTORIES_COUNT)]
-        for path in (*paths, *used_files(parse_command(script), self._read, command.workdir, limit=PATHS_COUNT // 2)):
+        words = [word for word in _with_option_values(command.values) if "*" not in word or may_be_path(word)]
+        words += _path_words(command.script, "", command.env)
+
+        def follow(word: Word, path: str, text: str) -> Iterable[Word]:
+            words.extend(_path_words(*commands_of(word, path, text), command.env))
+            return inputs_of(word, path, text)
+
+        named = [word for word in parse_command(command.script[:COMMAND_CHARS]) if word.role != "redirection"]
+        used = used_files(named, self._read, command.workdir, follow, limit=PATHS_COUNT // 2)
+        paths = [join_path(command.workdir, word) for word in words[:CANDIDATES_COUNT] if len(word) <= PATH_CHARS]
+        for path in (*paths, *used):
             yield join_path(self._prefix, path).removeprefix(self._prefix)
 
     def _is_excluded(self, name: str, command: Command) -> bool:
