@@ -15,6 +15,8 @@ from ffd._config.settings import Settings
 from ffd._daemon.clock import Clock, Entropy
 from ffd._daemon.failpoints import Failpoints
 from ffd._daemon.tls_ca import CaBundle
+from ffd.core._state.apply import State
+from ffd.core.commands import Command
 from ffd.core.model import AttemptId
 from ffd.core.overview_pages import TrendPoint
 from ffd.plugins._blobs.memory import MemoryBlobStore
@@ -50,6 +52,9 @@ class Dependencies(msgspec.Struct, frozen=True):
         lifetime: How long the daemon stays (see `ffd._cli.lifecycle`). A maintenance daemon starts no tasks.
         is_personal: Whether `ffd daemon start` started the daemon without a settings file or a network address.
         credential_variables: The variables from which the daemon may take its credentials. No task inherits them.
+        first_commands: Returns the commands that a new leader applies before it starts any task.
+        lasting_variables: The basic variables, such as PATH, of each run that a lasting daemon left to a temporary one.
+        has_lasting_gpus: Whether this temporary daemon has taken over that daemon's selection of GPUs.
     """
 
     settings: Settings
@@ -74,3 +79,6 @@ class Dependencies(msgspec.Struct, frozen=True):
     variables_dir: Path | None = None
     is_personal: bool = False
     credential_variables: tuple[str, ...] = ()
+    first_commands: Callable[[State], list[Command]] | None = None
+    lasting_variables: Mapping[int, Mapping[str, str]] = {}
+    has_lasting_gpus: bool = False

@@ -11,11 +11,11 @@ has asked for the copy with `code`.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
+from ffd._portable.logs_and_caches import is_log_or_cache
 from ffd._portable.report_lines import Artifact, Doubt, Record, split_report
 from ffd._runner.artifacts import ARTIFACT
 from ffd._runner.setup import Setup, signature, signatures
@@ -23,7 +23,6 @@ from ffd.sdk._authoring.returned_files import LIST_VARIABLE
 
 LISTED_COUNT = 3
 _INPUTS_DIR, _OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"
-_LOG_OR_CACHE = re.compile(r"^\.|\.(log|lock|pyc|out|egg-info)$|\.tfevents\.|^(__pycache__|cache|logs|wandb)$")
 
 
 class FunctionFiles:
@@ -79,7 +78,7 @@ def _data_files(directory: str, ignored: set[str]) -> Iterator[tuple[str, tuple[
         return
     with suppress(OSError):
         for entry in sorted(os.scandir(directory), key=lambda each: each.name):
-            if entry.path in ignored or _LOG_OR_CACHE.search(entry.name):
+            if entry.path in ignored or is_log_or_cache(entry.name):
                 continue
             if entry.is_dir(follow_symlinks=False):
                 yield from _data_files(entry.path, ignored)

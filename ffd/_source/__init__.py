@@ -94,7 +94,7 @@ def _compile(
 ) -> Compiled:
     data, name = as_utf8(data), name_of(filename)
     if chosen_format(data, filename, format) == "json" and len(data) <= limits.source_bytes:
-        compiled = _compile_json(data, limits, name)
+        compiled = _compile_json(data, limits, name, given)
         if compiled is not None:
             return compiled
     parsed = parse_source(data, filename, format, limits=limits)
@@ -181,7 +181,7 @@ def name_of(filename: str) -> str:
     return name[:63] or "workflow"
 
 
-def _compile_json(data: bytes, limits: DocumentLimits, name: str) -> Compiled | None:
+def _compile_json(data: bytes, limits: DocumentLimits, name: str, given: Given | None) -> Compiled | None:
     """Compile a JSON workflow quickly, by decoding it directly into structs without tracking source positions.
 
     `name` is the default workflow name. Return None if the file needs the full parser, e.g. to report errors. The only
@@ -205,7 +205,7 @@ def _compile_json(data: bytes, limits: DocumentLimits, name: str) -> Compiled | 
         or (b"${{" in data and not has_no_submit_time_expressions(raw))
     ):
         return None
-    spec = compile_raw(raw, limits=limits, default_name=name, locate=_FastPathLocator(data))
+    spec = compile_raw(raw, limits=limits, default_name=name, given=given, locate=_FastPathLocator(data))
     return None if spec is None else Compiled(spec)
 
 

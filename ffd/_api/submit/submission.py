@@ -113,8 +113,10 @@ class Submitter:
         """
         run = await self._run_to_update(access, submission, ref, project)
         merged = await _with_existing_values(access, submission, run)
-        compiled = await self._compiler.compile(merged, access.team)
-        await _check_same_after(access, run.id, compiled.spec)
+        stored = await access.engine.spec(run.id)
+        # An update never changes how values are evaluated, or new results would disagree with the kept ones.
+        compiled = await self._compiler.compile(merged, access.team, is_python=stored.get("is_python", False))
+        _check_same_after(stored, compiled.spec)
         new_params = _submitted_params(compiled.spec, submission)
         params = {param.name: param.default for param in compiled.spec.params} | merged.params | new_params
 
@@ -259,9 +261,9 @@ class Submitter:
             results[index] = error
 
 
-async def _check_same_after(access: Access, workflow: int, updated: Spec) -> None:
+def _check_same_after(stored: dict[str, Any], updated: Spec) -> None:
     """Raise `Refusal` if an updated workflow file names another run in `after`, which the workflow would ignore."""
-    if updated.after and updated.after != (await access.engine.spec(workflow)).get("after"):
+    if updated.after and updated.after != stored.get("after"):
         hint = "move a wait with `ffd set RUN after=OTHER`, or submit a new run"
         raise Refusal("`after` cannot change in an updated file", field="after", hint=hint)
 

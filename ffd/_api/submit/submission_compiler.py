@@ -86,13 +86,16 @@ class SubmissionCompiler:
         self._cached_bytes = 0
         self._compiled: OrderedDict[tuple[str, ...], CompiledFile] = OrderedDict()  # least recently used first
 
-    async def compile(self, submission: Submission, team: str) -> CompiledFile:
+    async def compile(self, submission: Submission, team: str, is_python: bool | None = None) -> CompiledFile:
         """Return the compiled workflow, or raise `DocumentRefusal` if the file is invalid.
 
         A small file without sub-workflows or YAML anchors is compiled at once, on the event loop. Any other file waits
-        for the turn of the caller's `team`.
+        for the turn of the caller's `team`. `Given` describes `is_python`.
         """
+        given = Given(submission.params, submission.params_text, is_python=is_python)
         digest = _source_digest(submission)
+        if is_python is not None:  # An update must not share its cache entry with a submission.
+            digest += f".{is_python}"
         compiled = self._cache_get(submission, digest)
         if compiled is not None:
             return compiled
@@ -101,7 +104,7 @@ class SubmissionCompiler:
         # Sub-workflows and YAML aliases can expand a small file into a large workflow.
         is_small = size <= self._limits.compile_inline_bytes and not _MAY_EXPAND.search(submission.source)
         if is_small:
-            return self._cache_put(submission, _compile(submission, digest, self._capabilities))
+            return self._cache_put(submission, _compile(submission, given, digest, self._capabilities))
 
         is_huge = size > self._limits.compile_thread_bytes
         async with self._compile_slot(is_huge, team):
@@ -111,8 +114,8 @@ class SubmissionCompiler:
 
             worker_output = None
             if is_huge:  # A subprocess runs the compiler, and the thread only builds the cache entry from its output.
-                worker_output = await _compile_in_subprocess(submission)
-            compiled = await _compile_in_thread(submission, digest, self._capabilities, worker_output)
+                worker_output = await _compile_in_subprocess(submission, given)
+            compiled = await _compile_in_thread(submission, given, digest, self._capabilities, worker_output)
             return self._cache_put(submission, compiled)
 
     @asynccontextmanager
@@ -187,15 +190,10 @@ def _source_digest(submission: Submission) -> str:
     return digest.hexdigest()
 
 
-def _compile_params(submission: Submission) -> Given:
-    """Bundle the submission's typed and string-valued parameters into the form that the workflow compiler accepts."""
-    return Given(submission.params, submission.params_text)
-
-
-async def _compile_in_subprocess(submission: Submission) -> bytes:
+async def _compile_in_subprocess(submission: Submission, given: Given) -> bytes:
     """Compile the workflow file in a subprocess, and return the encoded result."""
     request = compile_worker.encode_request(
-        submission.source, submission.filename, submission.format, _compile_params(submission), submission.documents
+        submission.source, submission.filename, submission.format, given, submission.documents
     )
     process = await anyio.run_process(compile_worker.COMMAND, input=request, check=False, stderr=None)
     if process.returncode:
@@ -207,7 +205,7 @@ async def _compile_in_subprocess(submission: Submission) -> bytes:
 
 
 async def _compile_in_thread(
-    submission: Submission, source_digest: str, capabilities: Capabilities, worker_output: bytes | None
+    submission: Submission, given: Given, source_digest: str, capabilities: Capabilities, worker_output: bytes | None
 ) -> CompiledFile:
     """Compile the workflow file in a thread, which stops early if the request is cancelled or times out.
 
@@ -225,6 +223,7 @@ async def _compile_in_thread(
     work = partial(
         _compile,
         submission,
+        given,
         source_digest,
         capabilities,
         worker_output,
@@ -239,6 +238,7 @@ async def _compile_in_thread(
 
 def _compile(
     submission: Submission,
+    given: Given,
     source_digest: str,
     capabilities: Capabilities,
     worker_output: bytes | None = None,
@@ -254,7 +254,7 @@ def _compile(
         keeps_encoding: Whether to keep the encoded spec (`row`) even if it is small. A large one is always kept.
         check_cancelled: Called often by the compiler, which it can stop by raising an exception.
     """
-    compiled, encoded_spec = _compile_or_decode(submission, worker_output, check_cancelled)
+    compiled, encoded_spec = _compile_or_decode(submission, given, worker_output, check_cancelled)
     written_spec = compiled.spec  # as the user wrote it
     if written_spec is None:
         raise DocumentRefusal(compiled.faults, submission.filename)
@@ -304,7 +304,7 @@ def _adjusted_to_runtime(spec: Spec, project: str, capabilities: Capabilities) -
 
 
 def _compile_or_decode(
-    submission: Submission, worker_output: bytes | None, check_cancelled: Callable[[], None] | None
+    submission: Submission, given: Given, worker_output: bytes | None, check_cancelled: Callable[[], None] | None
 ) -> tuple[Compiled, bytes]:
     """Return the compiler's result for a submission, and the spec encoded for the store.
 
@@ -320,7 +320,7 @@ def _compile_or_decode(
         submission.source,
         submission.filename,
         submission.format,
-        given=_compile_params(submission),
+        given=given,
         documents=submission.documents,
         checkpoint=check_cancelled,
     )

@@ -29,8 +29,8 @@ class Owner:
         with suppress(OSError):
             self.socket.sendall(json.dumps(fields).encode() + b"\n")
 
-    def report_ready(self, address: str) -> None:
-        self.send(address=address, pid=os.getpid())
+    def report_ready(self, address: str, notice: str = "") -> None:
+        self.send(address=address, pid=os.getpid(), notice=notice)
 
 
 def serve(request: dict[str, Any]) -> int:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from ffd._cli.lifecycle import embedded, spawn
+from ffd._cli.lifecycle import embedded, handover, spawn
 from ffd._cli.lifecycle.transition import POLL_S, TransitionLock
 from ffd._daemon import bootstrap
 from ffd._view import terminal
@@ -35,7 +35,9 @@ async def run(settings: Settings, on_ready: OnReady = lambda address: None, is_p
         async with AsyncExitStack() as stack:
             running = None
             try:
-                serving = bootstrap.serving(settings, "lasting", is_personal=is_personal)
+                serving = bootstrap.serving(
+                    settings, "lasting", is_personal=is_personal, change=handover.remember_settings
+                )
                 running = await stack.enter_async_context(serving)
             finally:
                 if running is None and replaced is not None:

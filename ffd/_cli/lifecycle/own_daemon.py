@@ -60,8 +60,10 @@ class OwnDaemon:
     async def __aenter__(self) -> None:
         try:
             await anyio.wait_readable(self._process.socket)
-            self._process.wait_until_ready()
+            ready = self._process.wait_until_ready()
             self._announce()
+            if notice := ready.get("notice"):
+                terminal.say(terminal.cell(notice))
         except BaseException:
             self._process.close()
             raise

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from ffd._cli.lifecycle import embedded, spawn
+from ffd._cli.lifecycle.handover import Handover
 from ffd._cli.lifecycle.transition import TransitionLock
 from ffd._daemon import bootstrap
 from ffd._daemon.queries.unfinished_work import can_advance, started_in_place
@@ -43,17 +44,24 @@ async def run(options: spawn.Temporary, owner: Owner) -> None:
         is_saved=options.is_saved,
     )
     os.chdir("/")  # The user may delete or unmount the owner's directory.
-    check = _check_restarts if options.checks_restarts else None
+    handover = Handover(settings)
+    await handover.prepare()
+
+    async def before_start(deps: Dependencies) -> Dependencies:
+        if options.checks_restarts:
+            await _check_restarts(deps)
+        return handover.attach(deps)
+
     record = Path(options.state_dir, spawn.TEMPORARY_FILE)
     with bootstrap.cancel_on_signals(), TransitionLock(options.state_dir) as lock:
         with ExitStack() as after_exit:
-            async with bootstrap.serving(settings, "temporary", change=check) as running:
+            async with bootstrap.serving(handover.settings, "temporary", change=before_start) as running:
                 after_exit.callback(record.unlink, missing_ok=True)
                 with suppress(OSError):  # A full disk must not strand the work.
                     record.unlink(missing_ok=True)
                     if not options.pretend:
                         record.write_text(json.dumps(options._asdict()))
-                owner.report_ready(running.address)
+                owner.report_ready(running.address, handover.notice)
                 is_stopped = True
                 try:
                     is_stopped = await _serve(running.daemon, options, owner, lock)
@@ -70,12 +78,11 @@ async def run(options: spawn.Temporary, owner: Owner) -> None:
         owner.send(unfinished=_handles(term), stays=stays, retries=_awaited_retries(term))
 
 
-async def _check_restarts(deps: Dependencies) -> Dependencies:
+async def _check_restarts(deps: Dependencies) -> None:
     if await deps.store.list_workflows(ListQuery(states=("running",), limit=1)):
         state, _ = await recovery.load(deps, None)
         if any(started_in_place(state)):
             raise spawn.MayRestartJobs("not starting, because a job without a checkpoint may have been interrupted")
-    return deps
 
 
 async def _serve(daemon: Daemon, options: spawn.Temporary, owner: Owner, lock: TransitionLock) -> bool:

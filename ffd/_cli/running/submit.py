@@ -41,11 +41,18 @@ AFTER = click.option(
     "--after",
     metavar="RUN",
     multiple=True,
-    callback=lambda context, option, runs: ",".join(runs),
+    callback=lambda context, option, runs: _awaited_runs(runs),
     help="Start once this run of the same project has succeeded. If it fails, keep waiting for its retry. Repeat it to "
     "wait for several. $FFD_AFTER_DIR is the directory of the last one, or of its best trial.",
 )
 _CODE_KEY = re.compile(rb"""\bcode["']?\s*:|^\xff\xfe|^\xfe\xff""")  # the key `code`, or UTF-16
+
+
+def _awaited_runs(values: tuple[str, ...]) -> str:
+    """Join the values of --after. An empty value, as from an unset variable, discards those before it."""
+    while "" in values:
+        values = values[values.index("") + 1 :]
+    return ",".join(values)
 
 
 class WorkflowSubmission(NamedTuple):

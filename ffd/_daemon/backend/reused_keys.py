@@ -5,7 +5,8 @@ have ended or been deleted since.
 
 A one-line job's digest covers the whole workflow file that the client built. Parts of that file depend on the client's
 version, such as the description, or on the project's state, such as the commands that create its ignored directories.
-If a repeated job differs only in these parts, it is a duplicate.
+If a repeated job differs only in these parts, it is a duplicate. So is a Python workflow that differs only in the mark
+that clients add since 0.7.0.
 """
 
 from __future__ import annotations
@@ -34,13 +35,27 @@ _HINT = "nothing was submitted; use a new idempotency key only if you want a sec
 
 
 async def duplicate_job(reads: Reads, first: int, command: Submit) -> Accepted | None:
-    """Return the response for a one-line job that repeats the workflow `first` despite another digest, or else None."""
-    if not command.is_one_line:
+    """Return the response for a submission that repeats the workflow `first` despite another digest, or else None."""
+    if not command.is_one_line and not await _differs_in_python_mark(reads, first, command):
         return None
     handle, differences = await _compare_stored(reads, first, command)
     if not handle or differences:
         return None
     return Accepted(first, handle, command.project, duplicate=True)
+
+
+async def _differs_in_python_mark(reads: Reads, first: int, command: Submit) -> bool:
+    """Return whether only one of the two submissions is marked as a Python workflow, and their parameters agree."""
+
+    def differs(live: LiveWorkflow) -> bool:
+        return live.dag.definition.is_python != command.spec.is_python and live.row.params == command.params
+
+    try:
+        return await reads.read(first, lambda state: differs(state.workflows[first]))
+    except Refusal as refusal:
+        if refusal.code != "not_found":
+            raise
+        return False
 
 
 async def conflict_error(reads: Reads, first: int, command: Submit) -> Refusal:
@@ -70,10 +85,14 @@ def _compare(first: LiveWorkflow, command: Submit) -> tuple[str, str]:
     labels = {**spec.labels, **command.labels}
     is_same_definition = row.spec == command.spec_digest
     is_same_code = row.code == command.code or bool(row.mended)
-    if command.is_one_line:
+    # A snapshot contains the workflow file too, so compare only its tree if the client has built that file.
+    is_same_tree = row.file_digests.get(WHOLE_SNAPSHOT) == command.file_digests.get(WHOLE_SNAPSHOT)
+    if first.dag.definition.is_python != spec.is_python:
+        is_same_definition = _without_python_mark(first.dag.definition) == _without_python_mark(spec)
+        is_same_code = is_same_tree
+    elif command.is_one_line:
         is_same_definition = is_same_definition or _typed_parts(first.dag.definition) == _typed_parts(spec)
-        # A snapshot contains the workflow file too, so compare only its tree.
-        is_same_code = row.file_digests.get(WHOLE_SNAPSHOT) == command.file_digests.get(WHOLE_SNAPSHOT)
+        is_same_code = is_same_tree
         if row.labels.keys().isdisjoint(_OBJECTIVE_LABELS):  # Version 0.4.0 did not add these.
             labels = {name: value for name, value in labels.items() if name not in _OBJECTIVE_LABELS}
     differs = {
@@ -102,6 +121,10 @@ def _awaits_other(row: Workflow, after: str) -> bool:
 def _may_mean(ref: str, run: AwaitedRun) -> bool:
     name = run.handle.rpartition(".")[0]
     return ref in (run.handle, str(run.workflow)) or name.startswith(ref.removesuffix(LATEST))
+
+
+def _without_python_mark(spec: Spec) -> Spec:
+    return replace(spec, is_python=False, has_selected_dicts=False, rules=0)
 
 
 def _typed_parts(spec: Spec) -> tuple[Any, ...]:

@@ -28,7 +28,7 @@ from ffd._daemon.execution import variable_warnings
 from ffd._daemon.execution.launch_secrets import SecretValues
 from ffd._daemon.execution.variable_checksums import VariableChecksums
 from ffd._host.atomic_file import replace_file
-from ffd._host.variables import inheritable, slurm_settings
+from ffd._host.variables import BASIC_VARIABLES, inheritable, slurm_settings
 from ffd.core._packed_env import inherits_env
 from ffd.core._state.apply import State
 from ffd.core._workflow.doubts import new_doubt
@@ -124,7 +124,7 @@ class SubmitterEnvs:
             warnings += (UNSAVED_WARNING,)
         warnings += self._daemon_warnings(self._plan(command.spec, terminal), terminal)
         if self._deps.settings.daemon.runtime == "local":
-            is_lasting = self._deps.lifetime == "lasting"
+            is_lasting = self._deps.lifetime == "lasting" or self._deps.has_lasting_gpus
             warnings += variable_warnings.gpu_list_warnings(command.spec, terminal, os.environ, is_lasting)
         return replace(answer, warnings=warnings)
 
@@ -217,10 +217,10 @@ class SubmitterEnvs:
         """Return `launch` with its run's variables, if it has any. Raise Unavailable while they are unreadable."""
         workflow = launch.attempt.workflow
         path = self._files.get(workflow)
-        if path is None or launch.report_only:
+        if launch.report_only:
             return launch
-        if path.suffix == SBATCH_SUFFIX and not launch.is_sbatch:
-            return launch
+        if path is None or (path.suffix == SBATCH_SUFFIX and not launch.is_sbatch):
+            return self._with_lasting_variables(launch)
         try:
             variables = self._unsaved.get(workflow) or msgspec.json.decode(path.read_bytes(), type=dict[str, str])
         except (OSError, ValueError, msgspec.DecodeError):
@@ -229,6 +229,14 @@ class SubmitterEnvs:
             raise Unavailable(reason) from None
         self.obstacles.pop(launch.attempt, None)
         return replace(launch, submitter_env=SecretValues(variables))
+
+    def _with_lasting_variables(self, launch: Launch) -> Launch:
+        """Give a run that a lasting daemon left behind that daemon's basic variables, such as its PATH."""
+        basic = self._deps.lasting_variables.get(launch.attempt.workflow)
+        if not basic:
+            return launch
+        others = {name: value for name, value in self._own_variables().items() if name not in BASIC_VARIABLES}
+        return replace(launch, submitter_env=SecretValues({**others, **basic}))
 
     def doubt_about(self, launch: Launch) -> _Doubt | None:
         """Return a doubt if a retry runs the task without variables that the run had. `add_to` must come first.

@@ -70,7 +70,7 @@ class Cleanup:
     def __init__(self, deps: Dependencies) -> None:
         self.problems: dict[str, str] = {}
         self.overdue_since_ms = 0
-        self.has_settings = are_given(deps.settings)
+        self.has_settings = are_given(policy_settings(deps))
         self.periods = Periods()
         self._deps = deps
         self._conflict = ""  # what the recorded policy has and this daemon's settings lack
@@ -78,7 +78,8 @@ class Cleanup:
 
     async def adopt_policy(self, records: Records, *, is_new_database: bool) -> Changes:
         """Compare the settings with the recorded policy, and return the records for the term's first commit."""
-        settings, stored = self._deps.settings, None if is_new_database else await records.get(POLICY)
+        settings = policy_settings(self._deps)
+        stored = None if is_new_database else await records.get(POLICY)
         had_archive = not is_new_database and await records.get(ARCHIVE_ENABLED) is not None
         recorded = msgspec.json.decode(stored, type=Policy) if stored else Policy()
         if is_new_database:
@@ -141,6 +142,11 @@ class Cleanup:
             days = -((self._deps.clock.wall_ms() - self._unknown_until_ms) // 86_400_000)
             return f"nothing is deleted for {days} more days after the upgrade, unless the daemon has a settings file"
         return self._conflict or "; ".join(f"{STEPS[name]} failed: {why}" for name, why in self.problems.items())
+
+
+def policy_settings(deps: Dependencies) -> Settings:
+    """Return the settings that may permit deletion. The tables that a temporary daemon has taken over never do."""
+    return replace(deps.settings, plugins={}) if deps.lifetime == "temporary" else deps.settings
 
 
 def are_given(settings: Settings) -> bool:

@@ -112,7 +112,8 @@ async def initial_inputs(
     records = [Entry(RecordsQueued(), None, lambda answer: changes)] if changes else []
     if parts.lifetime == "maintenance":  # It may see other nodes than the tasks' daemon did, as after --pretend.
         return [*losses, recovered, *records]
-    return [nodes, *losses, recovered, *records]
+    commands = parts.first_commands(state) if parts.first_commands and is_startup else []
+    return [nodes, *losses, recovered, *(Entry(command, None) for command in commands), *records]
 
 
 async def initial_reports(

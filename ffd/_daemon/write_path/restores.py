@@ -24,7 +24,7 @@ from msgspec.structs import replace
 
 from ffd._daemon.clock import Entropy
 from ffd._daemon.dependencies import Dependencies
-from ffd._daemon.write_path.cleanup import are_given
+from ffd._daemon.write_path.cleanup import are_given, policy_settings
 from ffd._daemon.write_path.inbox import Entry
 from ffd._daemon.write_path.marks import Mark, read_mark, storage_places
 from ffd._host.atomic_file import replace_file
@@ -231,7 +231,7 @@ class Restores:
             entries.append(Entry(self._begin_after(loss, head, sorted(held), store_id), None))
         elif self._runtime is not None and self._runtime.may_be_copy():
             self._skip_commits(head, 0)  # clients may have saved event IDs that nothing else remembers
-            self.is_in_doubt = lacks_places and not are_given(parts.settings)
+            self.is_in_doubt = lacks_places and not are_given(policy_settings(parts))
         if (encoded := msgspec.json.encode(lineage)) != stored:
             entries.append(Entry(RecordsQueued(), None, lambda answer: {RECORD: encoded}))
         return entries

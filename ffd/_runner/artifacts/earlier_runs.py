@@ -10,6 +10,7 @@ import json
 import os
 from contextlib import suppress
 
+from ffd._portable.logs_and_caches import is_log_or_cache
 from ffd._portable.report_lines import UNKNOWN, Artifact, OldArtifact, Record, TaskWarning
 from ffd._runner.artifacts.leftovers import Leftovers
 from ffd._runner.setup import Setup
@@ -39,8 +40,10 @@ def compare_runs(setup: Setup, name: str, leftovers: Leftovers, records: list[Re
             versions[file] = [*signature, os.lstat(file).st_ctime_ns]  # A fresh copy may keep its source's mtime.
     stale = {file for file, version in versions.items() if earlier_files.get(file) == version}
     written = {file: versions[file] for file in versions if file in stale or leftovers.initial.get(file) != files[file]}
-    if stale and not is_finished_work:
-        records = [*records, TaskWarning(name, "earlier", min(stale))]
+    root = os.path.realpath(leftovers.path)
+    stale_results = [file for file in stale if not is_log_or_cache(os.path.relpath(file, root))]
+    if stale_results and not is_finished_work:
+        records = [*records, TaskWarning(name, "earlier", min(stale_results))]
         work = UNKNOWN
     with suppress(OSError), open(path, "wb") as record:
         record.write(os.fsencode(f"{work} {checksum}\n{leftovers.path}\n{json.dumps(written)}"))

@@ -100,6 +100,7 @@ def compile_raw(
     limits: DocumentLimits | None = None,
     default_name: str = "workflow",
     locate: Locate | None = None,
+    given: Given | None = None,
 ) -> Spec | None:
     """Compile a workflow that was decoded directly into a `RawDocument`. This is the fast path for JSON.
 
@@ -108,7 +109,7 @@ def compile_raw(
     """
     limits = limits or DocumentLimits()
     locate = locate or Nowhere()
-    compiler = _Compiler(None, Diagnostics(locate, limit_count=1, is_strict=True), limits, locate)
+    compiler = _Compiler(None, Diagnostics(locate, limit_count=1, is_strict=True), limits, locate, given=given)
     try:
         if raw.storage is not UNSET:  # Every task gets a copy of `storage`, which counts toward the size limit.
             compiler.budget.add("expanded_bytes", len(msgspec.json.encode(raw.storage)) * _count_tasks(raw))
@@ -544,7 +545,10 @@ class _Compiler:
         return {key: self.faults.text_of(labels[key], ("labels", key)) for key in labels if key != PYTHON_LABEL}
 
     def _read_python_label(self, labels: object) -> None:
-        if self.is_main_file and self.key_order is None and isinstance(labels, dict) and PYTHON_LABEL in labels:
+        is_python = self.given.is_python
+        if is_python is None:
+            is_python = isinstance(labels, dict) and PYTHON_LABEL in labels
+        if self.is_main_file and self.key_order is None and is_python:
             self.key_order = KeyOrder()
 
     def _ttl(self, raw: RawDocument) -> tuple[int, int]:

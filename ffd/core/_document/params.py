@@ -240,11 +240,13 @@ class Given(NamedTuple):
         params: Values that already have their final type.
         texts: Strings, e.g. from the command line, to parse according to the declared type.
         later: Names of sub-workflow parameters whose values come from the parent workflow at run time.
+        is_python: For an updated file, the `Spec.is_python` of its run, which overrides the file's own label.
     """
 
     params: Mapping[str, Any] = {}
     texts: Mapping[str, str] = {}
     later: tuple[str, ...] = ()
+    is_python: bool | None = None
 
 
 def known_values(declared: Iterable[Param], given: Given, limits: DocumentLimits) -> dict[str, Any]:

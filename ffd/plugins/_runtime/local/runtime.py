@@ -658,7 +658,7 @@ class LocalRuntime:
                 yield reports
 
     def watch_use(self) -> AsyncIterator[Sequence[ReplicaSample]]:
-        return watch_use(self._replicas, self._host)
+        return watch_use(self._replicas, self._host, self._report)
 
     async def inventory(self) -> tuple[Node, ...]:
         nodes = self._pretend or (await self._hardware.detect(),)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
 from anyio.to_thread import run_sync
 
 from ffd._runner.sampling.gpus import GpuMonitor
+from ffd.core.reports import AnyReport
 from ffd.plugins._interfaces.use_samples import MAX_COVERED_MS, GpuUse, ReplicaSample, UseSample
+from ffd.plugins._runtime.local.gpus.unassigned import AssignmentCheck
 from ffd.plugins._runtime.local.prepare import STOP, HostContext
 from ffd.plugins._runtime.local.process_use import ProcessMeter, ProcessScanner
 from ffd.plugins._runtime.local.processes import variable_of
@@ -31,9 +33,12 @@ class Target(NamedTuple):
     gpus: Sequence[str]
 
 
-async def watch_use(replicas: Mapping[str, Replica], host: HostContext) -> AsyncIterator[Sequence[ReplicaSample]]:
-    """Yield samples of `replicas`, which the runtime keeps up to date."""
+async def watch_use(
+    replicas: Mapping[str, Replica], host: HostContext, report: Callable[[AnyReport], None]
+) -> AsyncIterator[Sequence[ReplicaSample]]:
+    """Yield samples of `replicas`, which the runtime keeps up to date, and report those on unassigned GPUs."""
     sampler = UseSampler()
+    assignments = AssignmentCheck(host)
     try:
         while True:
             await asyncio.sleep(INTERVAL_S)
@@ -43,6 +48,10 @@ async def watch_use(replicas: Mapping[str, Replica], host: HostContext) -> Async
                 gpus = await run_sync(sampler.read_gpus, devices if any(each.gpus for each in targets) else ())
                 # Reading /proc can block for as long as a process is stuck in the kernel.
                 yield await run_sync(sampler.sample, targets, gpus, abandon_on_cancel=True)
+            if targets and host.devices.listed:
+                current = list(replicas.values())
+                for warning in await run_sync(assignments.check, current, sampler.pids, abandon_on_cancel=True):
+                    report(warning)
     finally:
         sampler.close()
 
@@ -76,6 +85,7 @@ class UseSampler:
     """The counters between two passes. A replica's first pass only reads its counters, and gives no sample."""
 
     def __init__(self) -> None:
+        self.pids: dict[Key, list[int]] = {}  # each replica's processes in the last pass
         self._scanner = ProcessScanner()
         self._meters: dict[Key, ProcessMeter] = {}
         self._gpus: GpuMonitor | None = None  # None while no replica has a GPU, so that operators can reset them
@@ -90,6 +100,7 @@ class UseSampler:
         before_s, self._sampled_at_s = self._sampled_at_s, time.monotonic()
         covered_ms = max(1, round(1000 * (self._sampled_at_s - before_s)))
         groups = self._scanner.scan({target.pid: target.mark for target in targets})
+        self.pids = {target.key: list(groups.get(target.mark, ())) for target in targets}
         known, self._meters = self._meters, {each.key: self._meters.get(each.key) or ProcessMeter() for each in targets}
         samples = []
         for target in targets:

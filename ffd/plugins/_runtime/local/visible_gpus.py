@@ -42,14 +42,14 @@ _log = logging.getLogger(__name__)
 
 
 def allowed_entries(variable: str = VARIABLE) -> list[str] | None:
-    """Return the indexes and UUID prefixes in this process's `variable`, or None if it is not set.
+    """Return the indexes and UUID prefixes in this process's `variable`, or None if it is not set."""
+    return parse_entries(os.environ[variable]) if variable in os.environ else None
 
-    As in CUDA, an invalid entry such as `-1` ends the list.
-    """
-    if variable not in os.environ:
-        return None
+
+def parse_entries(value: str) -> list[str]:
+    """Split a list of GPUs. As in CUDA, an invalid entry such as `-1` ends the list."""
     entries = []
-    for entry in map(str.strip, os.environ[variable].split(",")):
+    for entry in map(str.strip, value.split(",")):
         if not _ENTRY.fullmatch(entry):
             break
         entries.append(entry)

@@ -4,9 +4,10 @@ They build on those in `artifact_shell`, and the wrapper includes each group onl
 are kept beside the checksum records. Where those cannot be written, the functions find nothing.
 """
 
+from ffd._portable.logs_and_caches import LOG_OR_CACHE
 from ffd._portable.shell_files import load_shell
 
 CHANGES = load_shell(__file__, "changes.sh")
 LEFTOVERS = load_shell(__file__, "leftovers.sh")
-EARLIER_RUNS = load_shell(__file__, "earlier_runs.sh")
+EARLIER_RUNS = load_shell(__file__, "earlier_runs.sh", LOG_OR_CACHE=LOG_OR_CACHE)
 SHARING = load_shell(__file__, "sharing.sh")

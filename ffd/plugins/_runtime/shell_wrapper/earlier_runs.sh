@@ -3,7 +3,7 @@
 #
 #     run 1    writes four shards. The record `.made` gets `Launch.work_digest`, the checksum and those four files.
 #     run 2    has the same digest and writes nothing. The checksum is the same, so it has skipped finished work.
-#     run 3    writes two shards. The other two are still as in the record, which is reported.
+#     run 3    writes two shards. The other two are still as in the record, which is reported, except for logs and caches.
 #
 # A doubted artifact is never recorded as finished work, so running the task again does not clear the doubt. Files that
 # the task never wrote, such as .gitkeep, are not listed. Nor are any if several items have filled the directory. Its
@@ -29,9 +29,8 @@ compare_runs() {
     [ -z "$is_old" ] || { [ "$work" = "$4" ] || tell "$1" +old inputs -; return; }
   elif [ -n "$is_old" ]; then
     tell "$1" +old - -; return
-  elif [ -n "$stale" ]; then
-    stale=${stale%%"$ffd_newline"*}; stale=${stale#* ./}
-    tell "$1" +earlier - "$2/${stale%|*}"; save "$made" - "$2"; return
+  elif [ -n "$stale" ] && stale=$(identities "$stale" | sed 's,^[^/]*,,' | grep -aEv '__LOG_OR_CACHE__'); then
+    tell "$1" +earlier - "$2${stale%%"$ffd_newline"*}"; save "$made" - "$2"; return
   fi
   save "$made" "$4 $sum" "$2"
 } 2>/dev/null

@@ -1,0 +1,244 @@
+"""Keep the runs that a lasting daemon left unfinished on its settings and GPUs.
+
+    CUDA_VISIBLE_DEVICES=3 ffd daemon start    records its settings, and is stopped while a.2 is queued
+    CUDA_VISIBLE_DEVICES=1 ffd run b.yaml      runs b.1 on GPU 1, so it suspends a.2
+    ffd submit c.yaml                          resumes a.2, and runs it and c.1 on GPU 3
+    ffd run d.yaml                             finds no unfinished run, and deletes the record
+
+The record has only what decides how tasks run. It has no listener, export, backup or retention period. Slurm has a
+record of its own (see `runtime_choice`).
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from ffd._config.settings import Settings, build
+from ffd._daemon import bootstrap
+from ffd._host.atomic_file import replace_file
+from ffd._host.variables import BASIC_VARIABLES, GPU_LIST, inheritable
+from ffd._portable.buckets import BUCKET_SCHEMES
+from ffd.core._text import some
+from ffd.core.commands import Command, Resume, Suspend
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd._daemon.dependencies import Dependencies
+    from ffd.core._state.apply import State
+
+RECORD_FILE = "lasting.json"
+GPU_ORDER = "CUDA_DEVICE_ORDER"
+TASK_TABLES = ("limits", "scheduling", "local", "idle_gpus")
+KEY_FILES = ("token_keys_file", "secret_keys_file")
+ACTOR = "ffd"  # who suspends and resumes the runs
+RUNS_SHOWN = 3
+
+_log = logging.getLogger(__name__)
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the state directory remembers of its last lasting daemon.
+
+    Attributes:
+        tables: Its settings, in the form of a settings file.
+        gpu_variables: Its values of `GPU_LIST` and `GPU_ORDER`.
+        basic_variables: The variables that its tasks inherited, such as PATH.
+        obstacle: Why no temporary daemon can continue its runs, or "".
+        workflows: The IDs of its runs, or None while all unfinished runs have had its settings.
+        suspended: The length of `Workflow.suspensions` for each run that a temporary daemon has suspended. The length
+            tells that suspension from a later one by the user.
+    """
+
+    tables: dict[str, dict[str, Any]] = {}
+    gpu_variables: dict[str, str] = {}
+    basic_variables: dict[str, str] = {}
+    obstacle: str = ""
+    workflows: list[int] | None = None
+    suspended: dict[int, int] = {}
+
+
+async def remember_settings(deps: Dependencies) -> Dependencies:
+    """Make a lasting daemon record its settings once it leads, and resume the runs that have waited for it."""
+    if deps.settings.daemon.store != "sqlite":  # A temporary daemon never sees its runs.
+        return deps
+    return replace(deps, first_commands=partial(_take_back, deps.settings))
+
+
+def _take_back(settings: Settings, state: State) -> list[Command]:
+    path = Path(settings.daemon.state_dir, RECORD_FILE)
+    suspended = _still_suspended(_read(path) or Record(), state)
+    _write(path, None if settings.daemon.runtime == "slurm" else replace(_record_of(settings), suspended=suspended))
+    return [Resume(by=ACTOR, workflow=workflow) for workflow in suspended]
+
+
+class Handover:
+    """What a temporary daemon does with the last lasting daemon's runs. Call `prepare` and then `attach`.
+
+    Attributes:
+        settings: The settings to start with.
+        notice: What to tell the user once the daemon has started, or "".
+    """
+
+    def __init__(self, own: Settings) -> None:
+        self.settings = own
+        self.notice = ""
+        self._path = Path(own.daemon.state_dir, RECORD_FILE)
+        self._record = Record()
+        self._runs: dict[int, str] = {}  # their handles by ID
+        self._conflict = ""  # why this daemon must not continue them
+        self._has_lasting_gpus = False
+
+    async def prepare(self) -> None:
+        """Choose the settings, and select the GPUs through this process's variables."""
+        own = self.settings
+        record = _read(self._path)
+        if record is None or own.daemon.runtime != "local":
+            return
+        self._record = record
+        self._runs = await bootstrap.unfinished_workflows(own)
+        if record.workflows is not None:
+            self._runs = {each: self._runs[each] for each in record.workflows if each in self._runs}
+        if not self._runs:
+            return
+
+        try:
+            saved = _usable_settings(record)
+        except Refusal as refusal:
+            self._conflict = refusal.message
+            return
+        # Tasks that are still running need the keys and the blob store even if their runs are suspended.
+        daemon = replace(own.daemon, **{name: getattr(saved.daemon, name) for name in KEY_FILES})
+        self.settings = replace(own, daemon=daemon, plugins=saved.plugins)
+        if option := _conflicting_option(own, saved, record.gpu_variables):
+            self._conflict = f"this command differs from it in {option}"
+            return
+
+        self.settings = replace(self.settings, **{name: getattr(saved, name) for name in TASK_TABLES})
+        adopted = ["settings"] if self.settings != own else []
+        if GPU_LIST in record.gpu_variables and GPU_LIST not in os.environ:
+            os.environ.update(record.gpu_variables)
+            self._has_lasting_gpus = True
+            adopted.append(f"{GPU_LIST}={os.environ[GPU_LIST]}")
+        if adopted:
+            listed = some(self._runs.values(), RUNS_SHOWN)
+            self.notice = f"your last daemon left {listed} unfinished, so all runs get its {' and '.join(adopted)}"
+
+    def attach(self, deps: Dependencies) -> Dependencies:
+        variables = dict.fromkeys(self._runs, self._record.basic_variables)
+        return replace(
+            deps,
+            first_commands=self._first_commands,
+            lasting_variables=variables,
+            has_lasting_gpus=self._has_lasting_gpus,
+        )
+
+    def _first_commands(self, state: State) -> list[Command]:
+        if not self._runs:
+            _write(self._path, None)
+            return []
+        suspended = _still_suspended(self._record, state)
+        if not self._conflict:
+            return [Resume(by=ACTOR, workflow=workflow) for workflow in suspended]
+
+        rows = [live.row for live in state.workflows.values() if live.row.id in self._runs]
+        active = [row for row in rows if row.state != "suspended"]
+        suspended |= {row.id: len(row.suspensions) + 1 for row in active}
+        _write(self._path, replace(self._record, workflows=list(self._runs), suspended=suspended))
+        if suspended:
+            listed = some((row.handle for row in rows if row.id in suspended), RUNS_SHOWN)
+            self.notice = (
+                f"warning: suspended {listed}, which your last daemon left unfinished, because {self._conflict}; "
+                "to continue, start that daemon again"
+            )
+        return [Suspend(by=ACTOR, workflow=row.id) for row in active]
+
+
+def _conflicting_option(own: Settings, saved: Settings, gpu_variables: dict[str, str]) -> str:
+    """Name what the new command sets that the lasting daemon's runs must not get, or return ""."""
+    if own.daemon.pretend != saved.daemon.pretend:
+        return "--pretend"
+    if own.local.containers and not saved.local.containers:
+        return "--containers"
+    wanted, allowed = os.environ.get(GPU_LIST), gpu_variables.get(GPU_LIST)
+    if wanted is not None and wanted != allowed:
+        is_subset = bool(wanted) and (allowed is None or set(wanted.split(",")) <= set(allowed.split(",")))
+        if not is_subset or saved.local.hide_unrequested_gpus:  # That setting would hide the command's GPUs.
+            return GPU_LIST
+    has_own_order = wanted is not None or GPU_ORDER in os.environ
+    if allowed and has_own_order and os.environ.get(GPU_ORDER) != gpu_variables.get(GPU_ORDER):
+        return GPU_ORDER  # The same numbers may name other GPUs.
+    return ""
+
+
+def _usable_settings(record: Record) -> Settings:
+    """Return the recorded settings. Raise `Refusal` if a temporary daemon cannot use them."""
+    if record.obstacle:
+        raise Refusal(record.obstacle)
+    saved = build(record.tables, RECORD_FILE)
+    for path in (*(getattr(saved.daemon, name) for name in KEY_FILES), saved.of_plugin("blobs").directory):
+        if path and not os.access(path, os.R_OK):
+            raise Refusal(f"{path} cannot be read")
+    return saved
+
+
+def _record_of(settings: Settings) -> Record:
+    daemon, blobs = settings.daemon, settings.of_plugin("blobs")
+    if daemon.runtime != "local":
+        return Record(obstacle=f"it had the {daemon.runtime} runtime")
+    if blobs.url.startswith(BUCKET_SCHEMES):
+        return Record(obstacle="only that daemon has the credentials for blobs.url")
+
+    tables = {name: _changed_values(getattr(settings, name)) for name in TASK_TABLES}
+    tables["python"] = _changed_values(settings.of_plugin("python"))
+    tables["blobs"] = _changed_values(replace(blobs, cached_bytes=0))  # That limit deletes cached results.
+    tables["daemon"] = {name: os.path.abspath(path) for name in KEY_FILES if (path := getattr(daemon, name))}
+    tables["daemon"]["pretend"] = daemon.pretend
+    if settings.local.secrets_dir:
+        tables["local"]["secrets_dir"] = os.path.abspath(settings.local.secrets_dir)
+    if "/" in settings.local.containers:
+        tables["local"]["containers"] = os.path.abspath(settings.local.containers)
+    return Record(
+        tables={name: values for name, values in tables.items() if values},
+        gpu_variables={name: os.environ[name] for name in (GPU_LIST, GPU_ORDER) if name in os.environ},
+        basic_variables={name: value for name, value in inheritable(os.environ).items() if name in BASIC_VARIABLES},
+    )
+
+
+def _changed_values(table: msgspec.Struct) -> dict[str, Any]:
+    defaults = asdict(type(table)())
+    return {name: value for name, value in asdict(table).items() if value != defaults[name]}
+
+
+def _still_suspended(record: Record, state: State) -> dict[int, int]:
+    rows = (live.row for live in state.workflows.values() if live.row.state == "suspended")
+    return {row.id: len(row.suspensions) for row in rows if record.suspended.get(row.id) == len(row.suspensions)}
+
+
+def _read(path: Path) -> Record | None:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=Record)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except (OSError, ValueError, msgspec.DecodeError):
+        return Record(obstacle=f"{path} cannot be read")
+
+
+def _write(path: Path, record: Record | None) -> None:
+    """Replace or delete the record. A failure is only logged, because a daemon must start on a full disk."""
+    try:
+        if record is None:
+            path.unlink(missing_ok=True)
+        elif not path.exists() or path.read_bytes() != msgspec.json.encode(record):
+            replace_file(path, msgspec.json.encode(record), durable=True, mode=0o600)
+    except (OSError, UnicodeError) as error:
+        _log.error("cannot update %s: %s", path, error)
+        with suppress(OSError):  # An empty record suspends the runs, whereas an old one would give them wrong settings.
+            path.write_bytes(b"")

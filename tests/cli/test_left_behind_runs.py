@@ -1,0 +1,153 @@
+"""Start a temporary daemon while a stopped lasting daemon has unfinished runs."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+import pytest
+from support.cli.workstation import workstation
+from support.waiting import eventually
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="uses /proc")]
+GPUS = "CUDA_VISIBLE_DEVICES"
+JOB = ("--gpus", "1", "--cpus", "0.1", "--", "sh", "-c", "echo got $FFD_GPU_UUIDS")
+
+
+@pytest.fixture
+def machine(home):
+    lines = [f"echo NVIDIA H100, 81920, {number}, 0:0:{number}.0, Disabled, GPU-{number}\n" for number in range(4)]
+    (home / "nvidia-smi").write_text("#!/bin/sh\n" + "".join(lines))
+    (home / "nvidia-smi").chmod(0o755)
+    with workstation(home) as started:
+        started.env["PATH"] = f"{home}:{os.environ['PATH']}"
+        started.env.pop(GPUS, None)
+        yield started
+
+
+def leave_runs(machine, *options, header=None, gpus="3", **task):
+    """Stop a daemon while a.1 runs and a.2 is queued."""
+    script = "echo got $FFD_GPU_UUIDS $TZ; until [ -e $HOME/go ]; do sleep 0.1; done"
+    task |= {"run": script, "resources": {"gpus": 1 if gpus else 4}}
+    (machine.work / "a.json").write_text(json.dumps({"name": "a", "tasks": {"t": task}, **(header or {})}))
+    plain = machine.env
+    machine.env = plain | {"TZ": "Asia/Tokyo"} | ({GPUS: gpus} if gpus else {})
+    machine.ffd("daemon", "start", *options)
+    machine.env = plain
+    machine.ffd("submit", "a.json", "a.json")
+    eventually(lambda: "got" in machine.ffd("logs", "a.1").stdout)
+    machine.ffd("daemon", "stop")
+
+
+def finish(machine):
+    """Let the runs end, and return the log of a.2."""
+    (machine.home / "go").touch()
+    machine.wait_until_nothing_is_left()
+    assert machine.json("get", "a.2")["state"] == "succeeded"
+    return machine.ffd("logs", "a.2").stdout
+
+
+@pytest.mark.safety
+def test_the_queue_keeps_its_gpus_until_it_is_empty(machine):
+    leave_runs(machine)
+    said = machine.ffd("submit", *JOB).stderr
+    assert f"left a.1, a.2 unfinished, so all runs get its {GPUS}=3" in said and "warning" not in said
+    assert "got GPU-3 Asia/Tokyo" in finish(machine)
+
+    later = machine.ffd("run", "--gpus", "4", *JOB[2:])
+    assert "GPU-0,GPU-1,GPU-2,GPU-3" in later.stdout and "last daemon" not in later.stderr
+    assert not (machine.state / "lasting.json").exists()
+
+
+@pytest.mark.safety
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("successor", ["temporary", "lasting"])
+def test_a_command_with_other_gpus_gets_them_and_the_queue_waits(machine, successor):
+    leave_runs(machine)
+    (machine.home / "go").touch()
+    machine.wait_until_nothing_is_left()
+    machine.env[GPUS] = "1"
+    result = machine.ffd("run", *JOB)
+    assert "got GPU-1" in result.stdout and "warning: suspended a.1, a.2" in result.stderr
+    machine.wait_until_nothing_is_left()
+    assert machine.json("get", "a.2")["state"] == "suspended"
+
+    if successor == "lasting":
+        machine.env[GPUS] = "3"
+        machine.ffd("daemon", "start")
+        machine.ffd("wait", "a.2")
+        machine.ffd("daemon", "stop")
+    else:
+        del machine.env[GPUS]
+        machine.ffd("run", "--", "true")
+    assert "got GPU-3" in finish(machine)
+
+
+@pytest.mark.full
+def test_the_settings_apply_without_listeners_or_deletion(machine):
+    (machine.home / "blobs").mkdir()
+    (machine.work / "keys/hub").mkdir(parents=True, mode=0o700)
+    (machine.work / "keys/hub/token").write_text("a-secret-value")
+    (machine.work / "code").mkdir()
+    (machine.work / "code/t.py").touch()
+    (machine.work / "ffd.toml").write_text(
+        'daemon.http = ["http://127.0.0.1:0"]\nlocal.secrets_dir = "keys"\nretention.success_ms = 1\n'
+        f'blobs.url = "{(machine.home / "blobs").as_uri()}"\nscheduling.gpu_error_patterns = ["x"]\n'
+    )
+    leave_runs(machine, "--config", "ffd.toml", header={"code": "code"}, secrets={"TOKEN": "hub/token"})
+    (machine.work / "ffd.toml").unlink()
+    record = machine.state / "lasting.json"
+    assert record.stat().st_mode & 0o777 == 0o600 and "http" not in json.loads(record.read_text())["tables"]["daemon"]
+
+    assert "get its settings and" in machine.ffd("submit", "--", "true").stderr
+    assert "nothing is deleted without --config" in json.dumps(machine.json("daemon", "status"))
+    assert "got GPU-3" in finish(machine)
+
+
+@pytest.mark.full
+def test_a_daemon_with_the_defaults_is_continued_without_a_notice(machine):
+    leave_runs(machine, gpus="")
+    assert "last daemon" not in machine.ffd("submit", "--", "true").stderr
+    assert "GPU-0,GPU-1,GPU-2,GPU-3" in finish(machine)
+
+
+@pytest.mark.full
+def test_a_damaged_record_suspends_the_queue_and_the_users_own_suspension_stays(machine):
+    leave_runs(machine)
+    (machine.state / "lasting.json").write_text("{")
+    assert "lasting.json cannot be read" in machine.ffd("submit", "--", "true").stderr
+    machine.ffd("resume", "a.1")
+    machine.ffd("suspend", "a.1")
+    machine.ffd("daemon", "start")
+    assert [machine.json("get", run)["state"] for run in ("a.1", "a.2")] == ["suspended", "running"]
+
+
+@pytest.mark.full
+def test_only_the_tasks_that_name_an_unassigned_gpu_get_a_warning(machine):
+    wait = "sh -c 'until [ -e $HOME/go ]; do sleep 0.2; done'"
+    converted = f'$(nvidia-smi | grep "${GPUS}" | cut -d, -f3 | tr -d " " | paste -sd,)'  # right for a UUID
+    one = {"resources": {"gpus": 1}}
+    tasks = {
+        "converted": {**one, "run": f"{GPUS}={converted} {wait}"},
+        "numbers": {**one, "run": wait},
+        "uuids": {**one, "run": f"{GPUS}=$FFD_GPU_UUIDS {wait}"},
+        "inherited": {"run": wait},
+        "hidden": {"run": f"{GPUS}=-1 {wait}"},
+        "unrequested": {"run": f"{GPUS}=0 {wait}"},
+        "excluded": {"resources": {"gpus": 0}, "run": f"{GPUS}=GPU-3 {wait}"},
+    }
+    (machine.work / "w.json").write_text(json.dumps({"tasks": tasks}))
+    machine.env[GPUS] = "0,1,2"
+    machine.ffd("submit", "w.json")
+
+    def warned():
+        events = machine.ffd("events", "w.1", "-o", "jsonl").stdout.splitlines()
+        return [name for name in tasks if any("did not assign" in event and f'"{name}"' in event for event in events)]
+
+    eventually(warned, lambda names: len(names) >= 3)
+    (machine.home / "go").touch()
+    machine.wait_until_nothing_is_left()
+    assert warned() == ["converted", "unrequested", "excluded"]
+    assert machine.ffd("describe", "w.1").stdout.count(f"{GPUS}=0,1,2,3, which names a GPU") == 1
+    assert not machine.json("get", "w.1")["doubts"]
