@@ -203,8 +203,7 @@ class SubmittedFiles:
                     record.history = previous.history
                     record.history.note_retry(previous.files, record.files)
                 row = self._live[answer.workflow].row
-                record.history.accepted_at_ms = row.accepted_at_ms
-                record.history.round = row.round
+                record.history = replace(record.history, accepted_at_ms=row.accepted_at_ms, round=row.round)
                 if replaced := self._records.get(answer.workflow):
                     self._in_use.end(answer.workflow, replaced, record.at_ms)
                 self._records[answer.workflow] = record

@@ -68,12 +68,14 @@ def changed_files(before: _Unkeyed | None, live: LiveWorkflow, task: Task, reads
     What was recorded when the task ran overrules what its submission saw. A directory is left out if a file in it is
     named.
     """
+    prefix = f"{live.row.base_dir}/"
     names: list[str] = []
     if before is not None:
         for name in _changed(before.files, _submitted_versions(live, task)):
-            if name not in before.reads and name.removeprefix(f"{live.row.base_dir}/") not in before.reads:
+            recorded = name if name in before.reads else name.removeprefix(prefix)
+            if recorded not in before.reads or recorded in reads.changed:
                 names.append(name)
-    names += reads.changed
+    names += [name for name in reads.changed if name not in names and prefix + name not in names]
     parents = {name.rpartition("/")[0] for name in names}
     return [name for name in names if name not in parents]
 
