@@ -181,8 +181,6 @@ def logs(
         elif selected_ranks:
             query = query._replace(ranks=selected_ranks)
         tasks = {page.name: page async for page in client.all_tasks(target.workflow)}
-        if follow:
-            client._outlast_failovers()
         if role:
             query = await _within_role(query, tasks, role)
         await _use_size_of_attempt(query, tasks)
@@ -287,6 +285,8 @@ class Query(NamedTuple):
 
         A negative offset counts from the end of the log.
         """
+        if follow:
+            self.client._outlast_failovers()
         return self.client.follow_log(
             self.target.workflow,
             self.target.task,
