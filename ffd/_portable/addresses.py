@@ -1,4 +1,4 @@
-"""Split a daemon's TCP address, and connect to it through HTTPS_PROXY. This module is part of the standalone SDK.
+"""Split a daemon's TCP address, and find its HTTPS_PROXY. This module is part of the standalone SDK.
 
 For example:
 
@@ -12,14 +12,10 @@ from __future__ import annotations
 
 import os
 import re
-from typing import TYPE_CHECKING, NamedTuple
-
-if TYPE_CHECKING:
-    import socket
+from typing import NamedTuple
 
 FORMS = "use https://HOST[:PORT][/PREFIX], grpcs://HOST:PORT, grpc://HOST:PORT or unix:PATH"
 DEFAULT_PORTS = {"grpc": 80, "http": 80, "grpcs": 443, "https": 443}
-TUNNEL_S = 10.0  # timeout of each step in opening a tunnel
 _URL = re.compile(
     r"(?:(?P<scheme>[a-z]+)://)?(?:\[(?P<six>[0-9A-Fa-f:.]+)\]|(?P<host>[\w.-]+))(?::(?P<port>[0-9]{1,5}))?"
     r"(?P<prefix>(?:/(?!\.\.?(?:/|$))[A-Za-z0-9._~-]+)*)/?"
@@ -101,32 +97,3 @@ def forward_proxy(endpoint: Endpoint) -> str:
             continue
     is_excepted = urllib.request.proxy_bypass_environment(endpoint.host_and_port, {"no": exceptions})  # type: ignore[attr-defined]
     return "" if is_excepted or endpoint.host.lower() == "localhost" else proxy
-
-
-def open_tunnel(proxy: str, endpoint: Endpoint) -> socket.socket:
-    """Connect to `endpoint` through the forward proxy at the URL `proxy`, or raise `OSError`. This blocks."""
-    import base64
-    import http.client
-    from urllib.parse import unquote, urlsplit
-
-    from ffd._portable import tcp
-
-    try:
-        url = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
-        if url.scheme != "http" or not url.hostname:
-            raise ValueError
-        connection = http.client.HTTPConnection(url.hostname, url.port or 80, timeout=TUNNEL_S)
-    except (ValueError, http.client.InvalidURL):  # the value is not shown, because it may contain a password
-        raise OSError("HTTPS_PROXY must have the form http://HOST:PORT") from None
-    headers = {"Host": endpoint.host_and_port}
-    if url.username:
-        credentials = unquote(f"{url.username}:{url.password or ''}").encode()
-        headers["Proxy-Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
-    tcp.use_for(connection)
-    connection.set_tunnel(endpoint.host, endpoint.port, headers)
-    try:
-        connection.connect()
-    except (OSError, http.client.HTTPException) as error:
-        connection.close()
-        raise OSError(f"the proxy {url.hostname} in HTTPS_PROXY failed: {error}") from None
-    return connection.sock

@@ -18,6 +18,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ffd._portable.addresses import Endpoint
+
 CONNECT_S = 10.0  # for an address to accept a connection
 NEXT_ADDRESS_S = 0.25  # after this long without an answer, the next address is tried in parallel
 TIMED_OUT = "the connection timed out"
@@ -100,6 +102,33 @@ def connect(
 def use_for(connection: Any) -> None:
     """Make an `http.client` connection open its socket with `connect`."""
     connection._create_connection = lambda address, timeout_s, *_: connect(address[0], address[1], timeout_s)
+
+
+def open_tunnel(proxy: str, endpoint: Endpoint) -> socket.socket:
+    """Connect to `endpoint` through the forward proxy at the URL `proxy`, or raise `OSError`. This blocks."""
+    import base64
+    import http.client
+    from urllib.parse import unquote, urlsplit
+
+    try:
+        url = urlsplit(proxy if "://" in proxy else f"http://{proxy}")
+        if url.scheme != "http" or not url.hostname:
+            raise ValueError
+        connection = http.client.HTTPConnection(url.hostname, url.port or 80, timeout=CONNECT_S)
+    except (ValueError, http.client.InvalidURL):  # the value is not shown, because it may contain a password
+        raise OSError("HTTPS_PROXY must have the form http://HOST:PORT") from None
+    headers = {"Host": endpoint.host_and_port}
+    if url.username:
+        credentials = unquote(f"{url.username}:{url.password or ''}").encode()
+        headers["Proxy-Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
+    use_for(connection)
+    connection.set_tunnel(endpoint.host, endpoint.port, headers)
+    try:
+        connection.connect()
+    except (OSError, http.client.HTTPException) as error:
+        connection.close()
+        raise OSError(f"the proxy {url.hostname} in HTTPS_PROXY failed: {error}") from None
+    return connection.sock
 
 
 def _take_first_to_accept(addresses: list[AddressInfo]) -> socket.socket:

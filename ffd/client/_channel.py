@@ -28,7 +28,7 @@ from hpack import Encoder
 from hyperframe.frame import GoAwayFrame
 
 from ffd._portable import async_tcp, tcp
-from ffd._portable.addresses import Endpoint, forward_proxy, open_tunnel
+from ffd._portable.addresses import Endpoint, forward_proxy
 from ffd._portable.contexts import add_authority
 from ffd.protocol import _heartbeats
 from ffd.protocol._address import Address
@@ -172,7 +172,7 @@ class DaemonChannel(Channel):
 
     async def _connect_tcp(self, endpoint: Endpoint) -> H2Protocol:
         if proxy := forward_proxy(endpoint):
-            tunnel = await asyncio.to_thread(open_tunnel, proxy, endpoint)
+            tunnel = await asyncio.to_thread(tcp.open_tunnel, proxy, endpoint)
             transport, protocol = await self._loop.create_connection(
                 self._protocol_factory, sock=tunnel, ssl=self._ssl, server_hostname=endpoint.host
             )

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any, NamedTuple
 
 from ffd._portable import async_tcp, tcp
-from ffd._portable.addresses import endpoint_of, forward_proxy, open_tunnel, prefix_of
+from ffd._portable.addresses import endpoint_of, forward_proxy, prefix_of
 from ffd.sdk._http.problems import parse_success
 from ffd.sdk._http.tls import client_context
 from ffd.sdk.retry import within
@@ -157,7 +157,7 @@ class Http:
             endpoint = endpoint_of(self._address)
             context = client_context("http/1.1") if endpoint.is_tls else None
             if proxy := forward_proxy(endpoint):
-                tunnel = await asyncio.to_thread(open_tunnel, proxy, endpoint)
+                tunnel = await asyncio.to_thread(tcp.open_tunnel, proxy, endpoint)
                 connecting = loop.create_connection(_Protocol, sock=tunnel, ssl=context, server_hostname=endpoint.host)
             else:
                 connecting = async_tcp.connect(_Protocol, endpoint.host, endpoint.port, context)

@@ -34,7 +34,7 @@ from ffd._cli.running.control import _wait_for_each
 from ffd._cli.viewing.web_proxy import LocalProxy
 from ffd._daemon.export.feed import Feed
 from ffd._portable import oauth, tcp
-from ffd._portable.addresses import endpoint_of, open_tunnel
+from ffd._portable.addresses import endpoint_of
 from ffd._runner.launchers import rendezvous
 from ffd._runner.s3.copier import open_bucket
 from ffd.client import _connection
@@ -344,7 +344,7 @@ async def forward_proxy(lab):
         writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
 
     link = await lab.tcp_server(accept)
-    with await asyncio.to_thread(open_tunnel, f"{NAME}:{link.port}", endpoint_of(f"https://{NAME}")) as tunnel:
+    with await asyncio.to_thread(tcp.open_tunnel, f"{NAME}:{link.port}", endpoint_of(f"https://{NAME}")) as tunnel:
         tunnel.setblocking(False)
         await lab.fails(link, asyncio.get_running_loop().sock_recv(tunnel, 1), OSError)
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from ffd._portable import tcp
-from ffd._portable.addresses import forward_proxy, open_tunnel, prefix_of, split_address
+from ffd._portable.addresses import forward_proxy, prefix_of, split_address
 
 CONNECT_S = tcp.CONNECT_S
 SEND_BYTES = 1 << 20
@@ -154,7 +154,7 @@ def open_connection(address: str, silence_s: float, is_direct: bool) -> http.cli
         link = _connect_unix(address.removeprefix("unix:").removeprefix("//"))
         link.settimeout(silence_s)
     elif endpoint and not is_direct and (proxy := forward_proxy(endpoint)):
-        with open_tunnel(proxy, endpoint) as tunnel:  # the TLS socket takes over its descriptor
+        with tcp.open_tunnel(proxy, endpoint) as tunnel:  # the TLS socket takes over its descriptor
             tunnel.settimeout(silence_s)
             link = start_tls(tunnel)
     elif parts.scheme in ("grpcs", "https"):
