@@ -149,5 +149,5 @@ def test_only_the_tasks_that_name_an_unassigned_gpu_get_a_warning(machine):
     (machine.home / "go").touch()
     machine.wait_until_nothing_is_left()
     assert warned() == ["converted", "unrequested", "excluded"]
-    assert machine.ffd("describe", "w.1").stdout.count(f"{GPUS}=0,1,2,3, which names a GPU") == 1
+    assert machine.ffd("describe", "w.1/converted").stdout.count(f"{GPUS}=0,1,2,3, which names a GPU") == 1
     assert not machine.json("get", "w.1")["doubts"]

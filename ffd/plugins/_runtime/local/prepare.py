@@ -681,7 +681,7 @@ def _add_gpu_variables(env: dict[str, str], host: HostContext, launch: Launch, r
 
     visibility_variable = host.devices.variable  # such as CUDA_VISIBLE_DEVICES
     if device_count:
-        names = _assigned_gpus(host, launch, rank)
+        names = assigned_gpus(host, launch, rank)
         if host.devices.listed and all(name.startswith(visible_gpus.UUID_PREFIXES) for name in names):
             env[visible_gpus.UUIDS] = ",".join(names)
         if host.devices.has_numbers and not visible_gpus.may_renumber(launch, env):
@@ -695,7 +695,7 @@ def _add_gpu_variables(env: dict[str, str], host: HostContext, launch: Launch, r
         env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
 
 
-def _assigned_gpus(host: HostContext, launch: Launch, rank: int) -> list[str]:
+def assigned_gpus(host: HostContext, launch: Launch, rank: int) -> list[str]:
     """Return the UUIDs of the GPUs that a replica may use, or their numbers if the UUIDs are unknown.
 
     With MPI, one replica starts all processes, so these are the GPUs of the whole gang or gang role.

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from ffd.core.effects import Launch
 from ffd.core.reports import _WarningFound
-from ffd.plugins._runtime.local.prepare import HostContext, _assigned_gpus
+from ffd.plugins._runtime.local.prepare import HostContext, assigned_gpus
 from ffd.plugins._runtime.local.processes import variable_of
 from ffd.plugins._runtime.local.records import Key
 from ffd.plugins._runtime.local.replica import Replica
@@ -56,9 +56,9 @@ class AssignmentCheck:
         if not launch.resources.has_gpus and not launch.resources.is_cpu_only:
             values.pop(os.environ.get(VARIABLE, ""), None)  # ffd itself passes on the daemon's value.
         for value, pid in values.items():
-            # A restarted daemon can have other devices, so prefer what the replica was told at its start.
-            told = variable_of(pid, f"{UUIDS}=".encode())
-            assigned = told.split(",") if told else _assigned_gpus(self._host, launch, rank)
+            # A restarted daemon can have other devices, so prefer the UUIDs that the replica started with.
+            uuids = variable_of(pid, f"{UUIDS}=".encode())
+            assigned = uuids.split(",") if uuids else assigned_gpus(self._host, launch, rank)
             if resolve(parse_entries(value), by_number, list(devices.parents)).difference(assigned):
                 return value.encode(errors="replace").decode()[:SHOWN_CHARS]
         return ""
