@@ -115,7 +115,9 @@ def test_an_unheard_pod_is_excused_up_to_the_limit_while_another_node_answers(
     async def peek(key: object, node: str) -> int | None:
         return answers.get(node)
 
-    streams = SimpleNamespace(peek=peek, heard_at_ms=lambda key: 0, is_unreadable=lambda key: not has_sidecar)
+    streams = SimpleNamespace(
+        last_printed_ms=peek, heard_at_ms=lambda key: 0, is_unreadable=lambda key: not has_sidecar
+    )
     batches = log_receiver.LogReceiver(None, str(tmp_path), 0)
     check = silence_check.SilenceCheck(streams, batches)
     pods = [SimpleNamespace(spec=SimpleNamespace(node_name=name)) for name in ("sick", "other")]

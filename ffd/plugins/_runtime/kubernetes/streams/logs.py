@@ -97,7 +97,7 @@ class LogState(msgspec.Struct, eq=False):
         is_reopening: Whether a request was abandoned, and no later one has been answered.
         streamed_ns: The timestamp of the latest line that a stream has delivered.
         heard_at_ms: When the kubelet last answered a request.
-        empty_since_ms: Since when `peek` has found the newest log file empty, or 0.
+        empty_since_ms: Since when `last_printed_ms` has found the newest log file empty, or 0.
         write_failures_count: The number of consecutive requests whose lines could not be stored.
     """
 
@@ -174,7 +174,12 @@ class LogCollector:
             return "the daemon cannot write it yet; see `ffd daemon status`"
         return ""
 
-    async def peek(self, key: Key, pod: str) -> int | None:
+    async def peek(self, key: Key) -> int:  # compat: 0.3.0 offered it
+        """Call `last_printed_ms` for a collected log, but return the current time on failure."""
+        at_ms = await self.last_printed_ms(key, self._active[key][0].pod) if key in self._active else 0
+        return time.time_ns() // 1_000_000 if at_ms is None else at_ms
+
+    async def last_printed_ms(self, key: Key, pod: str) -> int | None:
         """Ask the kubelet when a replica last printed. Return 0 if its stream has that line, and None on failure.
 
         A dead stream looks like a quiet one, so it is reopened unless the answer confirms it. An empty log file may

@@ -79,7 +79,7 @@ class SilenceCheck:
                 times[key] = self._batches.active_at_ms(key)
             elif key not in self._replicas:
                 times[key] = 0
-            elif (at_ms := await self._streams.peek(key, path_of(replica.pod))) is not None:
+            elif (at_ms := await self._streams.last_printed_ms(key, path_of(replica.pod))) is not None:
                 times[key] = at_ms
 
         async with asyncio.TaskGroup() as group:
