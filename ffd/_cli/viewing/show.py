@@ -147,6 +147,20 @@ def _with_comparison(
     return [*(column for column in columns if column.title in kept), *added, *others]
 
 
+def _sort(
+    pages: list[WorkflowPage], name: str, is_descending: bool | None, form: str
+) -> tuple[list[WorkflowPage], str, bool]:
+    """Sort runs by the output `name`. Return them with its column, and whether the order is descending."""
+    if form in ("name", "csv"):  # These cannot mark an incomplete score, so it must not decide their first row.
+        pages = [replace(page, unranked_metrics={}) for page in pages]
+    column = run_order.find_column(pages, name)
+    if is_descending is None:
+        if form in ("table", "wide"):
+            run_order.note_assumed_order(pages, column)
+        is_descending = run_order.is_highest_best(pages, column)
+    return run_order.sort_runs(pages, column, is_descending), column, is_descending
+
+
 def _ref_of(current_project: str, page: WorkflowPage) -> str:
     """Return the name to print for a workflow with `-o name`, which other commands accept as a REF argument.
 
@@ -266,16 +280,9 @@ def ls(
         return pages, {}
 
     found, reasons = session.read(work)
-    if form in ("name", "csv"):  # These cannot mark an incomplete score, so it must not decide their first row.
-        found = [replace(page, unranked_metrics={}) for page in found]
     sorted_by = ""
     if sort:
-        sorted_by = run_order.find_column(found, sort)
-        if is_descending is None:
-            if form in ("table", "wide"):
-                run_order.note_assumed_order(found, sorted_by)
-            is_descending = run_order.is_highest_best(found, sorted_by)
-        found = run_order.sort_runs(found, sorted_by, is_descending)
+        found, sorted_by, is_descending = _sort(found, sort, is_descending, form)
     pages = found[:limit]
     empty = _empty_text(project, archived, holds_gpus)
     columns = workflow_columns(reasons)
