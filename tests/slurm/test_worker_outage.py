@@ -10,10 +10,12 @@ from types import SimpleNamespace
 import pytest
 
 import ffd
-from ffd.core.model import Node
+from ffd.core.model import AttemptId, Node
+from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.slurm import layout, outage, protocol, workers
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.listener import Listener
+from ffd.plugins._runtime.slurm.replicas import _left_by
 
 pytestmark = pytest.mark.safety
 
@@ -69,3 +71,17 @@ def test_only_an_outage_extends_the_lease_of_a_live_worker(case, tmp_path, monke
     assert [worker.revoked_at_s for worker in job.workers.values()] == pytest.approx(expected_s, abs=2)
     assert bool(problems[LEASE_S]) == (LEASE_S not in expected_s)
     assert not problems[-1]
+
+
+@pytest.mark.parametrize(
+    ("is_revoked", "saved_kind", "kind"),
+    [(False, "preempted", "preempted"), (True, "preempted", "node-lost"), (True, None, "node-lost"), (True, "", "")],
+)
+def test_the_release_of_a_lost_node_is_no_preemption(is_revoked, saved_kind, kind, tmp_path):
+    hello = None if is_revoked else protocol.Hello("job", "n0", "n0", ffd.__version__, Node("n0"), False)
+    worker, key = workers.Worker("job", "n0", str(tmp_path / "n0"), hello), (AttemptId(1, "a", 0, 1), 0)
+    (tmp_path / f"n0{layout.NOTICE}").touch()
+    asyncio.run(worker.check(LEASE_S, True, workers.JobFiles(str(tmp_path))))
+    if saved_kind is not None:
+        worker.saved_exits[key] = ReplicaExited(*key, kind=saved_kind)
+    assert _left_by(worker, key).kind == kind

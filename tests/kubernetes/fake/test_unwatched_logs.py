@@ -10,8 +10,10 @@ from types import SimpleNamespace
 import pytest
 from aiohttp import web
 from support.kubernetes.fake_api import error_response
+from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster, with_settings
 from support.kubernetes.pod_logs import log_of
+from support.waiting import eventually_async
 
 from ffd.plugins._interfaces.optional import unseen_activity_ms
 from ffd.plugins._runtime import log_receiver
@@ -100,6 +102,56 @@ def test_a_dead_stream_is_replaced_before_any_conclusion(
                 assert await unseen_activity_ms(watched.runtime, A, 0) <= timestamp_ms(LATER)  # This silence is real.
 
     scenario(tmp_path)
+
+
+@pytest.mark.parametrize(("exit_code", "outage_s", "is_awaited"), [(0, 600, True), (0, 0.3, False), (1, 600, False)])
+def test_a_success_waits_for_a_silent_kubelet_without_counting_as_idle(
+    exit_code: int, outage_s: float, is_awaited: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ffd.plugins._runtime.kubernetes.streams.pod_logs.FINISH_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("ffd.plugins._runtime.kubernetes.streams.logs.OUTAGE_S", outage_s)
+
+    @in_cluster
+    async def scenario(world: KubernetesWorld) -> None:
+        is_back = asyncio.Event()
+
+        async def fail(request: web.Request) -> web.Response:
+            if not is_back.is_set():
+                world.api.on_request("GET", "/log", fail)
+            return error_response(500, "InternalError", "the kubelet does not answer")
+
+        world.api.on_request("GET", "/log", fail)
+        world.nodes.behave = lambda pod: Life(exit_code, waits=True, log=("result",))
+        async with opened(world) as watched:
+            await world.finish(*await launched_waiting(watched, world, A))
+            if is_awaited:
+                await asyncio.sleep(0.5)
+                assert watched.runtime.is_unobserved(A)
+                is_back.set()
+            await watched.exits(A)
+            assert not watched.runtime.is_unobserved(A)
+            log = await log_of(world)
+            assert log == b"result\n" if is_awaited else GAP in log
+
+    scenario(tmp_path)
+
+
+@in_cluster
+async def test_a_task_is_not_idle_while_its_exit_could_not_be_seen(world: KubernetesWorld) -> None:
+    is_back = asyncio.Event()
+
+    async def fail(request: web.Request) -> web.Response:
+        if not is_back.is_set():
+            world.api.on_request("GET", "/pods?", fail)
+        return error_response(500, "InternalError", "the server is starting")
+
+    async with opened(world) as watched:
+        await launched_waiting(watched, world, A)
+        world.api.on_request("GET", "/pods?", fail)
+        world.api.end_watches("end")
+        await eventually_async(lambda: watched.runtime.is_unobserved(A))
+        is_back.set()
+        await eventually_async(lambda: not watched.runtime.is_unobserved(A))
 
 
 @pytest.mark.parametrize("has_sidecar", [False, True])

@@ -36,8 +36,8 @@ SAY = """
 me=$FFD_TASK.$FFD_ITEM.$FFD_RANK
 say() { echo "line $1 of $me"; echo "line $1 of $me" >> "$SHARED/$me.ledger"; }
 """
-GANG = SAY + 'n=0; until [ -e "$SHARED/end" ]; do say $n; n=$((n + 1)); sleep 1; done; say $n'
-RELAY = SAY + 'say 0; until [ -e "$SHARED/fault-$FFD_ITEM" ]; do sleep 1; done; say 1'
+COUNT_UNTIL = SAY + 'n=0; until [ -e "$SHARED/%s" ]; do say $n; n=$((n + 1)); sleep 1; done; say $n'
+GANG, RELAY = COUNT_UNTIL % "end", COUNT_UNTIL % "fault-$FFD_ITEM"
 PROGRAM = f"""
 import os, pathlib, time, ffd
 
@@ -133,7 +133,7 @@ class HealthyRun:
             "gang": watched | {"run": GANG, "gang": 2, "resources": {"gpus": 5, "cpus": 0.01, "memory": "500Mi"}},
             "saver": program,
             "queue": program,
-            "relay": {"run": RELAY, "foreach": f"range({faults_count})", "max_parallel": 1},
+            "relay": watched | {"run": RELAY, "foreach": f"range({faults_count})", "max_parallel": 1},
         }
         self._submit(RUN, tasks)
         self.start_clients()

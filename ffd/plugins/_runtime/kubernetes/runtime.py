@@ -196,7 +196,7 @@ class KubernetesRuntime(PodStreams):
                 removed = RemovedPods(self._nodes, self._marks)
                 self._held = HeldPods(self._nodes, api.health, settings, self._replicas, self._report, removed)
                 self._stuck = StuckPods(settings, pods, self._held, self._exits, self._retries, self._spawn)
-                pod_watches = (Reflector(api, pods.path, Pod, self._on_pod, query), *earlier)
+                self._pod_watches = pod_watches = (Reflector(api, pods.path, Pod, self._on_pod, query), *earlier)
                 self._reflectors: list[Reflector[Any]] = [*pod_watches, self._nodes.reflector, *self._gangs.reflectors]
                 self._start_watches()
                 self._placeholders = Placeholders(
@@ -515,7 +515,12 @@ class KubernetesRuntime(PodStreams):
         return self._retries.health.problems()
 
     def is_unobserved(self, attempt: AttemptId) -> bool:
-        gang = [replica for replica in self._attempts.get(attempt, {}).values() if not replica.is_over]
+        replicas = self._attempts.get(attempt, {}).values()
+        if any(replica.is_over and replica.final_report is None for replica in replicas):
+            return True  # It has exited, and its report waits for its log.
+        gang = [replica for replica in replicas if not replica.is_over]
+        if gang and not self._api.health.failing_watches.isdisjoint(self._pod_watches):
+            return True  # It may have exited.
         return any(self._nodes.is_cut_off(one.pod) or self._logs.is_unreadable(one.key) for one in gang)
 
     async def unseen_activity_ms(self, attempt: AttemptId, ranks: Collection[int] | None = None) -> int:

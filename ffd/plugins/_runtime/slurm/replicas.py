@@ -354,12 +354,13 @@ class Replicas:
 
 def _left_by(worker: Worker, key: Key) -> ReplicaExited:
     """Return the exit of a replica whose worker has ended or was released."""
-    if key in worker.saved_exits:
-        return worker.saved_exits[key]
+    saved = worker.saved_exits.get(key)
+    if saved is not None and not (saved.kind == "preempted" and worker.is_notice_late):
+        return saved
     if worker.suspended_at_s:
         message = "Slurm suspended the job for longer than slurm.lost_after_ms allows"
         return ReplicaExited(*key, kind="preempted", message=message, at_ms=_now_ms())
-    if worker.has_notice or worker.is_released:
+    if (worker.has_notice and not worker.is_notice_late) or worker.is_released:
         return ReplicaExited(*key, kind="preempted", message="Slurm ended the allocation", at_ms=_now_ms())
     problem = "stopped answering" if worker.is_revoked else "ended unexpectedly"
     message = f"the worker on {worker.host} {problem}"

@@ -76,6 +76,7 @@ class Worker:
         closing: Why the node gets no new tasks, or "".
         stuck: The description of a replica that cannot be killed, or "". The node gets no new tasks until it has gone.
         has_notice: Whether the allocation's end, and not a failure, is what ends the worker.
+        is_notice_late: Whether the notice followed the loss of its lease, after which ffd itself ends the allocation.
         suspended_at_s: When its job was last seen suspended, or 0 if the worker has answered since. A suspended worker
             is silent, but its node has not failed.
         is_draining: Whether Slurm starts no more jobs on its host.
@@ -89,6 +90,7 @@ class Worker:
         self.inbox: asyncio.Queue[protocol.Status | None] = asyncio.Queue()  # None stands for the worker's end
         self.replicas: dict[Key, bool] = {}
         self.is_ready = self.has_notice = self.is_released = self.has_ended = self.is_settled = False
+        self.is_notice_late = False
         self.other_version = hello.version if hello and hello.version != ffd.__version__ else ""
         self.closing = "it runs another version of ffd" if self.other_version else ""
         self._is_ping_overdue = False
@@ -204,7 +206,8 @@ class Worker:
         names = await files.suffixes_of(self.host)
         if self.link is not None:
             return
-        self.has_notice |= layout.NOTICE in names
+        if layout.NOTICE in names and not self.has_notice:
+            self.has_notice, self.is_notice_late = True, self.is_revoked
         is_killed = is_job_over and layout.NOTICE in names  # Slurm could reach the node, and has finished there
         if layout.ENDED in names or is_killed or now_s - self.revoked_at_s > lost_after_s:
             self.last_output = await on_shared_disk(_last_output, os.path.dirname(self.files))

@@ -53,6 +53,7 @@ SAVE_INTERVAL_S = 1.0  # Interval between saves of the resume position.
 PAUSE_S = 1.0  # A stream counts as stalled after this long. Must be shorter than the time between log rotations.
 TAIL_COUNT = 1_000  # A number of lines that the kubelet can read almost instantly.
 FINISH_TIMEOUT_S = 15.0  # After a replica exits, stop waiting for its log if the log does not grow for this long.
+OUTAGE_S = 90.0  # The further wait for a silent kubelet. The API server needs 45 s to drop a dead connection to one.
 LAST_BYTES = 4096  # More than the size of the log excerpt in a termination message.
 SLOT_CHECK_S = 10.0  # Interval at which a log that is not being streamed checks for a free connection.
 MAX_CONCURRENT_READS = 16  # Maximum number of exited replicas whose logs are read concurrently.
@@ -143,6 +144,7 @@ class LogCollector:
         self._peeks = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._disk = Disk(is_shared)
         self._active: dict[Key, tuple[LogState, asyncio.Task[Outcome]]] = {}
+        self._awaited_until_s: dict[str, float] = {}  # By the node whose kubelet is silent, on the monotonic clock.
         self._finished_count = 0  # The number of logs that were read to their end.
         self._last_start_s = 0.0  # The monotonic start time assigned to the most recent stream.
 
@@ -217,10 +219,11 @@ class LogCollector:
         if key in self._active:
             self._active[key][0].notes += text
 
-    async def finish(self, key: Key, last: str = "", wait_s: float = FINISH_TIMEOUT_S) -> bool:
+    async def finish(self, key: Key, last: str = "", wait_s: float = FINISH_TIMEOUT_S, awaited_node: str = "") -> bool:
         """Wait until an exited replica's log is complete or has stopped growing for `wait_s` seconds.
 
-        A request that has stalled is replaced once, because its connection may be dead.
+        A request that has stalled is replaced once, because its connection may be dead. Pass the pod's node as
+        `awaited_node` to also wait through a short outage of its kubelet.
 
         `last` holds the final log lines that Kubernetes keeps for a failed container. They are appended if the end of
         the log cannot be fetched. `wait_s` is 0 if the node is lost, and the log then always ends with a gap marker.
@@ -235,6 +238,8 @@ class LogCollector:
         if wait_s and log.request is not None:
             _reopen(log)
             await self._wait_while_growing(log, task, wait_s)
+        if awaited_node:
+            await self._wait_for_kubelet(awaited_node, log, task, wait_s)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         is_written = True
@@ -263,6 +268,14 @@ class LogCollector:
         progress = None
         while not task.done() and (progress != (progress := self._progress(log)) or log.is_being_written):
             await asyncio.wait([task], timeout=FINISH_TIMEOUT_S if log.is_being_written else wait_s)
+
+    async def _wait_for_kubelet(self, node: str, log: LogState, task: asyncio.Task[Outcome], wait_s: float) -> None:
+        """Wait for a log for up to `OUTAGE_S`. A node's logs share that time, so a lasting fault costs it once."""
+        until_s = self._awaited_until_s.setdefault(node, time.monotonic() + OUTAGE_S)
+        while not task.done() and not log.write_failures_count and time.monotonic() < until_s:
+            await self._wait_while_growing(log, task, wait_s)
+        if task.done():
+            self._awaited_until_s.pop(node, None)
 
     def _progress(self, log: LogState) -> tuple[int, int]:
         """Return a value that changes when a log grows, or when it moves up in the line for a connection."""

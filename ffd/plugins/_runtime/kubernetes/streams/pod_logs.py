@@ -114,7 +114,10 @@ class PodLogs:
         self._silence.remove(key)
         path = f"{self._root}/{key[0].replica_path(key[1])}.log"
         if key not in self._batches:
-            is_written = await self._streams.finish(key, last, 0 if is_lost else FINISH_TIMEOUT_S)
+            # A recovery or a stop must not wait for a log.
+            is_urgent = is_lost or replica.outcome.exit_code != 0 or replica.pod.metadata.deletion_timestamp
+            awaited_node = "" if is_urgent else replica.pod.spec.node_name
+            is_written = await self._streams.finish(key, last, 0 if is_lost else FINISH_TIMEOUT_S, awaited_node)
             return "" if is_written else path
         ending = GAP + last.encode()
         with contextlib.suppress(OSError, FfdError):
