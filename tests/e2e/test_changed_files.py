@@ -26,7 +26,7 @@ RERUN = {"rerun_on_change": True}
 WORKER = """
 import os, ffd, model
 def work(value):
-    assert value < 2 or os.path.exists("mended")
+    assert value < 2 or os.path.exists("fixed")
     print(value, file=open("out/done", "a"), flush=True)
 ffd.work_queue(range(3), work, durable=True)
 """
@@ -83,7 +83,7 @@ def test_a_work_queue_continues_quietly_only_with_the_same_content(daemon, path,
     if not has_record:
         record_path(daemon).unlink()
     apply_edit(kind, path)
-    write({"mended": ""})
+    write({"fixed": ""})
     edit = EDITS[kind]
     retried = cli(daemon, "retry", run.handle, "--wait")
     if edit.is_change and (edit.is_newer or path != "model.py"):
@@ -101,7 +101,7 @@ def test_a_model_is_replaced_between_two_attempts_of_a_running_queue(daemon, kin
     run = submit(daemon, {"t": QUEUE, "gate": {"run": "until [ -e go ]; do sleep 0.05; done"}}, fail_fast=False)
     eventually(lambda: run["t"].state == "failed")
     apply_edit(kind, "weights/a.bin")
-    write({"mended": ""})
+    write({"fixed": ""})
     cli(daemon, "retry", run.handle)
     write({"go": ""})
     run.wait(WAIT_S, check=True)

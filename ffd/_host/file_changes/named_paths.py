@@ -60,7 +60,7 @@ class Command(NamedTuple):
     workdir: str
     started_ns: int
     excluded: tuple[str, ...] = ()  # what the cache key covers, and the run's declared outputs
-    outputs: tuple[str, ...] = ()  # what the run appears to write, which is no part of a named directory
+    outputs: tuple[str, ...] = ()  # what the run appears to write, which is not part of a named directory
     ignores_code: bool = False
     run_started_ns: int = 0  # when the run's first task started, if that was another one
     other_commands: str = ""  # of the run's tasks that have started
