@@ -16,7 +16,7 @@ from ffd._daemon.clock import Clock, Entropy
 from ffd._daemon.failpoints import Failpoints
 from ffd._daemon.tls_ca import CaBundle
 from ffd.core._state.apply import State
-from ffd.core.commands import Command
+from ffd.core.commands import AnyCommand
 from ffd.core.model import AttemptId
 from ffd.core.overview_pages import TrendPoint
 from ffd.plugins._blobs.memory import MemoryBlobStore
@@ -54,6 +54,7 @@ class Dependencies(msgspec.Struct, frozen=True):
         credential_variables: The variables from which the daemon may take its credentials. No task inherits them.
         first_commands: Returns the commands that a new leader applies before it starts any task.
         lasting_variables: The basic variables, such as PATH, of each run that a lasting daemon left to a temporary one.
+        lasting_differences: The names of the other variables in which the two daemons differ.
         has_lasting_gpus: Whether this temporary daemon has taken over that daemon's selection of GPUs.
     """
 
@@ -79,6 +80,7 @@ class Dependencies(msgspec.Struct, frozen=True):
     variables_dir: Path | None = None
     is_personal: bool = False
     credential_variables: tuple[str, ...] = ()
-    first_commands: Callable[[State], list[Command]] | None = None
+    first_commands: Callable[[State], list[AnyCommand]] | None = None
     lasting_variables: Mapping[int, Mapping[str, str]] = {}
+    lasting_differences: frozenset[str] = frozenset()
     has_lasting_gpus: bool = False

@@ -106,6 +106,39 @@ def test_the_settings_apply_without_listeners_or_deletion(machine):
 
 
 @pytest.mark.full
+def test_an_old_task_names_its_changed_variables_and_a_new_run_gets_no_lower_limit(machine):
+    (machine.work / "ffd.toml").write_text("limits.live_workflows_count = 2")
+    machine.env |= {"DATASET": "a-private-value", "OWN": "1", "SSH_TTY": "1"}
+    leave_runs(machine, "--config", "ffd.toml", inherit_env=True, env={"OWN": "2"})
+    assert "a-private-value" not in (machine.state / "lasting.json").read_text()
+    for name in ("DATASET", "OWN", "SSH_TTY"):
+        del machine.env[name]
+    machine.ffd("submit", "a.json")
+    finish(machine)
+    assert 'differ in DATASET"' in machine.ffd("events", "a.2", "-o", "jsonl").stdout
+    assert "DATASET" in machine.ffd("describe", "a.2").stdout
+    assert "DATASET" not in machine.ffd("describe", "a.3").stdout
+
+
+@pytest.mark.full
+def test_simulated_gpus_do_not_run_the_queue(machine):
+    leave_runs(machine)
+    said = machine.ffd("run", "--pretend", "1x8:H100", *JOB).stderr
+    assert "differs from it in --pretend" in said and "daemon start --pretend" not in said
+    machine.ffd("submit", "--", "true")
+    assert "got GPU-3" in finish(machine)
+    assert machine.ffd("logs", "a.1").stdout.count("got GPU-3") == 1
+
+
+@pytest.mark.full
+def test_containers_suspend_the_queue_and_a_wait_says_so(machine):
+    leave_runs(machine)
+    said = machine.ffd("run", "--containers", "--", "true").stderr
+    assert "differs from it in --containers" in said and "continues a.1" not in said
+    assert "waiting for suspended" in machine.ffd("wait", "a.2", "--timeout", "1s", code=8).stderr
+
+
+@pytest.mark.full
 def test_a_daemon_with_the_defaults_is_continued_without_a_notice(machine):
     leave_runs(machine, gpus="")
     assert "last daemon" not in machine.ffd("submit", "--", "true").stderr

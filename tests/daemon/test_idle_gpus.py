@@ -56,7 +56,7 @@ class Site(World):
         self.launch_s = 0
 
     @asynccontextmanager
-    async def leader(self, **idle_gpus: object) -> AsyncIterator[Daemon]:
+    async def leader(self, left_behind: int = 0, **idle_gpus: object) -> AsyncIterator[Daemon]:
         notes, launch_s = self.notes, self.launch_s
 
         class Runtime(VirtualRuntime):
@@ -72,6 +72,8 @@ class Site(World):
 
         self.store = FaultyStore(self.database)
         deps = self.deps(self.store)
+        if left_behind:
+            deps = replace(deps, lifetime="temporary", lasting_variables={left_behind: {}})
         daemon = replace(deps.settings.daemon, lease_ttl_ms=10 * MINUTE_MS)  # Renewals are most of the cost.
         telemetry = replace(deps.settings.telemetry, loop_lag_ms=MINUTE_MS)
         settings = replace(build({"idle_gpus": idle_gpus}, "test"), daemon=daemon, telemetry=telemetry)
@@ -114,6 +116,17 @@ async def test_a_period_that_was_probably_meant_in_seconds_is_reported() -> None
         async with site.leader(stop_after_ms=period):
             await anyio.sleep(1)
         assert any("is short enough" in call.args[0] for call in site.log.calls) == is_reported
+
+
+@run
+async def test_a_temporary_daemon_stops_only_the_runs_of_the_daemon_that_set_the_period() -> None:
+    for left_behind, is_stopped in ((1, True), (2, False)):
+        site = Site()
+        async with site.leader(left_behind, stop_after_ms="2m") as daemon:
+            await submit(daemon, gpu_task())
+            await site.measure(daemon, 5, [IDLE, IDLE])
+            assert is_running(daemon) != is_stopped
+            assert bool(site.notes) == is_stopped
 
 
 @run

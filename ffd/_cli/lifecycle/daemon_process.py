@@ -29,8 +29,8 @@ class Owner:
         with suppress(OSError):
             self.socket.sendall(json.dumps(fields).encode() + b"\n")
 
-    def report_ready(self, address: str, notice: str = "") -> None:
-        self.send(address=address, pid=os.getpid(), notice=notice)
+    def report_ready(self, address: str, notice: str = "", suspended: tuple[str, ...] = ()) -> None:
+        self.send(address=address, pid=os.getpid(), notice=notice, suspended=suspended)
 
 
 def serve(request: dict[str, Any]) -> int:

@@ -23,11 +23,12 @@ from msgspec.structs import asdict, replace
 
 from ffd._config.settings import Settings, build
 from ffd._daemon import bootstrap
+from ffd._daemon.execution.variable_checksums import Checksums
 from ffd._host.atomic_file import replace_file
 from ffd._host.variables import BASIC_VARIABLES, GPU_LIST, inheritable
 from ffd._portable.buckets import BUCKET_SCHEMES
 from ffd.core._text import some
-from ffd.core.commands import Command, Resume, Suspend
+from ffd.core.commands import AnyCommand, Resume, Suspend
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
@@ -51,6 +52,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         tables: Its settings, in the form of a settings file.
         gpu_variables: Its values of `GPU_LIST` and `GPU_ORDER`.
         basic_variables: The variables that its tasks inherited, such as PATH.
+        other_variables: The checksums of those that only `inherit_env` passes on. Their values may be secret.
         obstacle: Why no temporary daemon can continue its runs, or "".
         workflows: The IDs of its runs, or None while all unfinished runs have had its settings.
         suspended: The length of `Workflow.suspensions` for each run that a temporary daemon has suspended. The length
@@ -60,6 +62,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     tables: dict[str, dict[str, Any]] = {}
     gpu_variables: dict[str, str] = {}
     basic_variables: dict[str, str] = {}
+    other_variables: Checksums | None = None
     obstacle: str = ""
     workflows: list[int] | None = None
     suspended: dict[int, int] = {}
@@ -69,13 +72,14 @@ async def remember_settings(deps: Dependencies) -> Dependencies:
     """Make a lasting daemon record its settings once it leads, and resume the runs that have waited for it."""
     if deps.settings.daemon.store != "sqlite":  # A temporary daemon never sees its runs.
         return deps
-    return replace(deps, first_commands=partial(_take_back, deps.settings))
+    return replace(deps, first_commands=partial(_take_back, deps))
 
 
-def _take_back(settings: Settings, state: State) -> list[Command]:
+def _take_back(deps: Dependencies, state: State) -> list[AnyCommand]:
+    settings = deps.settings
     path = Path(settings.daemon.state_dir, RECORD_FILE)
     suspended = _still_suspended(_read(path) or Record(), state)
-    _write(path, None if settings.daemon.runtime == "slurm" else replace(_record_of(settings), suspended=suspended))
+    _write(path, None if settings.daemon.runtime == "slurm" else replace(_record_of(deps), suspended=suspended))
     return [Resume(by=ACTOR, workflow=workflow) for workflow in suspended]
 
 
@@ -85,11 +89,13 @@ class Handover:
     Attributes:
         settings: The settings to start with.
         notice: What to tell the user once the daemon has started, or "".
+        suspended: The handles of the runs that this daemon must not continue.
     """
 
     def __init__(self, own: Settings) -> None:
         self.settings = own
         self.notice = ""
+        self.suspended: tuple[str, ...] = ()
         self._path = Path(own.daemon.state_dir, RECORD_FILE)
         self._record = Record()
         self._runs: dict[int, str] = {}  # their handles by ID
@@ -121,6 +127,9 @@ class Handover:
             self._conflict = f"this command differs from it in {option}"
             return
 
+        # A lower limit could refuse the new command, or evict cached results.
+        limits = {name: max(value, getattr(own.limits, name)) for name, value in asdict(saved.limits).items()}
+        saved = replace(saved, limits=replace(saved.limits, **limits))
         self.settings = replace(self.settings, **{name: getattr(saved, name) for name in TASK_TABLES})
         adopted = ["settings"] if self.settings != own else []
         if GPU_LIST in record.gpu_variables and GPU_LIST not in os.environ:
@@ -133,14 +142,17 @@ class Handover:
 
     def attach(self, deps: Dependencies) -> Dependencies:
         variables = dict.fromkeys(self._runs, self._record.basic_variables)
+        checksums = self._record.other_variables
+        differences = checksums.compare(_other_variables(deps)) if checksums else ()
         return replace(
             deps,
             first_commands=self._first_commands,
             lasting_variables=variables,
+            lasting_differences=frozenset(name for names in differences for name in names),
             has_lasting_gpus=self._has_lasting_gpus,
         )
 
-    def _first_commands(self, state: State) -> list[Command]:
+    def _first_commands(self, state: State) -> list[AnyCommand]:
         if not self._runs:
             _write(self._path, None)
             return []
@@ -153,7 +165,8 @@ class Handover:
         suspended |= {row.id: len(row.suspensions) + 1 for row in active}
         _write(self._path, replace(self._record, workflows=list(self._runs), suspended=suspended))
         if suspended:
-            listed = some((row.handle for row in rows if row.id in suspended), RUNS_SHOWN)
+            self.suspended = tuple(row.handle for row in rows if row.id in suspended)
+            listed = some(self.suspended, RUNS_SHOWN)
             self.notice = (
                 f"warning: suspended {listed}, which your last daemon left unfinished, because {self._conflict}; "
                 "to continue, start that daemon again"
@@ -189,7 +202,8 @@ def _usable_settings(record: Record) -> Settings:
     return saved
 
 
-def _record_of(settings: Settings) -> Record:
+def _record_of(deps: Dependencies) -> Record:
+    settings = deps.settings
     daemon, blobs = settings.daemon, settings.of_plugin("blobs")
     if daemon.runtime != "local":
         return Record(obstacle=f"it had the {daemon.runtime} runtime")
@@ -209,7 +223,13 @@ def _record_of(settings: Settings) -> Record:
         tables={name: values for name, values in tables.items() if values},
         gpu_variables={name: os.environ[name] for name in (GPU_LIST, GPU_ORDER) if name in os.environ},
         basic_variables={name: value for name, value in inheritable(os.environ).items() if name in BASIC_VARIABLES},
+        other_variables=Checksums.of(_other_variables(deps), salt=deps.entropy.random_bytes(16)),
     )
+
+
+def _other_variables(deps: Dependencies) -> dict[str, str]:
+    omitted = (*BASIC_VARIABLES, *deps.credential_variables)
+    return {name: value for name, value in inheritable(os.environ).items() if name not in omitted}
 
 
 def _changed_values(table: msgspec.Struct) -> dict[str, Any]:

@@ -46,6 +46,7 @@ class OwnDaemon:
     ) -> None:
         self._must_stay = must_stay
         self._config = config
+        self._suspended: list[str] = []  # the runs that wait for a lasting daemon, as the notice has said
         self._options = spawn.Temporary(
             os.path.abspath(config.state.text), config.address.text, runtime, containers, pretend, checks_restarts
         )
@@ -61,6 +62,7 @@ class OwnDaemon:
         try:
             await anyio.wait_readable(self._process.socket)
             ready = self._process.wait_until_ready()
+            self._suspended = ready.get("suspended", [])
             self._announce()
             if notice := ready.get("notice"):
                 terminal.say(terminal.cell(notice))
@@ -76,7 +78,8 @@ class OwnDaemon:
         if self.outcome is None or not self.outcome.unfinished:
             return
         embedded.print_awaited_retries(self.outcome.retries)
-        others = [handle for handle in self.outcome.unfinished if handle not in self.outcome.retries]
+        explained = {*self.outcome.retries, *self._suspended}
+        others = [handle for handle in self.outcome.unfinished if handle not in explained]
         if not others:
             return
         if not self.outcome.stays:

@@ -61,7 +61,7 @@ async def run(options: spawn.Temporary, owner: Owner) -> None:
                     record.unlink(missing_ok=True)
                     if not options.pretend:
                         record.write_text(json.dumps(options._asdict()))
-                owner.report_ready(running.address, handover.notice)
+                owner.report_ready(running.address, handover.notice, handover.suspended)
                 is_stopped = True
                 try:
                     is_stopped = await _serve(running.daemon, options, owner, lock)

@@ -18,7 +18,7 @@ from ffd._view import formatting, terminal
 from ffd._view.awaited_runs import start_text
 from ffd._view.changed_run import changed_run_text
 from ffd._view.expiry import expiry_text, print_expiry
-from ffd.core._text import doubt_text
+from ffd.core._text import doubt_text, some
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
@@ -355,6 +355,9 @@ def wait(
                     routing.raise_no_daemon(session)
         if not pages:
             terminal.say(NONE_UNFINISHED)
+        suspended = [page.handle for page in pages if page.state == "suspended"]
+        if suspended and wanted == "ended":
+            terminal.say(terminal.cell(f"waiting for suspended workflows, which start no tasks: {some(suspended)}"))
         client._outlast_failovers()
         return await _wait_for_each(client, pages, awaited, timeout_ms, wanted, form)
 

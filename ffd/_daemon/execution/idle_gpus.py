@@ -142,11 +142,16 @@ class IdleGpus:
 
     def stops_in_ms(self, attempt: AttemptId) -> int | None:
         """Return the least time until an attempt is stopped if it stays idle, or None if it is not heading for that."""
-        if not self._policy.stop_after_ms or not (idle_ms := self.idle_ms(attempt)):
+        if not self._may_stop(attempt) or not (idle_ms := self.idle_ms(attempt)):
             return None
         warned_at_ms = self._attempts[attempt].warned_at_ms
         since_warning_ms = 0 if warned_at_ms is None else self._deps.clock.monotonic_ms() - warned_at_ms
         return int(max(0, self._policy.stop_after_ms - idle_ms, self._warning_ms - since_warning_ms))
+
+    def _may_stop(self, attempt: AttemptId) -> bool:
+        """Return whether `stop_after_ms` applies. A temporary daemon has it only for a lasting daemon's runs."""
+        is_exempt = self._deps.lifetime == "temporary" and attempt.workflow not in self._deps.lasting_variables
+        return bool(self._policy.stop_after_ms) and not is_exempt
 
     async def enforce(self, runtime: Runtime, inbox: Inbox) -> None:
         """Warn and then stop idle attempts, until cancelled. Call this only if `stop_after_ms` is set."""
@@ -162,7 +167,7 @@ class IdleGpus:
                 # A late sample only postpones the next step. If it reveals a gap, the idle time starts again then.
                 if self.idle_ms(attempt, may_be_overdue=True) < stop_after_ms - self._warning_ms:
                     tracked.warned_at_ms = None
-                elif not self.idle_ms(attempt):
+                elif self.stops_in_ms(attempt) is None:
                     continue
                 elif tracked.warned_at_ms is None:
                     await self._warn(runtime, attempt)

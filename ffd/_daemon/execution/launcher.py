@@ -262,13 +262,14 @@ class Launcher:
         if self.submitter_envs is not None:
             request = self.submitter_envs.add_to(request)
             await self._raise_doubt(request, self.submitter_envs.doubt_about(request))
+            await self._warn(self.submitter_envs.warning_about(request))
         if self.submitted_files is not None:
             request, doubt = await self.submitted_files.check(request)
             await self._raise_doubt(request, doubt)
         if self.check_awaited is not None:
             await self._raise_doubt(request, await self.check_awaited(request.attempt))
-        if self.find_warning and self.report and (warning := await self.find_warning(request.attempt)):
-            await self.report([warning])
+        if self.find_warning is not None:
+            await self._warn(await self.find_warning(request.attempt))
 
         # Only the leader may launch. Check its lease last, because it can expire while the secrets are being fetched.
         if not self._lease_guard.is_valid():
@@ -279,6 +280,10 @@ class Launcher:
         if self._is_disk_full:  # This launch succeeded, so the disk has space again.
             self._resume_after_full_disk()
         await self._deps.failpoints.reach("launch.after")
+
+    async def _warn(self, warning: AnyReport | None) -> None:
+        if warning is not None and self.report is not None:
+            await self.report([warning])
 
     async def _raise_doubt(self, request: Launch, doubt: _Doubt | None) -> None:
         if doubt is not None and self.report is not None:

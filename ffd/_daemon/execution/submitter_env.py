@@ -36,6 +36,7 @@ from ffd.core._workflow.one_line import is_one_line
 from ffd.core.commands import Accepted, Answer, AnyCommand, Done, Retry, Submit
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, _Doubt
+from ffd.core.reports import _WarningFound
 from ffd.core.spec import Spec, Task
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins._interfaces.records import Attachment, Changes
@@ -216,10 +217,10 @@ class SubmitterEnvs:
     def add_to(self, launch: Launch) -> Launch:
         """Return `launch` with its run's variables, if it has any. Raise Unavailable while they are unreadable."""
         workflow = launch.attempt.workflow
-        path = self._files.get(workflow)
+        path = self._file_for(launch)
         if launch.report_only:
             return launch
-        if path is None or (path.suffix == SBATCH_SUFFIX and not launch.is_sbatch):
+        if path is None:
             return self._with_lasting_variables(launch)
         try:
             variables = self._unsaved.get(workflow) or msgspec.json.decode(path.read_bytes(), type=dict[str, str])
@@ -230,6 +231,11 @@ class SubmitterEnvs:
         self.obstacles.pop(launch.attempt, None)
         return replace(launch, submitter_env=SecretValues(variables))
 
+    def _file_for(self, launch: Launch) -> Path | None:
+        """Return the file with an attempt's variables, or None if it gets the daemon's."""
+        path = self._files.get(launch.attempt.workflow)
+        return path if path and (launch.is_sbatch or path.suffix != SBATCH_SUFFIX) else None
+
     def _with_lasting_variables(self, launch: Launch) -> Launch:
         """Give a run that a lasting daemon left behind that daemon's basic variables, such as its PATH."""
         basic = self._deps.lasting_variables.get(launch.attempt.workflow)
@@ -237,6 +243,24 @@ class SubmitterEnvs:
             return launch
         others = {name: value for name, value in self._own_variables().items() if name not in BASIC_VARIABLES}
         return replace(launch, submitter_env=SecretValues({**others, **basic}))
+
+    def warning_about(self, launch: Launch) -> _WarningFound | None:
+        """Return a warning if a task that a lasting daemon left behind inherits other values than it would have."""
+        attempt = launch.attempt
+        if attempt.workflow not in self._deps.lasting_variables or not inherits_env(launch.env):
+            return None
+        live = self._live.get(attempt.workflow)
+        if live is None or launch.report_only or self._file_for(launch):
+            return None
+        task = live.spec_of(attempt.task, attempt.item)
+        names = variable_warnings.relevant_names(self._deps.lasting_differences, [task])
+        if not names:
+            return None
+        text = (
+            "it inherits the variables of a temporary daemon; if that matters, start your last daemon again and retry "
+            f"this task. The two differ in {names}"
+        )
+        return _WarningFound(attempt, "inherited variables", text)
 
     def doubt_about(self, launch: Launch) -> _Doubt | None:
         """Return a doubt if a retry runs the task without variables that the run had. `add_to` must come first.

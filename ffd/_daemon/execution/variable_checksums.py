@@ -28,9 +28,24 @@ class Differences(NamedTuple):
     added: frozenset[str] = frozenset()
 
 
-class _Checksums(msgspec.Struct, frozen=True):
+class Checksums(msgspec.Struct, frozen=True):
+    """The salted checksums of one set of variables."""
+
     salt: bytes
     by_name: dict[str, str]
+
+    @classmethod
+    def of(cls, variables: Mapping[str, str], salt: bytes) -> Checksums:
+        return cls(salt, _checksums(salt, variables))
+
+    def compare(self, variables: Mapping[str, str]) -> Differences:
+        old = self.by_name
+        new = _checksums(self.salt, variables)
+        return Differences(
+            missing=frozenset(old.keys() - new.keys()),
+            changed=frozenset(name for name in old.keys() & new.keys() if old[name] != new[name]),
+            added=frozenset(new.keys() - old.keys()),
+        )
 
 
 class VariableChecksums:
@@ -48,23 +63,17 @@ class VariableChecksums:
                 paths[workflow].unlink()
 
     def save(self, workflow: int, variables: Mapping[str, str], salt: bytes) -> None:
-        content = msgspec.json.encode(_Checksums(salt, _checksums(salt, variables)))
+        content = msgspec.json.encode(Checksums.of(variables, salt))
         with suppress(OSError):
             self._directory.mkdir(mode=0o700, exist_ok=True)
             replace_file(self._directory / str(workflow), content, durable=False, mode=0o600)
 
     def compare(self, workflow: int, variables: Mapping[str, str]) -> Differences:
         try:
-            saved = msgspec.json.decode((self._directory / str(workflow)).read_bytes(), type=_Checksums)
+            saved = msgspec.json.decode((self._directory / str(workflow)).read_bytes(), type=Checksums)
         except (OSError, msgspec.DecodeError):
             return Differences()
-        old = saved.by_name
-        new = _checksums(saved.salt, variables)
-        return Differences(
-            missing=frozenset(old.keys() - new.keys()),
-            changed=frozenset(name for name in old.keys() & new.keys() if old[name] != new[name]),
-            added=frozenset(new.keys() - old.keys()),
-        )
+        return saved.compare(variables)
 
 
 def _checksums(salt: bytes, variables: Mapping[str, str]) -> dict[str, str]:
