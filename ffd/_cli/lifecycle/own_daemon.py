@@ -27,7 +27,7 @@ class OwnDaemon:
     """A temporary daemon that stays at least during an `async with` block. The constructor starts its process.
 
     `may_fork` allows a faster start, but no event loop may be running. With `must_stay`, the user expects the work to
-    continue, and is not told so. `spawn.Temporary` describes the other arguments.
+    continue, and gets no notice. `spawn.Temporary` describes the other arguments.
 
     Attributes:
         outcome: What the daemon did with the unfinished workflows after the block, if it has said so.
