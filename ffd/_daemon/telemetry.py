@@ -12,9 +12,10 @@ import threading
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, MutableMapping
+from contextlib import suppress
 from functools import cached_property, partial
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TextIO, cast
 
 from ffd._daemon.clock import Clock
 
@@ -249,6 +250,21 @@ class LazyLog:
         return (lambda *args, **fields: None) if method in self._disabled else getattr(self._logger, method)
 
 
+class _LossyStream:
+    """A text stream that ignores write errors, because a full disk under the log must not stop the daemon."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> None:
+        with suppress(OSError):
+            self._stream.write(text)
+
+    def flush(self) -> None:
+        with suppress(OSError):
+            self._stream.flush()
+
+
 def make_log(level: str) -> Any:
     """Create a logger that writes to stderr, as colored text on a terminal and as JSON lines otherwise.
 
@@ -261,7 +277,7 @@ def make_log(level: str) -> Any:
     if sys.stderr.isatty():
         renderers = [_printable, structlog.dev.ConsoleRenderer()]
     return structlog.wrap_logger(
-        structlog.PrintLogger(sys.stderr),
+        structlog.PrintLogger(cast("TextIO", _LossyStream(sys.stderr))),
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),

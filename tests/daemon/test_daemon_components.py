@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import errno
 import io
 import json
 import logging
@@ -176,6 +177,19 @@ def test_log_is_json_lines_or_escaped_text_on_a_terminal(monkeypatch: pytest.Mon
     monkeypatch.setattr(sys, "stderr", terminal := Terminal())
     make_log("info").info("odd", reason="\x1b[2Jgone")
     assert "\x1b[2J" not in terminal.getvalue() and "\\x1b[2Jgone" in terminal.getvalue()
+
+
+@pytest.mark.parametrize("method", ["write", "flush"])
+def test_the_log_continues_after_its_disk_was_full(method, monkeypatch, capsys):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    log = make_log("info")
+    with monkeypatch.context() as full_disk:
+        full_disk.setattr(f"sys.stderr.{method}", fail)
+        log.error("storage is full")
+    log.info("storage has space again")
+    assert "storage has space again" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("level", ["debug", "info", "warning", "error"])
