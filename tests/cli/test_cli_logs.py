@@ -38,6 +38,13 @@ def test_single_replica_log_is_printed_verbatim(ffd: Ffd, network: Network) -> N
     assert ffd("logs", "w.1").stdout_bytes == b"a\xff\x1b[31m\r\nno newline"
 
 
+@pytest.mark.parametrize("command", ["wait", "logs -f", "logs -f --tail 1", "logs"])
+def test_only_commands_that_follow_a_run_outlast_failovers(ffd: Ffd, network: Network, command: str) -> None:
+    add_single_task_workflow(network)
+    assert ffd(*command.split(), "w.1").exit_code == 0
+    assert network.outlasts_failovers == (command != "logs")
+
+
 def test_multiple_replicas_print_whole_lines_with_prefixes(ffd: Ffd, gang: Network) -> None:
     gang.logs = [
         lines("train", b"half of ", rank=0),

@@ -73,6 +73,7 @@ class Network:
         self.gaps: list[int] = []  # indexes of the commits before which a watch reports a gap, once each
         self.hold: anyio.Event | None = None  # if present, a watch stays open until this event is set
         self.logs: list[LogLines] = []
+        self.outlasts_failovers = False
         self.node_pages: list[NodePage] = []
         self.holds: tuple[HoldPage, ...] = ()  # allocations returned for every node
         self.overview = OverviewPage(resource="gpus")
@@ -133,7 +134,7 @@ class Client:
         pass
 
     def _outlast_failovers(self) -> None:
-        pass
+        self.network.outlasts_failovers = True
 
     def set_wait_callback(self, on_wait: object) -> None:
         pass
