@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import atexit
 import json
+import math
 import os
 import re
 import secrets
@@ -38,7 +39,7 @@ from ffd.sdk.thread import LoopThread
 T = TypeVar("T")
 
 CALL_S = 60.0  # timeout for a single try of a request
-AWAY_S = 30.0  # how long a request retries an unavailable daemon; streams retry indefinitely
+AWAY_S = 30.0  # how long a request is retried after its first failure; streams retry indefinitely
 OUTAGE_NOTICE_S = 5.0
 _REDIRECT_CONNECT_S = 5.0  # a client outside a proxy may have no route to the leader
 _END: Any = object()
@@ -71,7 +72,7 @@ class Calls:
         if headers and is_own_daemon and not self._token:  # so that the daemon records who is behind this task
             headers["FFD-Task-Token"] = check_token(os.environ.get("FFD_TOKEN", ""))
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
-        delays, deadline_s = delays_s(), time.monotonic() + AWAY_S
+        delays, deadline_s = delays_s(), math.inf
         token, has_new_token = "", False
         while True:
             try:
@@ -90,6 +91,7 @@ class Calls:
                 has_new_token = True
                 continue
             delay_s = delay_after(error, next(delays))
+            deadline_s = min(deadline_s, time.monotonic() + AWAY_S)  # Noticing a dead peer may itself take longer.
             if not self._reached or time.monotonic() + delay_s > deadline_s:
                 raise error
             await asyncio.sleep(delay_s)

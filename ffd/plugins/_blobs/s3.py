@@ -28,6 +28,10 @@ from ffd.plugins._interfaces.blob_store import BlobInfo, check_key, missing_obje
 
 PART_BYTES = 5 << 20  # the smallest part that a multipart upload may have
 RETRIES: Any = {"max_retries": 3, "retry_timeout": timedelta(seconds=30)}  # callers retry longer outages
+SILENCE_S = 30  # for a response to begin, and then for each further piece of it
+UPLOAD_S = 120  # replaces that for a large upload, because obstore counts the time spent sending as silence
+LARGE_UPLOAD_BYTES = 1 << 20
+_VARIABLE_PREFIXES = {AMAZON.name: "AWS", GOOGLE.name: "GOOGLE", AZURE.name: "AZURE"}
 _VERDICT_S, _UNCLEAR_S = 3_600.0, 60.0  # how long the result of a probe is kept, and that of one that failed
 _SIGNERS_COUNT = 16  # concurrent requests to Google's signing service
 _ENCRYPTION_VARIABLES = {AMAZON.name: "AWS_SERVER_SIDE_ENCRYPTION", AZURE.name: "AZURE_STORAGE_ENCRYPTION_KEY"}
@@ -57,16 +61,27 @@ def _needs_allow_http(service: Service, endpoint: str) -> bool:
     If the endpoint comes from the environment and `*_ALLOW_HTTP` is set, that variable decides instead.
     """
     names = service.variables["base_url" if service is GOOGLE else "endpoint"]
-    if not endpoint and f"{names[0].partition('_')[0]}_ALLOW_HTTP" not in os.environ:
+    if not endpoint and f"{_VARIABLE_PREFIXES[service.name]}_ALLOW_HTTP" not in os.environ:
         endpoint = next(filter(None, map(os.environ.get, names)), "")
     return endpoint.startswith("http://")
 
 
-def _open_client(settings: BlobSettings, retry_s: float) -> Any:
+def _timeouts(service: Service, silence_s: int) -> dict[str, str]:
+    """Return the settings that limit a request's silence instead of its duration, unless the environment sets a limit.
+
+    They belong in obstore's `config`, because `client_options` would discard the environment's other client settings.
+    """
+    defaults = {"timeout": "1day", "read_timeout": f"{silence_s}s"}
+    chosen = {name: os.environ.get(f"{_VARIABLE_PREFIXES[service.name]}_{name.upper()}", "") for name in defaults}
+    return chosen if any(chosen.values()) else defaults
+
+
+def _open_client(settings: BlobSettings, retry_s: float, silence_s: int) -> Any:
     """Create obstore's client. It takes what the settings leave out from the environment, or else from the machine."""
     service, bucket, _ = split_uri(settings.url)
     keys = {"access_key_id": settings.access_key_id, "secret_access_key": settings.secret_access_key}
     config = {service.endpoint: settings.endpoint.rstrip("/"), "region": settings.region, **keys}
+    config |= _timeouts(service, silence_s)
     # obstore would combine a permanent key with the AWS_SESSION_TOKEN of another key.
     is_temporary = settings.access_key_id.startswith("ASIA") or settings.access_key_id == os.getenv("AWS_ACCESS_KEY_ID")
     hides_token = settings.access_key_id and "AWS_SESSION_TOKEN" in os.environ and not is_temporary
@@ -100,7 +115,8 @@ class S3BlobStore:
         self._url, self._settings = settings.url, settings
         self._service, self._bucket, prefix = split_uri(settings.url.rstrip("/"))
         self._prefix = prefix and f"{prefix}/"
-        self._store = _open_client(settings, retry_s)
+        self._store = _open_client(settings, retry_s, SILENCE_S)
+        self._uploader = _open_client(settings, retry_s, UPLOAD_S)
         self._keys, self._key = KeySource(settings), Key("")
         self._verdict, self._probe_at_s = Verdict("the server has not been probed"), -float("inf")
         self._probing = asyncio.Lock()
@@ -117,8 +133,9 @@ class S3BlobStore:
                     await self._put_parts(path, bytes(start), pieces)
                     return
             data = bytes(start)
+        client = self._uploader if len(data) >= LARGE_UPLOAD_BYTES else self._store
         with self._errors():
-            await obstore.put_async(self._store, path, data, use_multipart=False)
+            await obstore.put_async(client, path, data, use_multipart=False)
 
     async def _put_parts(self, path: str, start: bytes, rest: AsyncIterator[bytes]) -> None:
         """Upload a stream in parts. If the stream raises an exception, obstore aborts the upload."""
@@ -135,7 +152,7 @@ class S3BlobStore:
 
         try:
             with self._errors():
-                await obstore.put_async(self._store, path, pieces(), chunk_size=PART_BYTES, max_concurrency=1)
+                await obstore.put_async(self._uploader, path, pieces(), chunk_size=PART_BYTES, max_concurrency=1)
         finally:
             if failures:  # report the stream's own error, which obstore may have wrapped
                 raise failures[0]

@@ -7,12 +7,14 @@ have several writers and be trimmed.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
-from redis.asyncio import Redis
+from redis.asyncio import Connection, Redis, SSLConnection
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
+from ffd._portable import tcp
 from ffd.errors import Unavailable
 from ffd.plugins.event_sink import Message, SinkContext, SinkSettings, SinkTraits
 
@@ -33,6 +35,17 @@ end
 redis.call('SET', KEYS[2], key)
 return 1
 """
+
+
+class _Connection(Connection):
+    """A connection that tries a name's next address if one is silent. The library has no option for that."""
+
+    def _connection_arguments(self) -> Mapping[str, Any]:
+        return {**super()._connection_arguments(), "happy_eyeballs_delay": tcp.NEXT_ADDRESS_S}
+
+
+class _TlsConnection(_Connection, SSLConnection):
+    """The same with TLS."""
 
 
 class RedisSink:
@@ -58,6 +71,7 @@ class RedisSink:
             socket_timeout=None,
             decode_responses=True,
         )
+        self._client.connection_pool.connection_class = _TlsConnection if settings.uses_tls else _Connection
 
     @staticmethod
     def traits(settings: SinkSettings) -> SinkTraits:

@@ -72,7 +72,7 @@ def _upload_each(values: Sequence[Any], are_pickled: bool, directory: str, label
     from ffd.sdk._blobs.client import BlobClient
     from ffd.sdk._blobs.transfer import upload, uri_of
 
-    client = BlobClient.for_task()
+    client = BlobClient._for_program()
     elements: list[dict[str, Any]] = []
     noticed_s = time.monotonic()
 

@@ -24,6 +24,7 @@ from ffd.sdk._http import blocking_retries, keep_alive
 from ffd.sdk._http.blocking_retries import NEEDS_REPAIR, BlockingRetries
 from ffd.sdk._http.keep_alive import ConnectionPool
 from ffd.sdk._http.problems import PROXY_HINT, error_of, parse_problem, parse_success
+from ffd.sdk._http.waiting_notices import waiting_notices
 from ffd.sdk.context import content_of, read_env
 from ffd.sdk.target import Target
 
@@ -72,6 +73,7 @@ class BlobClient:
         self._lock = threading.Lock()
         self._connections = UpgradingPool(MAX_BLOB_BYTES, DAEMON_COUNT + 1)
         self._keepers_count = 0
+        self._notice_ms = 0  # how often a request says that it still waits; 0 for never
         self._pause_after: Callable[[Refusal], bool] = lambda refusal: False  # returns whether to try again
         self._retries_when_full = True  # otherwise, `_pause_after` decides at once
         self._batches = Batches(self, allows_plaintext=not is_tls(home))
@@ -85,6 +87,16 @@ class BlobClient:
         client = cls(env.address, lambda: content_of(env.token_path) or env.token, env.project, math.inf)
         client._retries.has_connected, client._retries.repair_s = True, env.deadline_s
         client._batches.allows_plaintext = True  # A task is in the network for which the operator chose the endpoint.
+        return client
+
+    @classmethod
+    def _for_program(cls) -> BlobClient:
+        """Create a task's client for a transfer that blocks its program, and so counts for no progress timeout.
+
+        The task wrapper must not use it, because a transfer beside the program would hide that the program hangs.
+        """
+        client = cls.for_task()
+        client._notice_ms = read_env().keepalive_ms
         return client
 
     def has(self, digest: str) -> bool:
@@ -170,7 +182,8 @@ class BlobClient:
     def _run(self, request: Callable[[Target], _T]) -> _T:
         while True:
             try:
-                return self._retries.run(request)
+                with waiting_notices(self._notice_ms):
+                    return self._retries.run(request)
             except Refusal as refusal:
                 if not self._pause_after(refusal):
                     raise
