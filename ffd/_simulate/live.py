@@ -194,7 +194,7 @@ def quotas_of(state: State, texts: Sequence[str]) -> list[SetQuota]:
 
         command = SetQuota(tenant=tenant, changes=quota_changes(pairs, amount), by="simulate")
         quotas_after(quotas, command)  # validate now, because a rejection noted below the results is easy to miss
-        budgets_after(budgets, command.changes)
+        budgets_after(budgets, command.changes, state.now_ms)
         commands.append(command)
     return commands
 

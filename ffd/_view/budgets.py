@@ -1,4 +1,4 @@
-"""Describe a budget of GPU-hours for the quota tables."""
+"""Describe a budget of GPU-hours for the quota tables and drain previews."""
 
 from __future__ import annotations
 
@@ -7,7 +7,14 @@ from typing import TYPE_CHECKING
 from ffd.core._text import utc_text
 
 if TYPE_CHECKING:
-    from ffd.core.pages import QuotaPage
+    from ffd.core.pages import QuotaPage, StopPage
+
+_AWAITED = {"budget": "budget", "quota": "quota", "disabled": "admission"}
+
+
+def awaited_after_drain(stop: StopPage) -> str:
+    """Name what a drained gang lacks if it cannot restart."""
+    return _AWAITED.get(stop.blocked_by, "capacity")
 
 
 def budget_status(page: QuotaPage) -> str:
@@ -17,5 +24,7 @@ def budget_status(page: QuotaPage) -> str:
     use = "spent"
     if page.nominal and page.used < page.nominal:
         use = f"{'at least ' if page.is_partial else ''}{int(100 * page.used / page.nominal)}%"
+    if page.extra:
+        use += f" with {page.extra:.12g} extra"
     date = utc_text(page.period_end_at_ms).partition("T")[0]
     return f"{use}, renews {date}{', preempts' if page.preempts else ''}"

@@ -116,7 +116,7 @@ class TenantCalls:
             changes: The new quota for each resource. A plain amount sets the nominal quota and disables borrowing, and
                 None removes the quota. A dict sets any of `nominal`, `borrow_max` and `lend_max`, where None removes
                 that bound. The budgets `gpu-hours/week` and `gpu-hours/month` take an amount, None, or a dict with
-                `nominal` or `preempt`.
+                `nominal`, `preempt` or `extra` (hours that end with the period).
             replace: If true, remove the quotas of all resources that are not in `changes`. Budgets are kept.
             key: An idempotency key.
         """

@@ -84,7 +84,7 @@ def _budget_changed(e: ev.BudgetChanged) -> str:
     change = f"{e.resource} budget removed"
     if e.budget is not None:
         option = " (preempts when spent)" if e.budget.preempts else ""
-        change = f"budget set to {budget_text(e.resource, e.budget.limit_millis)}{option}"
+        change = f"budget set to {budget_text(e.resource, e.budget.limit_millis, e.budget.extra_millis)}{option}"
     return f"tenant {e.tenant or '/'} {change}{_by(e.by)}"
 
 
@@ -270,6 +270,8 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.TenantMoved: lambda e: f"tenant {e.tenant} moved under {e.parent or '/'}{_by(e.by)}",
     ev.TenantRemoved: lambda e: f"tenant {e.tenant} removed{_by(e.by)}",
     ev.SchedulePaused: lambda e: f"schedule {e.schedule} in {e.project} starts no more runs: {e.why}",
+    ev.FirstReplicaStarted: lambda e: f"{_attempt_label(e)} began to use its GPUs",
+    ev.BudgetWarningShared: lambda e: f"{_attempt_label(e)} got its run's warning about a budget",
     ev.BudgetChanged: _budget_changed,
     ev.BudgetReached: lambda e: (
         f"tenant {e.tenant or '/'} has used {e.percent}% of its budget of {budget_text(e.resource, e.limit_millis)}"

@@ -51,7 +51,7 @@ from ffd.core._handlers.run_numbers import names_found, unload_names
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.submit import submit
 from ffd.core._handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
-from ffd.core._handlers.waits import awaited_runs, budgets
+from ffd.core._handlers.waits import awaited_runs, budget_items, budgets
 from ffd.core._handlers.work_queue import value_requested
 from ffd.core._queue.groups import NEVER
 from ffd.core._scheduler.backfill import Reservation, fulfil, register_preemption
@@ -63,6 +63,11 @@ from ffd.core._state.apply import State
 from ffd.core.model import AttemptId
 
 Stage = Callable[[StepContext, Any], None]
+
+
+def _item_admitted(work: StepContext, event: ev.ItemAdmitted) -> None:
+    budget_items.item_admitted(work, event.attempt)
+    launch.begin(work, event)
 
 
 def _workflow_ended(work: StepContext, event: ev.WorkflowEnded) -> None:
@@ -142,7 +147,7 @@ REACT: dict[type, Stage] = {
     ev.TaskApproved: completion.task_approved,
     ev.TaskOpened: queue_timeouts.check_task_feasibility,
     ev.TaskEnded: completion.task_ended,
-    ev.ItemAdmitted: launch.begin,
+    ev.ItemAdmitted: _item_admitted,
     ev.CheckpointSaved: progress.checkpoint_saved,
     ev.ProgressSeen: attention.progress_seen,
     ev.AttemptStopping: progress.note_hang,

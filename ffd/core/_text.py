@@ -63,9 +63,10 @@ def utc_text(at_ms: int) -> str:
         days, year, month = days - length, year + month // 12, month % 12 + 1
 
 
-def budget_text(resource: str, limit_millis: int) -> str:
+def budget_text(resource: str, limit_millis: int, extra_millis: int = 0) -> str:
     """Describe a budget, e.g. `20000 GPU-hours per month`."""
-    return f"{limit_millis / 1_000:.12g} GPU-hours per {resource.partition('/')[2]}"
+    extra = f" and {extra_millis / 1_000:.12g} extra" if extra_millis else ""
+    return f"{limit_millis / 1_000:.12g} GPU-hours per {resource.partition('/')[2]}{extra}"
 
 
 def short_duration(ms: int) -> str:

@@ -469,6 +469,12 @@ class AttemptLaunching(Event, frozen=True, gc=False):
     attempt: AttemptId
 
 
+class FirstReplicaStarted(Event, frozen=True, gc=False):
+    """An attempt with GPUs has its first process, but is not running yet. Budgets count it from now."""
+
+    attempt: AttemptId
+
+
 class ReplicaStarted(Event, frozen=True, gc=False):
     """One replica of a gang has started, but other replicas have not started yet."""
 
@@ -666,7 +672,7 @@ class AttemptHung(Event, frozen=True, gc=False):
 
 
 class AttemptAssessed(Event, frozen=True, gc=False):
-    """The end of an attempt changed its item's progress or avoided nodes. The fields are those of `Item`."""
+    """An attempt's end or a wait for a budget changed an item's progress or avoided nodes (see `Item`)."""
 
     attempt: AttemptId
     last_progress: Progress | None
@@ -999,6 +1005,12 @@ class BudgetReset(Event, frozen=True, gc=False):
     now_ms: int
 
 
+class BudgetWarningShared(Event, frozen=True, gc=False):
+    """An item gets the warning about a budget that another item of its workflow has announced."""
+
+    attempt: AttemptId
+
+
 class UsageNoted(Event, frozen=True, gc=False):
     """A snapshot of the tenants' historical usage, stored so that it survives a restart."""
 
@@ -1117,6 +1129,8 @@ AnyEvent = (
     | BudgetChanged
     | BudgetReached
     | BudgetReset
+    | BudgetWarningShared
+    | FirstReplicaStarted
     | UsageNoted
     | NumbersSkipped
     | RunNumbersFound

@@ -337,6 +337,8 @@ class _Budget(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     preempts: bool = False  # whether tasks with `checkpoint` are preempted when it is spent
     reached_percent: int = 0  # the highest threshold that was reached in the period of `reached_at_ms`
     reached_at_ms: int = 0
+    extra_millis: int = 0  # added to the limit, only in the period that ends at `extra_until_at_ms`
+    extra_until_at_ms: int = 0
 
 
 class TenantRow(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -434,6 +436,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     peer_evidence: PeerEvidence | None = None  # what can explain `stop_cause`, if that is only a symptom
     stack_verdict: Hang | None = None  # what the stacks showed when a timeout stopped the attempt
     dumps: dict[int, ReplicaDumps] | None = None  # what PyTorch's flight recorder showed, by replica
+    first_started_at_ms: int = 0  # when a replica first started, if it has GPUs and that was before `running_at_ms`
 
     @property
     def _is_multi_node(self) -> bool:
@@ -683,6 +686,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     description: str = ""  # set by `ffd set`; overrides that of the workflow file
     submit_dir: str = ""  # where a run with a snapshot was submitted, if its tasks can read files there
     stuck_replicas: tuple[StuckReplica, ...] = ()  # oldest first
+    budget_warning: str = ""  # the last warning about a budget that one of its items has announced
 
     @property
     def handle(self) -> str:

@@ -538,6 +538,7 @@ class StopPage(Page, frozen=True, kw_only=True):
     Attributes:
         lost_ms: The run time that would be lost, measured from the last checkpoint or from the start.
         elsewhere: The nodes on which the gang could restart immediately. Empty if it would have to wait.
+        blocked_by: "budget", "quota" or "disabled" if its tenant would make it wait even with free nodes.
     """
 
     workflow: str
@@ -551,6 +552,7 @@ class StopPage(Page, frozen=True, kw_only=True):
     has_checkpoint: bool = False  # whether the current attempt has saved a checkpoint
     grace_ms: int = 0
     elsewhere: tuple[str, ...] = ()
+    blocked_by: str = ""
 
 
 class DrainPage(Page, frozen=True, kw_only=True):
@@ -561,7 +563,7 @@ class DrainPage(Page, frozen=True, kw_only=True):
     replica_count: int = 0
     gpu_millis: int = 0
     lost_gpu_ms: int = 0
-    waiting_count: int = 0  # gangs that do not currently fit on other nodes
+    waiting_count: int = 0  # gangs that could not restart immediately
 
 
 class RetryTaskPage(Page, frozen=True, kw_only=True):
@@ -800,6 +802,7 @@ class QuotaPage(Page, frozen=True, kw_only=True):
     period_end_at_ms: int = 0  # 0 unless this is a budget
     preempts: bool = False  # whether the spent budget preempts tasks with `checkpoint`
     is_partial: bool = False  # whether the usage records lack detail, so that the budget's use may be higher
+    extra: float = 0.0  # the part of a budget's `nominal` that ends with the period
 
 
 class SharePage(Page, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from rich.text import Text
 
 from ffd._view import formatting, terminal
+from ffd._view.budgets import awaited_after_drain
 from ffd._view.changed_run import changed_run_text
 from ffd.core.model import TERMINAL
 from ffd.core.pages import DrainPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
@@ -146,7 +147,7 @@ def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
         destination = (
             f"can move to {formatting.truncated_list(stop.elsewhere, 2)}"
             if stop.elsewhere
-            else "would wait for capacity"
+            else f"would wait for {awaited_after_drain(stop)}"
         )
         name = formatting.attempt(stop) if stop.workflow else "another project's task"
         yield _state_styles.line(f"stops {name}: {lost}; {destination}")

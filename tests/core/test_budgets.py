@@ -12,12 +12,17 @@ from support.core.busy_cluster import HOUR, MINUTE, SECOND, Busy
 from support.daemon.world import World, ended, failing, run
 
 from ffd.core import events as ev
+from ffd.core._explain.restore_charges import gap_warnings
 from ffd.core._quota import accounting
 from ffd.core._quota.budgets import MONTHLY, WEEKLY, period_of
+from ffd.core._views.cluster import drain_page
 from ffd.core._views.pending import pending_groups
 from ffd.core._views.tenants import quota_pages
 from ffd.core._views.usage import usage_report
-from ffd.core.commands import Restart, SetQuota, SetTenant
+from ffd.core._workflow.retry_rules import window_left_ms
+from ffd.core.commands import Drain, Restart, SetQuota, SetTenant
+from ffd.core.model import AttemptId
+from ffd.core.reports import CheckpointReported, ReplicaStarted
 from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
 from ffd.errors import Refusal
 from ffd.testing._builders import from_yaml, gpus, spec, submit, task
@@ -176,6 +181,9 @@ def test_a_submission_and_a_restart_get_a_warning_and_take_no_slot():
         {"gpu-hours/year": {"nominal": 1}},
         {"cpu-hours/month": {"nominal": 1}},
         {MONTHLY: {"preempt": 1}},
+        {MONTHLY: {"extra": 1}},
+        {MONTHLY: {"nominal": 1, "extra": -1}},
+        {"gpus": {"nominal": 1, "extra": 1}},
         {MONTHLY: {"nominal": 1, "borrow_max": None}},
         {"gpus": {"nominal": 1, "preempt": 1}},
     ],
@@ -274,10 +282,180 @@ def test_random_work_is_counted_like_usage_and_ends_once_the_budgets_are_removed
         cluster.run(random.randrange(30 * MINUTE))
         for page in budgets(cluster):
             rows = usage_report(cluster.state, period_of(page.resource, cluster.now_ms)[0], cluster.now_ms).rows
-            hours = sum(row.gpu_hours for row in rows if row.project.startswith(page.tenant.strip("/")))
+            rows = [row for row in rows if row.project.startswith(page.tenant.strip("/"))]
+            hours = sum(row.gpu_hours - row.starting_gpu_hours for row in rows)  # These replicas start together.
             assert page.used == pytest.approx(hours, abs=0.0011)
             if hours > page.nominal + 32 / 60:  # a minute of the whole cluster
                 assert cluster.state.tenancy.nodes[page.tenant.strip("/")].spent_budget
     cluster.send(*(SetQuota(tenant=tenant, changes={WEEKLY: None, MONTHLY: None}) for tenant in tenants))
     cluster.run()
     assert not cluster.state.workflows
+
+
+@effort.each_seed(range(4), fresh=30)
+def test_an_attempt_counts_from_its_first_replicas_start_and_usage_from_its_admission(seed):
+    random = Random(seed)
+    cluster = Busy(3)
+    cluster.run(4 * DAY - random.randrange(5 * HOUR) - HOUR)  # The week may end in any phase.
+    budget(cluster, 1_000, resource=WEEKLY)
+    admitted_ms = cluster.now_ms
+    workflow = cluster.train(3, behavior=Behaviour(start_ms=None, run_ms=DAY), retry=Retry(max_count=0))
+    starts_ms = []
+
+    def check(until_ms):
+        since_ms = max(min(starts_ms, default=until_ms), period_of(WEEKLY, cluster.now_ms)[0])
+        for _ in range(2):
+            assert budgets(cluster)[0].used == pytest.approx(24 * max(0, until_ms - since_ms) / HOUR, abs=0.01)
+            cluster.restart()
+        (row,) = usage_report(cluster.state, 0, cluster.now_ms).rows
+        assert row.gpu_hours == pytest.approx(24 * (until_ms - admitted_ms) / HOUR, abs=0.01)
+
+    for rank in random.sample(range(3), seed % 4):
+        cluster.run(random.randrange(2 * HOUR))
+        check(cluster.now_ms)
+        starts_ms.append(cluster.now_ms)
+        cluster.send(ReplicaStarted(AttemptId(workflow, "t", 0, 1), rank))
+    cluster.run(HOUR)
+    cluster.crash(workflow)
+    cluster.run(SECOND)
+    assert not cluster.state.allocations
+    check(cluster.now_ms)
+    assert accounting.FIRST_CAUSE + len(accounting.CAUSES) <= accounting._PARTLY_STARTED
+
+
+def test_a_new_leader_frees_a_budget_that_an_earlier_release_spent_on_waits():
+    cluster = Busy(1)
+    budget(cluster, 1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("ffd.core._state.gpu_time.budgeted_since_ms", lambda attempt, _: attempt.admitted_at_ms)
+        cluster.train(1, behavior=Behaviour(start_ms=DAY))
+        cluster.run(HOUR)
+    if not reached(cluster):
+        pytest.skip("the compiled core cannot be patched")
+    cluster.restart()
+    assert cluster.state.tenancy.nodes["llm"].spent_budget is None
+
+
+@pytest.mark.parametrize("hours", [0, 4])
+def test_extra_hours_end_with_the_period(hours):
+    cluster = Busy(2)
+    cluster.train(1, run_ms=HOUR)
+    cluster.run(2 * HOUR)
+    budget(cluster, hours, resource=WEEKLY)
+    waiting = cluster.train(1, run_ms=HOUR)
+    assert not cluster.running([waiting])
+    for _ in range(2):
+        cluster.send(SetQuota(tenant="llm", changes={WEEKLY: {"extra": 100_000}}))
+    budget(cluster, hours, resource=WEEKLY)
+    cluster.restart()
+    cluster.run(SECOND)
+    assert cluster.running([waiting]) and [(page.nominal, page.extra) for page in budgets(cluster)] == [
+        (hours + 100, 100)
+    ]
+
+    cluster.run(4 * DAY)
+    assert [(page.nominal, page.extra) for page in budgets(cluster)] == [(hours, 0)]
+    cluster.train(1)
+    cluster.run(HOUR)
+    budget(cluster, hours, resource=WEEKLY)
+    assert not cluster.running([cluster.train(1)])
+
+
+def test_a_restore_names_the_charged_budgets_and_adds_to_their_extra_hours():
+    cluster = Busy(4)
+    for tenant in ("llm", "idle", "waits"):
+        budget(cluster, 10, tenant, extra=5_000)
+    cluster.train(2, "llm/a")
+    cluster.train(1, "waits", behavior=Behaviour(start_ms=DAY))
+    cluster.start()
+    (warning,) = gap_warnings(cluster.state, cluster.now_ms + 22 * HOUR, cluster.now_ms)
+    assert "(352 so far)" in warning and "`ffd quota set llm gpu-hours/month.extra=357`" in warning
+    assert "(16 so far)" in gap_warnings(cluster.state, 31 * DAY + HOUR, cluster.now_ms)[0]
+    assert not gap_warnings(cluster.state, DAY, surviving={AttemptId(1, "t", 0, 1)})
+
+
+@pytest.mark.parametrize("relief", ["raise", "removal", "move", "period"])
+def test_running_gpu_tasks_are_warned_until_the_budget_has_room(relief):
+    cluster = Busy(4)
+    budget(cluster, 80, resource=WEEKLY)
+    first, cpu, other = cluster.train(1, "llm/a"), cluster.train(1, gpu_count=0), cluster.start()
+    cluster.run(8 * HOUR + MINUTE)
+    late = cluster.train(1, "llm/a")
+    for text in ("tenant llm has used 80% of its budget", "cannot restart until 1970-01-05 00:00 UTC"):
+        cluster.restart()
+        assert [text in str(cluster.item(each).attention) for each in (first, late, cpu, other)] == [1, 1, 0, 0]
+        cluster.run(HOUR)
+    cluster.crash(late)
+
+    if relief == "period":
+        cluster.run(4 * DAY - cluster.now_ms + SECOND)
+    elif relief == "move":
+        cluster.send(SetTenant(tenant="llm/a", parent=""))
+    else:
+        budget(cluster, 1_000 if relief == "raise" else None, resource=WEEKLY)
+    assert not cluster.item(first).attention and not cluster.item(late).attention
+    assert [event.attempt.workflow for event in cluster.of(ev.AttentionNeeded)] == [first, late] * 2
+
+
+def test_a_sweep_announces_each_warning_once():
+    cluster = Busy(1)
+    cluster.by_workflow[1] = Behaviour(run_ms=HOUR)
+    budget(cluster, 60)
+    cluster.send(
+        submit(from_yaml(f"tasks: {{t: {{run: x, foreach: {[*range(20)]}, resources: {{gpus: 4}}}}}}"), project="llm")
+    )
+    cluster.run(7 * HOUR + 45 * MINUTE)
+    items = cluster.state.workflows[1].tasks["t"].items
+    assert ["has spent" in str(item.attention) for item in items if item.live] == [True, True]
+    assert len(cluster.of(ev.AttentionNeeded)) == 2
+
+
+@pytest.mark.parametrize("spent", ["before the crash", "in the backoff", "in the retry"])
+def test_the_wait_for_a_budget_pauses_the_retry_window(spent):
+    cluster = Busy(2)
+    training = cluster.train(2, retry=Retry(window_ms=HOUR))
+    declared = cluster.state.workflows[training].dag.tasks["t"]
+    cluster.send(CheckpointReported(AttemptId(training, "t", 0, 1), {"step": 1}))
+    if spent == "before the crash":
+        budget(cluster, 0)
+    cluster.crash(training)
+    used_ms = 20 * MINUTE if spent == "in the retry" else 300
+    cluster.run(used_ms)
+    budget(cluster, 0, preempt=1)
+    cluster.start(run_ms=DAY + 5 * HOUR)  # It still has one of the nodes after the raise.
+    cluster.run(DAY)
+    cluster.restart()
+    budget(cluster, None)
+    cluster.run(5 * HOUR + MINUTE)
+    left_ms = window_left_ms(declared, cluster.item(training).last_progress, cluster.now_ms)
+    assert left_ms == pytest.approx(HOUR - used_ms - MINUTE, abs=10 * SECOND)
+
+    cluster.crash(training)
+    cluster.run(HOUR)
+    assert cluster.running([training])
+    cluster.crash(training)
+    cluster.run(MINUTE)
+    assert cluster.states(training)["t"] == "failed"
+
+
+@pytest.mark.parametrize(
+    ("command", "blocks"),
+    [
+        (SetQuota(tenant="llm", changes={MONTHLY: {"nominal": 0}}), ["budget", "budget"]),
+        (SetQuota(tenant="llm", changes={"gpus": {"nominal": 16_000, "borrow_max": 0}}), ["", ""]),
+        (SetQuota(tenant="llm", changes={"gpus": {"nominal": 8_000, "borrow_max": 0}}), ["", "quota"]),
+        (SetQuota(tenant="llm", changes={"gpus/H100": {"nominal": 8_000, "borrow_max": 0}}), ["", "quota"]),
+        (SetTenant(tenant="llm", enabled=False), ["disabled", "disabled"]),
+    ],
+)
+def test_a_drain_preview_agrees_with_the_drain_about_budgets_and_quotas(command, blocks):
+    cluster = Busy(4)
+    runs = [cluster.train(1, "llm/a") for _ in blocks]
+    nodes = tuple(cluster.nodes_of(each)[0] for each in runs)
+    cluster.send(command)
+    before = quota_pages(cluster.state)
+    page = drain_page(cluster.state, nodes, {}, None, cluster.now_ms)
+    assert [stop.blocked_by for stop in page.stops] == blocks and quota_pages(cluster.state) == before
+    cluster.send(Drain(nodes=nodes))
+    cluster.run(MINUTE)
+    assert [list(stop.elsewhere) for stop in page.stops] == [cluster.nodes_of(each) for each in runs]

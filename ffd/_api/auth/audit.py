@@ -108,6 +108,8 @@ def _quota_options(resource: str, change: Mapping[str, int | None] | None) -> li
         options = []
         if (limit_millis := change.get("nominal")) is not None:
             options.append(f"{resource}={limit_millis / 1_000:.12g}")
+        if "extra" in change:
+            options.append(f"{resource}.extra={(change['extra'] or 0) / 1_000:.12g}")
         if "preempt" in change:
             options.append(f"{resource}.preempt={'true' if change['preempt'] else 'false'}")
         return options

@@ -359,8 +359,8 @@ class QuotaBody(Body):
     which `nominal` is the tenant's own quota. The optional `borrow_max` and `lend_max` limit how much unused quota the
     tenant may borrow from or lend to other tenants.
 
-    The budgets `gpu-hours/week` and `gpu-hours/month` take an amount, or an object with `nominal` or `preempt`. An
-    omitted budget is kept, and null removes it.
+    The budgets `gpu-hours/week` and `gpu-hours/month` take an amount, or an object with `nominal`, `preempt` or
+    `extra` (hours that end with the period). An omitted budget is kept, and null removes it.
     """
 
     quotas: dict[str, Any]

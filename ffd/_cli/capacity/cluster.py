@@ -13,6 +13,7 @@ from ffd._cli.output import Column
 from ffd._cli.session import KEY, ClientCommand, DurationType, Session, pass_session, read_labels, shared_options
 from ffd._cli.times import TimeType, local_time
 from ffd._view import formatting, terminal
+from ffd._view.budgets import awaited_after_drain
 from ffd._view.gpu_phases import phase_amount
 from ffd.core._text import counted
 
@@ -283,7 +284,9 @@ def _format_drain_preview(page: DrainPage) -> str:
         Column("GRACE", lambda stop: terminal.duration(stop.grace_ms), right=True),
         Column(
             "RESTARTS ON",
-            lambda stop: formatting.truncated_list(stop.elsewhere, 4) if stop.elsewhere else "(no capacity)",
+            lambda stop: (
+                formatting.truncated_list(stop.elsewhere, 4) if stop.elsewhere else f"(no {awaited_after_drain(stop)})"
+            ),
         ),
     ]
     count = len(page.stops)
@@ -291,7 +294,8 @@ def _format_drain_preview(page: DrainPage) -> str:
     if count:
         headline += f" with {counted(page.replica_count, 'replica')} on {formatting.cpus(page.gpu_millis)} GPUs"
         headline += f"; {terminal.duration(page.lost_gpu_ms)} of GPU time would be lost"
-        headline += f", and {counted(page.waiting_count, 'attempt')} would wait for capacity"
+        awaited = " or ".join(sorted({awaited_after_drain(stop) for stop in page.stops if not stop.elsewhere}))
+        headline += f", and {counted(page.waiting_count, 'attempt')} would wait for {awaited or 'capacity'}"
     return terminal.cell(headline) + "\n" + (output.table(page.stops, columns) if count else "")
 
 

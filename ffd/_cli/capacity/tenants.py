@@ -279,6 +279,7 @@ def quota_set(session: Session, name: str, changes: tuple[str, ...], key: str) -
 
     \b
       gpu-hours/month=20000         set or raise the budget
+      gpu-hours/month.extra=500     allow 500 more GPU-hours in this month only
       gpu-hours/month.preempt=true  when it is spent, also preempt tasks with `checkpoint`
     """
     parsed = read_changes(changes)

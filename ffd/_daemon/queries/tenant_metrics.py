@@ -253,7 +253,7 @@ class TenantMetrics:
         for use in budget_uses(self._state, self._now_ms):
             if not use.tenant.path or is_visible(use.tenant.path):
                 series = [use.tenant.label, use.resource.partition("/")[2]]
-                limits.add_metric(series, use.budget.limit_millis * 3_600 / GPU_MILLIS)
+                limits.add_metric(series, use.allowed_millis * 3_600 / GPU_MILLIS)
                 used.add_metric(series, use.gpu_time / (GPU_MILLIS * 1_000))
         yield from (limits, used)
 

@@ -134,7 +134,7 @@ async function tenantsTab({ tenants = [], total_millis = 0, resource }, signal) 
       ["Tenant", tenantLink],
       ["Per", (budget) => budget.resource.split("/")[1]],
       ["GPU-hours used", budgetMeter],
-      ["Budget", (budget) => amount(budget, budget.nominal), "number"],
+      ["Budget", (budget) => `${amount(budget, budget.nominal)}${budget.extra ? ` (${format.number(budget.extra)} extra)` : ""}`, "number"],
       ["Renews", (budget) => `${new Date(budget.period_end_at_ms ?? 0).toISOString().slice(0, 10)} 00:00 UTC`],
       ["When spent", (budget) => (budget.preempts ? "Tasks with checkpoints are preempted" : "Running tasks continue"), "wrap"],
     ], { name: "budgets" })),

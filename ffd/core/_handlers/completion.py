@@ -32,6 +32,7 @@ from ffd.core._handlers.progress import assess_attempt
 from ffd.core._handlers.recovery import has_failed_on_other_model, is_free_retry, start_recovery
 from ffd.core._handlers.result_doubts import check_trials_differ
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._handlers.waits.budget_items import pause_window
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
 from ffd.core._workflow.approval_gates import skipped_rejection
@@ -298,6 +299,7 @@ def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, it
             return
 
     assess_attempt(work, attempt, spec, item, cause)  # Record its progress, and the nodes that the retry should avoid.
+    pause_window(work, live, attempt, item)
     check_ended_attempt(work, live, attempt, item, cause)  # Warn the user if the item keeps making no progress.
     if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):
         work.emit(ev.ProgressMade(attempt))  # The earlier failures no longer count as failures in a row.

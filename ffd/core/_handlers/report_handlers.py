@@ -85,6 +85,11 @@ def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
     # A replica that the task wrapper must still set up counts as started only in `replica_set_up`.
     if not (report.precedes_setup and needs_staging(live, task)):
         _count_start(work, report.attempt, item, attempt, report.rank)
+    if (
+        not (attempt.running_at_ms or attempt.first_started_at_ms)
+        and report.attempt in work.state.allocations.with_gpus
+    ):
+        work.emit(ev.FirstReplicaStarted(report.attempt))
 
 
 def job_submitted(work: StepContext, report: reports._JobSubmitted) -> None:

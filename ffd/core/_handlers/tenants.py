@@ -148,7 +148,7 @@ def set_quota(work: StepContext, command: SetQuota) -> None:
     old_budgets = tenant.row.budgets if tenant else {}
     try:
         after = quotas_after(before, command)
-        budgets = budgets_after(old_budgets, command.changes)
+        budgets = budgets_after(old_budgets, command.changes, work.now_ms)
         for resource in budgets:
             if resource not in old_budgets:  # An existing budget can always be raised.
                 _check_countable(work, path, resource)

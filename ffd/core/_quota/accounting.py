@@ -35,13 +35,15 @@ _MAX_CACHED_STARTS = 4  # this week and month, and the previous ones
 Account = tuple[str, str, str]  # (project, user, GPU model)
 Period = tuple[int, int]  # (start time, length), where the length is a day or a month
 # Six amounts in thousandths of a GPU times milliseconds, and then the number of failed attempts for each of `CAUSES`.
-# Trailing zeros may be missing. The positions are stored, so add new ones only at the end.
+# `_PARTLY_STARTED` follows. Trailing zeros may be missing. The positions are stored, so add new ones only at the end.
 Totals = list[int]
 USED, PREEMPTED, FAILED, _STARTING, _WAITING, _UNCONFIRMED, FIRST_CAUSE = range(7)
 CAUSES = (
     "error", "preempted", "node-lost", "oom", "timeout", "gpu-error", "evicted", "launch", "image-pull", "input",
     "output", "item-cancelled", "queue-timeout", "other",
 )  # fmt: skip
+_PARTLY_STARTED = 20  # after the causes: the part of `_STARTING` that follows the first replica's start
+_BUDGET_SIGNS = {USED: 1, _STARTING: -1, _PARTLY_STARTED: 1}  # how the columns add up to what a budget counts
 _MIN_UNCONFIRMED_MS = 600_000  # a shorter attempt is assumed to have saved nothing, unless it reported a checkpoint
 OVERFLOW: Account = ("(other)", "", "")
 
@@ -112,6 +114,15 @@ def all_running_at_ms(attempt: Attempt, until_ms: int) -> int:
     return min(attempt.running_at_ms or until_ms, until_ms)
 
 
+def budgeted_since_ms(attempt: Attempt, until_ms: int) -> int:
+    """Return when the first replica started, or `until_ms` if none had by then."""
+    return min(attempt.first_started_at_ms or until_ms, all_running_at_ms(attempt, until_ms))
+
+
+def _budgeted(totals: Totals) -> int:
+    return sum([sign * totals[column] for column, sign in _BUDGET_SIGNS.items() if column < len(totals)])
+
+
 def sum_of(*parts: Totals) -> Totals:
     return list(map(sum, zip_longest(*parts, fillvalue=0)))
 
@@ -174,6 +185,7 @@ class UsageLedger:
         spans = [
             (USED, admitted_at_ms, at_ms),
             (_STARTING, admitted_at_ms, started_at_ms),
+            (_PARTLY_STARTED, budgeted_since_ms(attempt, at_ms), started_at_ms),
             (_WAITING, admitted_at_ms - waited_ms, admitted_at_ms),
         ]
         by_model = gpu_millis_by_model(task, attempt)
@@ -191,7 +203,8 @@ class UsageLedger:
             self._compact(today[0])
 
     def _add_span(self, account: Account, column: int, millis: int, from_ms: int, until_ms: int) -> None:
-        if from_ms < until_ms and (account[0] in self._since_load or len(self._since_load) < MAX_ROWS):
+        is_reported = from_ms < until_ms and column < FIRST_CAUSE
+        if is_reported and (account[0] in self._since_load or len(self._since_load) < MAX_ROWS):
             _add(self._since_load.setdefault(account[0], []), column, millis * (until_ms - from_ms))
         while from_ms < until_ms:
             is_old = from_ms - from_ms % MONTH_MS + MONTH_MS < until_ms - HOURLY_FOR_MS
@@ -200,11 +213,11 @@ class UsageLedger:
             period = (from_ms - from_ms % length_ms, length_ms)
             gpu_time = millis * (end_ms - from_ms)
             _add(self._totals(period, account, from_ms % length_ms // step_ms), column, gpu_time)
-            if self._used_since and column == USED:
+            if self._used_since and column in _BUDGET_SIGNS:
                 project = account[0] if account in self.periods[period] else OVERFLOW[0]
                 for since_at_ms, used in self._used_since.items():
                     if period[0] >= since_at_ms:
-                        used[project] = used.get(project, 0) + gpu_time
+                        used[project] = used.get(project, 0) + _BUDGET_SIGNS[column] * gpu_time
             from_ms = end_ms
 
     def _totals(self, period: Period, account: Account, hour: int) -> Totals:
@@ -243,14 +256,14 @@ class UsageLedger:
         return month_ms if (month_ms, MONTH_MS) in self.periods else at_ms - at_ms % HOUR_MS
 
     def used_by_project(self, day_at_ms: int) -> dict[str, int]:
-        """Return each project's GPU time from the start of a day. It can be too low if there is `missing_detail`."""
+        """Return each project's GPU time for budgets, from the start of a day. `missing_detail` can make it low."""
         if day_at_ms not in self._used_since:
             if len(self._used_since) >= _MAX_CACHED_STARTS:
                 del self._used_since[next(iter(self._used_since))]
             used = self._used_since[day_at_ms] = {}
             for (start_ms, _), accounts in self.periods.items():
                 for (project, _, _), hours in accounts.items() if start_ms >= day_at_ms else ():
-                    used[project] = used.get(project, 0) + sum([totals[USED] for totals in hours.values()])
+                    used[project] = used.get(project, 0) + sum([_budgeted(totals) for totals in hours.values()])
         return self._used_since[day_at_ms]
 
     def missing_detail(self, day_at_ms: int, *, by_project: bool) -> str:

@@ -22,6 +22,7 @@ MONTHLY: Final = "gpu-hours/month"
 BUDGETS: Final = (MONTHLY, WEEKLY)
 SPENT_PERCENT: Final = 100
 THRESHOLDS: Final = (80, SPENT_PERCENT)  # the percentages at which there is an event
+MAX_CLOCK_SKEW_MS: Final = 600_000  # A leader whose clock is this far behind does not return to an earlier period.
 _DAY_MS: Final = 86_400_000
 _WEEK_MS: Final = 7 * _DAY_MS
 _FIRST_MONDAY_MS: Final = 4 * _DAY_MS  # 1970-01-05
@@ -37,6 +38,17 @@ def period_of(resource: str, at_ms: int) -> tuple[int, int]:
     return start_ms, _month_start_ms(start_ms + 31 * _DAY_MS)
 
 
+def current_period(resource: str, budget: _Budget, now_ms: int) -> tuple[int, int]:
+    """Return the start and end of the period in which a budget is counted now."""
+    is_clock_behind = now_ms < budget.reached_at_ms <= now_ms + MAX_CLOCK_SKEW_MS
+    return period_of(resource, budget.reached_at_ms if is_clock_behind else now_ms)
+
+
+def extra_millis(budget: _Budget, period_end_ms: int) -> int:
+    """Return the thousandths of a GPU-hour that were granted for the period that ends at `period_end_ms`."""
+    return budget.extra_millis if budget.extra_until_at_ms == period_end_ms else 0
+
+
 @lru_cache(128)
 def _month_start_ms(midnight_ms: int) -> int:
     date = utc_text(midnight_ms).partition("T")[0]
@@ -49,6 +61,18 @@ def period_end_text(at_ms: int) -> str:
     return f"{utc_text(at_ms).partition('T')[0]} 00:00 UTC"
 
 
+def threshold_warning(tenant: str, resource: str, budget: _Budget) -> str:
+    """Tell a running task that a budget is nearly spent, and what happens then."""
+    _, end_ms = period_of(resource, budget.reached_at_ms)
+    amount = budget_text(resource, budget.limit_millis, extra_millis(budget, end_ms))
+    outcome = "GPU tasks cannot start or restart"
+    if budget.preempts:
+        outcome = f"tasks with `checkpoint` are preempted, and {outcome}"
+    if budget.limit_millis:
+        outcome += f" until {period_end_text(end_ms)}"
+    return f"tenant {tenant} has used {budget.reached_percent}% of its budget of {amount}; once it is spent, {outcome}"
+
+
 class SpentBudget(msgspec.Struct, frozen=True):
     """A budget that keeps GPU tasks from starting. `tenant` is the path of its owner, or "" for the root."""
 
@@ -56,19 +80,28 @@ class SpentBudget(msgspec.Struct, frozen=True):
     resource: str
     limit_millis: int
     until_at_ms: int
+    extra_millis: int = 0
 
     def text(self) -> str:
-        return f"tenant {self.tenant or '/'} has spent its budget of {budget_text(self.resource, self.limit_millis)}"
+        amount = budget_text(self.resource, self.limit_millis, self.extra_millis)
+        return f"tenant {self.tenant or '/'} has spent its budget of {amount}"
 
     def raise_command(self) -> str:
         return f"ffd quota set {self.tenant or '/'} {self.resource}=HOURS"
 
     def warning(self) -> str:
         """Say why and for how long GPU tasks wait."""
+        return f"{self.text()}, so GPU tasks wait until {self._relief_text()}"
+
+    def restart_warning(self) -> str:
+        """Say what the budget means for a task that has already started."""
+        return f"{self.text()}, so a GPU task that stops cannot restart until {self._relief_text()}"
+
+    def _relief_text(self) -> str:
         until = f"an administrator runs `{self.raise_command()}`"
         if self.limit_millis:
             until = f"{period_end_text(self.until_at_ms)}, or until {until}"
-        return f"{self.text()}, so GPU tasks wait until {until}"
+        return until
 
 
 def longest_spent(tenant: str, budgets: Mapping[str, _Budget], inherited: SpentBudget | None) -> SpentBudget | None:
@@ -77,7 +110,7 @@ def longest_spent(tenant: str, budgets: Mapping[str, _Budget], inherited: SpentB
     for resource, budget in budgets.items():
         if budget.reached_percent == SPENT_PERCENT:
             _, end_ms = period_of(resource, budget.reached_at_ms)
-            spent.append(SpentBudget(tenant, resource, budget.limit_millis, end_ms))
+            spent.append(SpentBudget(tenant, resource, budget.limit_millis, end_ms, extra_millis(budget, end_ms)))
     return max(spent, key=lambda each: (each.limit_millis == 0, each.until_at_ms)) if spent else None
 
 
@@ -99,7 +132,7 @@ class CountSchedule:
 
 
 def budgets_after(
-    before: Mapping[str, _Budget], changes: Mapping[str, dict[str, int | None] | None]
+    before: Mapping[str, _Budget], changes: Mapping[str, dict[str, int | None] | None], now_ms: int
 ) -> dict[str, _Budget]:
     """Apply the `changes` of a `SetQuota` command to a tenant's budgets. Raise `Refusal` if they are invalid.
 
@@ -111,15 +144,15 @@ def budgets_after(
         if fields is None:
             after.pop(resource, None)
         elif resource in BUDGETS:
-            after[resource] = _changed_budget(resource, before.get(resource), fields)
+            after[resource] = _changed_budget(resource, before.get(resource), fields, now_ms)
     return after
 
 
-def _changed_budget(resource: str, old: _Budget | None, fields: dict[str, int | None]) -> _Budget:
+def _changed_budget(resource: str, old: _Budget | None, fields: dict[str, int | None], now_ms: int) -> _Budget:
     field = f"quotas.{resource}"
     for name, value in fields.items():
-        if name not in ("nominal", "preempt") and (name, value) not in _HARD_LIMIT:
-            hint = f"set only {resource}=HOURS and {resource}.preempt=true; a budget is never borrowed or lent"
+        if name not in ("nominal", "extra", "preempt") and (name, value) not in _HARD_LIMIT:
+            hint = f"set only {resource}=HOURS, .extra=HOURS and .preempt=true; a budget is never borrowed or lent"
             raise Refusal(f"a budget has no field {name[:40]}", field=field, hint=hint)
 
     limit_millis = fields.get("nominal", old.limit_millis if old else None)
@@ -127,4 +160,12 @@ def _changed_budget(resource: str, old: _Budget | None, fields: dict[str, int | 
         raise Refusal(f"the budget {resource} needs an amount", field=field, hint=f"add {resource}=HOURS")
     budget = old or _Budget(limit_millis)
     preempts = bool(fields["preempt"]) if "preempt" in fields else budget.preempts
-    return replace(budget, limit_millis=limit_millis, preempts=preempts)
+
+    _, end_ms = current_period(resource, budget, now_ms)
+    extra = fields.get("extra", extra_millis(budget, end_ms)) or 0
+    if extra < 0:
+        raise Refusal("extra hours cannot be negative", field=field, hint=f"remove them with {resource}.extra=0")
+    until_at_ms = end_ms if extra else 0
+    return replace(
+        budget, limit_millis=limit_millis, preempts=preempts, extra_millis=extra, extra_until_at_ms=until_at_ms
+    )

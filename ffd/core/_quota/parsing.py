@@ -4,7 +4,7 @@
     gpus.borrow = 16   Set one field: `nominal`, `borrow` (`any` for no limit) or `lend` (`all` for no limit).
     gpus = none        Remove the quota.
 
-A budget has the same syntax, as in `gpu-hours/month = 20000`, and one option: `gpu-hours/month.preempt = true`.
+A budget has the same syntax, as in `gpu-hours/month = 20000`, and the fields `.extra = 500` and `.preempt = true`.
 
 Units are defined in `core._resources`, and quotas are validated in `core._handlers.tenants`.
 """
@@ -40,6 +40,9 @@ def quota_changes(
         resource, dot, field = key.rpartition(".")
         if dot and field == "preempt":
             changes[resource] = {**(changes.get(resource) or {}), field: parse_preempt(resource, value)}
+        elif dot and field == "extra" and not resource.startswith("gpus/"):
+            extra = None if value == "none" else amount(resource, field, value)
+            changes[resource] = {**(changes.get(resource) or {}), field: extra}
         elif not dot or field not in FIELDS:  # GPU model names can contain dots too.
             if value == "none":
                 changes[key] = None

@@ -22,6 +22,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     failed_at_ms: int = 0  # the first failure of the stall, or 0
     held_at_ms: int = 0  # the start of the stall's first recovery hold, or 0
     holds_count: int = 0  # the stall's recovery holds
+    paused_at_ms: int = 0  # the start of a wait for a budget, whose length is then added to `failed_at_ms`
 
     @property
     def has_saved(self) -> bool:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core._cluster.failure_history import item_key
-from ffd.core._row_parts.item_progress import Saves
+from ffd.core._row_parts.item_progress import Attention, Saves
 from ffd.core._state.persistence import PersistentState
 from ffd.core._workflow.checkpoints.stuck_replicas import MAX_RECORDS_COUNT, record_of
 from ffd.core.model import Attempt, AttemptId, Item, Recovery
@@ -55,6 +55,12 @@ def progress_made(state: PersistentState, e: ev.ProgressMade, at_ms: int) -> Non
     item.user_failures_at_progress = item.user_failures
     item.infra_failures_at_progress = item.infra_failures
     item.recoveries_count = 0
+
+
+def first_replica_started(state: PersistentState, e: ev.FirstReplicaStarted, at_ms: int) -> None:
+    running = _changed_item(state, e.attempt).live
+    assert running is not None
+    running.first_started_at_ms = at_ms
 
 
 def job_submitted(state: PersistentState, e: ev.JobSubmitted, at_ms: int) -> None:
@@ -146,6 +152,15 @@ def attention_needed(state: PersistentState, e: ev.AttentionNeeded, at_ms: int) 
     row = state.workflows[e.attempt.workflow].tasks[e.attempt.task].row
     row.has_needed_attention = True  # Views search only such tasks for warnings.
     state._dirty_tasks[(e.attempt.workflow, e.attempt.task)] = row
+    live = state.workflows[e.attempt.workflow]
+    if e.attention.kind == "budget" and live.row.budget_warning != e.attention.text:
+        live.row.budget_warning = e.attention.text
+        state._dirty_workflows[e.attempt.workflow] = live
+
+
+def budget_warning_shared(state: PersistentState, e: ev.BudgetWarningShared, at_ms: int) -> None:
+    warning = Attention("budget", state.workflows[e.attempt.workflow].row.budget_warning)
+    attention_needed(state, ev.AttentionNeeded(e.attempt, warning), at_ms)
 
 
 def attention_cleared(state: PersistentState, e: ev.AttentionCleared, at_ms: int) -> None:

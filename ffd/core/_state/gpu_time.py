@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-from ffd.core._quota.accounting import HOUR_MS, USED, Account, Totals, all_running_at_ms, gpu_millis_by_model
-from ffd.core._quota.budgets import period_of
+from ffd.core._quota.accounting import (
+    HOUR_MS,
+    Account,
+    Totals,
+    all_running_at_ms,
+    budgeted_since_ms,
+    gpu_millis_by_model,
+)
+from ffd.core._quota.budgets import current_period, extra_millis
 from ffd.core._quota.tenant_rules import nearest
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._state.apply import State
 from ffd.core.model import _Budget
-
-MAX_CLOCK_SKEW_MS: Final = 600_000  # A leader whose clock is this far behind does not return to an earlier period.
 
 
 def active_usage(state: State, since_at_ms: int, now_ms: int) -> Iterator[tuple[Account, Totals]]:
@@ -44,9 +49,17 @@ class BudgetUse(NamedTuple):
         """The use in thousandths of a GPU-hour."""
         return self.gpu_time // HOUR_MS
 
+    @property
+    def extra_millis(self) -> int:
+        return extra_millis(self.budget, self.until_at_ms)
+
+    @property
+    def allowed_millis(self) -> int:
+        return self.budget.limit_millis + self.extra_millis
+
     def gpu_time_until(self, percent: int) -> int:
         """Return the GPU time that is left until `percent` of the budget is used. It is negative beyond that."""
-        return self.budget.limit_millis * HOUR_MS * percent // 100 - self.gpu_time
+        return self.allowed_millis * HOUR_MS * percent // 100 - self.gpu_time
 
 
 def budget_uses(state: State, now_ms: int) -> list[BudgetUse]:
@@ -56,8 +69,7 @@ def budget_uses(state: State, now_ms: int) -> list[BudgetUse]:
     for path in sorted(state.tenancy.with_budgets):
         tenant = state.tenancy.nodes[path]
         for resource, budget in tenant.row.budgets.items():
-            is_clock_behind = now_ms < budget.reached_at_ms <= now_ms + MAX_CLOCK_SKEW_MS
-            start_ms, end_ms = period_of(resource, budget.reached_at_ms if is_clock_behind else now_ms)
+            start_ms, end_ms = current_period(resource, budget, now_ms)
             if start_ms not in by_start:
                 by_start[start_ms] = _gpu_time_by_tenant(state, start_ms, now_ms)
             uses.append(BudgetUse(tenant, resource, budget, start_ms, end_ms, by_start[start_ms].get(path, 0)))
@@ -67,8 +79,11 @@ def budget_uses(state: State, now_ms: int) -> list[BudgetUse]:
 def _gpu_time_by_tenant(state: State, since_at_ms: int, now_ms: int) -> dict[str, int]:
     """Return each tenant's GPU time, including that of the projects that are now below it."""
     by_project = dict(state.usage.used_by_project(since_at_ms))
-    for (project, _, _), totals in active_usage(state, since_at_ms, now_ms):
-        by_project[project] = by_project.get(project, 0) + totals[USED]
+    for attempt, running, live in state.active_attempts():
+        used_ms = now_ms - max(budgeted_since_ms(running, now_ms), since_at_ms)
+        if used_ms > 0:
+            gpu_millis = sum(gpu_millis_by_model(live.spec_of(attempt.task, attempt.item), running).values())
+            by_project[live.row.project] = by_project.get(live.row.project, 0) + gpu_millis * used_ms
 
     by_tenant: dict[str, int] = {}
     for project, gpu_time in by_project.items():

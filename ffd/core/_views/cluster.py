@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from functools import partial
+from typing import NamedTuple
 
 from ffd.core._cluster.capacity import Trial
 from ffd.core._cluster.node_capacity import NodeCapacity, condition_state
@@ -31,8 +32,10 @@ from ffd.core._queue.groups import (
     ENTRY_TASK,
     ENTRY_WORKFLOW,
 )
+from ffd.core._quota.admission import allowed_models, check_gang
 from ffd.core._quota.tenant_rules import project_of
-from ffd.core._resources import GPU_MILLIS
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import GPU_MILLIS, amounts_on
 from ffd.core._role_request import ask_of, on_nodes, parts_of
 from ffd.core._scheduler.backfill import Reservation, is_usable_by
 from ffd.core._scheduler.end_times import FOREVER_MS
@@ -342,7 +345,7 @@ def drain_page(
         raise names
     closed = frozenset(names)  # membership tests only
     evicted = sorted(victims(state, names), key=lambda victim: (-victim.live.row.priority, victim.attempt))
-    with state.capacity.trial() as trial:
+    with state.capacity.trial() as trial, state.tenancy.trial():
         for hold in active_holds(state):
             occupy(state, hold)
         for name in names:
@@ -350,9 +353,11 @@ def drain_page(
         for victim in evicted:
             places = victim.running.places
             remaining = {place.node for place in places} - closed  # membership tests only
-            trial.release(*on_nodes(state.resources_of(victim.attempt, victim.live), places, remaining))
-        elsewhere = _new_placements(state, trial, evicted)
-    stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, elsewhere))
+            ask = state.resources_of(victim.attempt, victim.live)
+            trial.release(*on_nodes(ask, places, remaining))
+            state.tenancy.discharge(victim.live.tenant, amounts_on(ask, len(places), victim.running.models))
+        restarts = _new_placements(state, trial, evicted)
+    stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, restarts))
     return DrainPage(
         nodes=names,
         stops=stops,
@@ -363,28 +368,55 @@ def drain_page(
     )
 
 
-def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[tuple[str, ...]]:
-    """Predict the nodes on which each attempt that a drain stops could restart. Use `()` for one that would not fit.
+class _Restart(NamedTuple):
+    """Where a drained gang could restart. The fields are those of `StopPage`."""
 
-    The attempts are placed in order, and their resources are allocated temporarily in `trial`. Free capacity only
+    elsewhere: tuple[str, ...]
+    blocked_by: str
+
+
+def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[_Restart]:
+    """Predict the nodes on which each attempt that a drain stops could restart.
+
+    The attempts are placed in order, and temporarily take their resources and their tenants' quotas. Free capacity only
     shrinks along the way, so a resource request that failed to fit is not tried again.
     """
-    nodes: list[tuple[str, ...]] = []
-    unplaceable: set[tuple[Resources, Gang]] = set()  # membership tests only
+    restarts: list[_Restart] = []
+    unplaceable: set[tuple[Resources, Gang, int]] = set()  # membership tests only
     for victim in evicted:
         task = victim.live.spec_of(victim.attempt.task, victim.attempt.item)
-        ask, places = ask_of(task), None
-        if (ask, task.gang) not in unplaceable:
-            places = find_places(state.capacity, ask, task.gang, task.gang.replicas)
-        if places is None:
-            unplaceable.add((ask, task.gang))
-        else:
-            trial.allocate(places, ask)
-        nodes.append(tuple(dict.fromkeys(place.node for place in places or ())))
-    return nodes
+        tenant, ask, gang = victim.live.tenant, ask_of(task), task.gang
+        size = gang.replicas
+        while 0 < gang.min_replicas < size and _tenant_block(state, tenant, ask, size):
+            size -= 1  # An elastic gang shrinks to its quota.
+        blocked_by = _tenant_block(state, tenant, ask, size)
+
+        places = None
+        if not blocked_by and (ask, gang, size) not in unplaceable:
+            models = allowed_models(state.tenancy, tenant, ask, size)
+            places = find_places(state.capacity, ask, gang, size, models=models)
+            if places is not None:
+                trial.allocate(places, ask)
+                state.tenancy.charge(tenant, amounts_on(ask, size, state.models_of(places, ask)))
+            elif models is not None and find_places(state.capacity, ask, gang, size) is not None:
+                blocked_by = "quota"  # The free GPUs are of a model for which it has no quota.
+            else:
+                unplaceable.add((ask, gang, size))
+        restarts.append(_Restart(tuple(dict.fromkeys(place.node for place in places or ())), blocked_by))
+    return restarts
 
 
-def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, elsewhere: tuple[str, ...]) -> StopPage:
+def _tenant_block(state: State, tenant: Tenant, ask: Resources, size: int) -> str:
+    """Return what keeps a tenant from starting a gang on any nodes, as in `StopPage.blocked_by`."""
+    if not tenant.is_open:
+        return "disabled"
+    block = check_gang(state.tenancy, tenant, ask, size)
+    if block is None:
+        return ""
+    return "quota" if block.budget is None else "budget"
+
+
+def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, restart: _Restart) -> StopPage:
     attempt, running, live = victim.attempt, victim.running, victim.live
     task = live.spec_of(attempt.task, attempt.item)
     began_at_ms = max(running.running_at_ms, running.saved_at_ms)
@@ -401,5 +433,6 @@ def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, 
         lost_ms=max(now_ms - began_at_ms, 0) if running.running_at_ms else 0,
         has_checkpoint=running.saved_at_ms > 0,
         grace_ms=default_ms if grace_ms is None else grace_ms,
-        elsewhere=elsewhere,
+        elsewhere=restart.elsewhere,
+        blocked_by=restart.blocked_by,
     )

@@ -349,6 +349,7 @@ FORMS: Mapping[type, Form | None] = {
         "tenant.budget", "The tenant's budget changed. If `budget_gpu_hours` is absent, the budget was removed.",
         "tenant", "resource", "by", budget_gpu_hours=lambda e: e.budget and e.budget.limit_millis / 1_000,
         is_preempting=lambda e: e.budget and e.budget.preempts,
+        extra_gpu_hours=lambda e: e.budget and (e.budget.extra_millis / 1_000 or None),
     ),
     ev.BudgetReached: _form(
         "tenant.budget_reached", "The tenant has used 80% or 100% of a budget.", "tenant", "resource", "percent",
@@ -356,6 +357,8 @@ FORMS: Mapping[type, Form | None] = {
         period_end_at_ms=lambda e: period_of(e.resource, e.now_ms)[1],
     ),
     ev.BudgetReset: None,
+    ev.BudgetWarningShared: None,
+    ev.FirstReplicaStarted: None,
     ev.SchedulePaused: _form(
         "schedule.paused", "A user or the daemon paused the schedule, so it starts no more runs.", "schedule", "owner",
         "by", reason="why",
@@ -407,12 +410,14 @@ FIELDS: Mapping[str, str] = {
     " `signal`, `tail` (the last lines of the log), `tail_rank` (if that log is not the one of `rank`), `lost_input`,"
     " [`hang`](../how-to/stacks.md#the-rank-that-the-gang-waited-for),"
     " and the `task`, `item`, `attempt` and `node` where it happened",
-    "budget_gpu_hours": "the GPU-hours that the tenant may use in each period",
+    "budget_gpu_hours": "the GPU-hours that the tenant may use in each period; in `tenant.budget_reached`, with any"
+    " extra hours",
     "checkpoint": "the checkpoint value that the task saved",
     "code": "the SHA-256 digest of the code snapshot",
     "doubt": "its stable `kind`, its `text`, and the `task` and `items` that it concerns, which are empty for all",
     "drain_at_ms": "when the drain begins",
     "exit_code": "the replica's exit code; 128+n if it was killed by signal n, or -1 if unknown",
+    "extra_gpu_hours": "the GPU-hours that were granted in addition, until the period ends",
     "gone": "names of the removed nodes",
     "gpus": "indices of the affected GPUs; absent if the event concerns the whole node",
     "grace_ms": "how long the attempt has to stop before it is killed",
@@ -451,7 +456,7 @@ FIELDS: Mapping[str, str] = {
     "quota": "`nominal`, `borrow_max` and `lend_max`; GPUs and CPUs can be fractional, and sizes are in bytes",
     "rank": "index of the replica in its gang, starting at 0",
     "reason": "a human-readable reason; in `item.needs_attention`, one of `no_progress`, `nan`, `repeated_steps`,"
-    " `slow_restart`, `no_step`, `failed_reader`, `no_match` and `unprotected`",
+    " `slow_restart`, `no_step`, `failed_reader`, `no_match`, `unprotected` and `budget`",
     "removed_tasks": "the tasks of the sub-workflow copies that the retry discards",
     "resource": "name of the resource",
     "retry_at_ms": "the earliest time at which the item can run again",

@@ -13,6 +13,7 @@
                      gives no score
     no_match         when `checkpoint.each` matches none of two saves        with the first match
     unprotected      when a checkpoint cannot be kept with hard links        with one that can
+    budget           at 80% and 100% of a budget (`waits.budget_items`)      with a raise or a new period
 
 A *step* is a training step that the task's program reports. An *episode* is the period for which one problem lasts.
 `Item.attention` stores the current episodes, so neither a retry nor a new leader announces a problem twice.

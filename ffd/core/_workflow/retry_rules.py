@@ -50,7 +50,7 @@ def window_left_ms(task: Task, progress: Progress | None, now_ms: int) -> int | 
     """Return what is left of `retry.window`, or None if the task has none or has not saved a checkpoint."""
     if not task.retry.window_ms or progress is None or not progress.has_saved:
         return None
-    return max(0, (progress.failed_at_ms or now_ms) + task.retry.window_ms - now_ms)
+    return max(0, (progress.failed_at_ms or now_ms) + task.retry.window_ms - (progress.paused_at_ms or now_ms))
 
 
 def is_retryable(task: Task, cause: Cause) -> bool:

@@ -274,6 +274,8 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.AttemptAssessed(_ATTEMPT, None, None),
     ev.AttentionNeeded(_ATTEMPT, Attention("nan", "loss has been NaN since step 5", "loss"), True),
     ev.AttentionCleared(_ATTEMPT, "nan"),
+    ev.FirstReplicaStarted(_ATTEMPT),
+    ev.BudgetWarningShared(_ATTEMPT),
     ev.FirstStepSeen(_ATTEMPT, FirstStep(2, 10, 1_000, previous=FirstStep(1, 10, 900, True))),
     ev.RestartPrepared(_ATTEMPT, None, None),
     ev.RecoveryStarted(_ATTEMPT, Recovery(("n1", "n2"), ("H100",), AT_MS)),

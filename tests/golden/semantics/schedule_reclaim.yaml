@@ -31,8 +31,10 @@ expected:
       0.020  2 t[0]#1 admitted to n1
       0.020  2 t[0]#1 launching
       0.100  1 t[0]#1 rank 0 started
+      0.100  1 t[0]#1 began to use its GPUs
       0.100  1 t[0]#1 running
       0.120  2 t[0]#1 rank 0 started
+      0.120  2 t[0]#1 began to use its GPUs
       0.120  2 t[0]#1 running
       1.000  > submit project=lent
       1.000  3 accepted as demo.2
@@ -58,6 +60,7 @@ expected:
       8.000  4 t[0]#1 admitted to n1
       8.000  4 t[0]#1 launching
       8.100  4 t[0]#1 rank 0 started
+      8.100  4 t[0]#1 began to use its GPUs
       8.100  4 t[0]#1 running
      10.100  1 t[0]#1 rank 0 ended with code 0
      10.100  1 t[0]#1 rank 1 ended with code 0
@@ -68,6 +71,7 @@ expected:
      10.100  2 t[0]#2 admitted to n1
      10.100  2 t[0]#2 launching with restored={'step': 5}
      10.200  2 t[0]#2 rank 0 started
+     10.200  2 t[0]#2 began to use its GPUs
      10.200  2 t[0]#2 running
      13.100  4 t[0]#1 saved a checkpoint
      13.100  4 t[0]#1 has made progress
@@ -83,6 +87,7 @@ expected:
      18.100  3 t[0]#1 admitted to n1
      18.100  3 t[0]#1 launching
      18.200  3 t[0]#1 rank 0 started
+     18.200  3 t[0]#1 began to use its GPUs
      18.200  3 t[0]#1 running
      20.200  2 t[0]#2 rank 0 ended with code 0
      20.200  2 t[0]#2 rank 1 ended with code 0

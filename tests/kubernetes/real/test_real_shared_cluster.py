@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -178,3 +179,44 @@ def test_a_pool_grows_from_zero_for_a_whole_gang(plane: ControlPlane, kubeconfig
     asyncio.run(scenario())
     assert len(started) == 6
     assert all(pod["metadata"]["annotations"]["karpenter.sh/do-not-disrupt"] == "true" for pod in started)
+
+
+@pytest.mark.full
+def test_a_budget_counts_only_the_time_in_which_pods_ran(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
+    """The nodes fit three gangs, but the ResourceQuota admits one at a time."""
+    ran_s: list[float] = []
+
+    async def scenario() -> None:
+        async with real_world(tmp_path, plane, kubeconfig) as world, anyio.create_task_group() as pods:
+
+            async def run_pod(name: str) -> None:
+                started_s = time.monotonic()
+                await anyio.sleep(40)
+                ran_s.append(time.monotonic() - started_s)
+                await world.nodes.finish(name)
+
+            def behave(pod: dict[str, Any]) -> Life:
+                pods.start_soon(run_pod, pod["metadata"]["name"])
+                return Life(waits=True)
+
+            world.nodes.behave = behave
+            await world.nodes.add(20, first=4)
+            async with running_daemon(world, "") as client:
+                await client.set_quota("default", {"gpu-hours/month": 12})
+                names = []
+                for _ in range(3):
+                    names.append(await submit(client, gang=8, resources={"gpus": 8}))
+                    while len(world.nodes.started) < 8:
+                        await next_poll()
+                while len(ran_s) < 24:
+                    await anyio.sleep(1)
+                for name in names:
+                    await until_succeeded(client, name)
+                (budget,) = [page for page in await client.quotas() if page.period_end_at_ms]
+                held_hours = sum(row.gpu_hours for row in (await client.usage()).rows)
+                pod_hours = 8 * sum(ran_s) / 3_600
+                print(f"GPU-hours: pods {pod_hours:.3f}, budget {budget.used}, usage {held_hours:.3f}")
+                assert budget.used == pytest.approx(pod_hours, rel=0.05) and held_hours > 1.5 * pod_hours
+                await until_empty(world)
+
+    asyncio.run(scenario())

@@ -20,6 +20,7 @@ from typing import Final
 from ffd.core import events as ev
 from ffd.core._handlers.queue_timeouts import recheck_feasibility
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._handlers.waits.budget_items import review_items
 from ffd.core._quota.admission import spent_budget
 from ffd.core._quota.budgets import SPENT_PERCENT, THRESHOLDS
 from ffd.core._scheduler.late_reservations import remove_unfunded_reservations
@@ -65,9 +66,14 @@ def count_budgets(work: StepContext, *, has_new_settings: bool) -> None:
     state = work.state
     uses = budget_uses(state, work.now_ms)
     event_count = len(work.events)
+    # A new leader may follow a release that also counted the waits before a start, and that warned no items.
+    is_new_leader = not state.tenancy.budget_schedule.counted_at_ms
     for use in uses:
-        _record_threshold(work, use, has_new_settings=has_new_settings)
-    if len(work.events) > event_count:
+        _record_threshold(work, use, may_fall=has_new_settings or (is_new_leader and _is_complete(work, use)))
+    has_new_threshold = len(work.events) > event_count
+    if has_new_threshold or has_new_settings or is_new_leader:
+        review_items(work)
+    if has_new_threshold:
         recheck_feasibility(work, None)  # A task that waits for a budget gives up its `max_parallel` slot.
 
     spent = [use for use in uses if use.tenant.row.budgets[use.resource].reached_percent == SPENT_PERCENT]
@@ -84,8 +90,14 @@ def count_budgets(work: StepContext, *, has_new_settings: bool) -> None:
         schedule.due_at_ms = min(schedule.due_at_ms, _due_at_ms(use, schedule.gpu_millis, work.now_ms))
 
 
-def _record_threshold(work: StepContext, use: BudgetUse, *, has_new_settings: bool) -> None:
-    """Emit an event for each newly reached threshold. Only a new period or new settings take a threshold back."""
+def _is_complete(work: StepContext, use: BudgetUse) -> bool:
+    """Return whether neither a slow clock nor merged usage records hide use that an earlier count has seen."""
+    lacks_detail = work.state.usage.missing_detail(use.since_at_ms, by_project=use.tenant.path != "")
+    return work.now_ms >= use.budget.reached_at_ms and not lacks_detail
+
+
+def _record_threshold(work: StepContext, use: BudgetUse, *, may_fall: bool) -> None:
+    """Emit an event for each newly reached threshold. Take one back only in a new period, or if `may_fall`."""
     path, budget = use.tenant.path, use.budget
     at_ms = max(work.now_ms, use.since_at_ms)
     reached = [percent for percent in THRESHOLDS if use.gpu_time_until(percent) <= 0]
@@ -93,14 +105,14 @@ def _record_threshold(work: StepContext, use: BudgetUse, *, has_new_settings: bo
     announced = budget.reached_percent
     if not use.since_at_ms <= budget.reached_at_ms < use.until_at_ms:
         announced = 0
-    elif has_new_settings:
+    elif may_fall:
         announced = min(announced, max(reached, default=0))
     if announced != budget.reached_percent:
         work.emit(ev.BudgetReset(path, use.resource, announced, at_ms))
 
     for percent in reached:
         if percent > announced:
-            work.emit(ev.BudgetReached(path, use.resource, percent, at_ms, use.used_millis, budget.limit_millis))
+            work.emit(ev.BudgetReached(path, use.resource, percent, at_ms, use.used_millis, use.allowed_millis))
 
 
 def _due_at_ms(use: BudgetUse, cluster_gpu_millis: int, now_ms: int) -> int:
@@ -140,6 +152,6 @@ def _preempt(work: StepContext, spent: dict[str, BudgetUse]) -> None:
         owners = [level for level in live.tenant.chain() if level.path in spent]
         if owners and state.resources_of(attempt, live).has_gpus:
             use = spent[owners[0].path]
-            budget = budget_text(use.resource, use.budget.limit_millis)
+            budget = budget_text(use.resource, use.budget.limit_millis, use.extra_millis)
             cause = Cause("preempted", f"tenant {use.tenant.label} has spent its budget of {budget}", reason="budget")
             work.emit(ev.AttemptStopping(attempt, cause, grace_ms(state, attempt)))

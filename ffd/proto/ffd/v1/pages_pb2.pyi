@@ -675,7 +675,7 @@ class GpuPhases(_message.Message):
     def __init__(self, running_millis: _Optional[int] = ..., starting_millis: _Optional[int] = ..., stopping_millis: _Optional[int] = ...) -> None: ...
 
 class StopPage(_message.Message):
-    __slots__ = ("workflow", "project", "task", "item", "attempt", "replica_count", "gpu_millis", "lost_ms", "has_checkpoint", "grace_ms", "elsewhere")
+    __slots__ = ("workflow", "project", "task", "item", "attempt", "replica_count", "gpu_millis", "lost_ms", "has_checkpoint", "grace_ms", "elsewhere", "blocked_by")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -687,6 +687,7 @@ class StopPage(_message.Message):
     HAS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     GRACE_MS_FIELD_NUMBER: _ClassVar[int]
     ELSEWHERE_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_BY_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     project: str
     task: str
@@ -698,7 +699,8 @@ class StopPage(_message.Message):
     has_checkpoint: bool
     grace_ms: int
     elsewhere: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, workflow: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., replica_count: _Optional[int] = ..., gpu_millis: _Optional[int] = ..., lost_ms: _Optional[int] = ..., has_checkpoint: bool = ..., grace_ms: _Optional[int] = ..., elsewhere: _Optional[_Iterable[str]] = ...) -> None: ...
+    blocked_by: str
+    def __init__(self, workflow: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., replica_count: _Optional[int] = ..., gpu_millis: _Optional[int] = ..., lost_ms: _Optional[int] = ..., has_checkpoint: bool = ..., grace_ms: _Optional[int] = ..., elsewhere: _Optional[_Iterable[str]] = ..., blocked_by: _Optional[str] = ...) -> None: ...
 
 class DrainPage(_message.Message):
     __slots__ = ("nodes", "stops", "replica_count", "gpu_millis", "lost_gpu_ms", "waiting_count")
@@ -902,7 +904,7 @@ class TenantPage(_message.Message):
     def __init__(self, tenant: _Optional[str] = ..., parent: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: bool = ..., admits: bool = ..., declared: bool = ..., workflow_count: _Optional[int] = ..., pod_count: _Optional[int] = ..., max_priority: _Optional[int] = ..., max_run_ms: _Optional[int] = ..., user_fair_share: bool = ..., implicit_subprojects: bool = ...) -> None: ...
 
 class QuotaPage(_message.Message):
-    __slots__ = ("tenant", "resource", "used", "borrowed", "nominal", "borrow_max", "lend_max", "capacity", "period_end_at_ms", "preempts", "is_partial")
+    __slots__ = ("tenant", "resource", "used", "borrowed", "nominal", "borrow_max", "lend_max", "capacity", "period_end_at_ms", "preempts", "is_partial", "extra")
     TENANT_FIELD_NUMBER: _ClassVar[int]
     RESOURCE_FIELD_NUMBER: _ClassVar[int]
     USED_FIELD_NUMBER: _ClassVar[int]
@@ -914,6 +916,7 @@ class QuotaPage(_message.Message):
     PERIOD_END_AT_MS_FIELD_NUMBER: _ClassVar[int]
     PREEMPTS_FIELD_NUMBER: _ClassVar[int]
     IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    EXTRA_FIELD_NUMBER: _ClassVar[int]
     tenant: str
     resource: str
     used: float
@@ -925,7 +928,8 @@ class QuotaPage(_message.Message):
     period_end_at_ms: int
     preempts: bool
     is_partial: bool
-    def __init__(self, tenant: _Optional[str] = ..., resource: _Optional[str] = ..., used: _Optional[float] = ..., borrowed: _Optional[float] = ..., nominal: _Optional[float] = ..., borrow_max: _Optional[float] = ..., lend_max: _Optional[float] = ..., capacity: _Optional[float] = ..., period_end_at_ms: _Optional[int] = ..., preempts: bool = ..., is_partial: bool = ...) -> None: ...
+    extra: float
+    def __init__(self, tenant: _Optional[str] = ..., resource: _Optional[str] = ..., used: _Optional[float] = ..., borrowed: _Optional[float] = ..., nominal: _Optional[float] = ..., borrow_max: _Optional[float] = ..., lend_max: _Optional[float] = ..., capacity: _Optional[float] = ..., period_end_at_ms: _Optional[int] = ..., preempts: bool = ..., is_partial: bool = ..., extra: _Optional[float] = ...) -> None: ...
 
 class MeasuredUsage(_message.Message):
     __slots__ = ("gpu_hours", "busy_gpu_hours", "idle_gpu_hours", "used_gpu_memory_gib_hours", "total_gpu_memory_gib_hours", "used_cpu_hours", "requested_cpu_hours", "used_memory_gib_hours", "requested_memory_gib_hours")
