@@ -323,6 +323,18 @@ def test_an_attempt_counts_from_its_first_replicas_start_and_usage_from_its_admi
     assert accounting.FIRST_CAUSE + len(accounting.CAUSES) <= accounting._PARTLY_STARTED
 
 
+def test_the_setup_in_a_started_replica_counts():
+    cluster = Busy(1)
+    budget(cluster, 100)
+    cluster.by_workflow[1] = Behaviour(start_ms=None, run_ms=DAY)
+    document = "tasks: {t: {run: x, resources: {gpus: 8}, inputs: {x: 's3://data/x'}}}"
+    cluster.send(submit(from_yaml(document), project="llm"))
+    cluster.run(HOUR)
+    cluster.send(ReplicaStarted(AttemptId(1, "t", 0, 1), 0, precedes_setup=True))
+    cluster.run(HOUR)
+    assert not cluster.running([1]) and budgets(cluster)[0].used == 8
+
+
 def test_a_new_leader_frees_a_budget_that_an_earlier_release_spent_on_waits():
     cluster = Busy(1)
     budget(cluster, 1)
