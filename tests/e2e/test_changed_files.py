@@ -198,6 +198,72 @@ def test_what_the_run_writes_does_not_count(daemon):
     assert not run.doubts and all("cached result" in run[name].why() for name in ("t", "gang"))
 
 
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("header", [{}, {"code": "."}])
+def test_an_undeclared_output_of_a_later_task_is_no_edit(daemon, tmp_path, header):
+    write({"data/a": "1", "project/stats.sh": 'mkdir -p "$1/plots"; echo $$ | tee "$1/stats.json" "$1/plots/$$"'})
+    os.chdir("project")
+    tasks = {"t": {"run": f"ls {tmp_path}/data", "cache": RERUN | {"version": "1"}}}
+    if header:  # The later task is added to a workflow that already has a cached result.
+        succeed(daemon, tasks, **header)
+    tasks["stats"] = {"needs": ["t"], "run": f"sh stats.sh {tmp_path}/data"}
+    succeed(daemon, tasks, **header)
+    if header:
+        daemon.stop()
+        anyio.run(daemon.start)
+    for content, is_hit in (("1", True), ("2", False), ("2", True)):
+        write({"../data/a": content})
+        run = succeed(daemon, tasks, **header)
+        assert not run.doubts and ("cached result" in run["t"].why()) == is_hit
+
+
+@pytest.mark.parametrize("path", ["data/a.csv", "data/new.csv"])
+def test_an_edit_while_a_later_task_runs_still_counts(daemon, path):
+    write({"data/a.csv": "1"})
+    fit = "ls data data/a.csv; touch began; until [ -e go ]; do sleep 0.02; done"
+    tasks = {"t": {"run": "ls data", "cache": True}, "fit": {"needs": ["t"], "run": fit}}
+    run = submit(daemon, tasks)
+    eventually(Path("began").exists)
+    write({path: "2", "go": ""})
+    run.wait(WAIT_S, check=True)
+    assert changed_files(succeed(daemon, tasks)) == {"t": "data"}
+
+
+def test_an_input_counts_in_a_directory_to_which_the_task_writes(daemon):
+    write({"model/w.bin": "1", "model/other.json": "1", "eval.sh": 'echo 1 >"$1/scores.json"'})
+    tasks = {"t": {"run": "sh eval.sh model", "cache": True}}
+    succeed(daemon, tasks)
+    write({"model/other.json": "2", "model/scores.json": "2"})
+    assert not succeed(daemon, tasks).doubts
+    write({"model/w.bin": "2"})
+    assert changed_files(succeed(daemon, tasks)) == {"t": "model/w.bin"}
+
+
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("kind", ["append", "stash"])
+def test_a_model_is_replaced_while_a_worker_runs(daemon, kind):
+    crash = "touch fixed; until [ -e go ]; do sleep 0.02; done; false"
+    write(QUEUE_FILES)
+    run = submit(daemon, {"t": {"run": f"{QUEUE['run']} || {{ {crash}; }}", "retry": 1}})
+    eventually(Path("fixed").exists)
+    apply_edit(kind, "weights/a.bin")
+    write({"go": ""})
+    run.wait(WAIT_S, check=True)
+    assert ["two versions of weights;" in doubt for doubt in run.doubts] == [True] * EDITS[kind].is_change
+
+
+def test_a_missing_file_keeps_the_hit_and_the_doubt_names_the_edit_too(daemon):
+    write({"raw": "1", "labels": "1"})
+    tasks = {"t": {"run": "cat raw labels", "cache": RERUN}}
+    succeed(daemon, tasks)
+    os.remove("raw")
+    write({"labels": "2"})
+    [doubt] = succeed(daemon, tasks).doubts
+    assert "labels" in doubt and "raw is missing" in doubt
+    write({"raw": "1"})
+    assert "was made before labels changed" in succeed(daemon, tasks)["t"].why()
+
+
 def test_a_recording_that_cannot_start_is_reported(daemon):
     commands = {"set": f"PYTHONPATH=lib {PYTHON} -c 1", "isolated": f"{PYTHON} -I -c 1", "plain": f"{PYTHON} -c 1"}
     commands["shell"] = 'project=mine; was=$FFD_READS; env | grep -A20 ^FFD_READS | grep -v " " >e; . ./e\n'

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from ffd._host.file_changes.named_paths import KERNEL_PATHS
 from ffd._portable.command_words import Word, is_source, parse_command, without_outputs
 from ffd._portable.program_files import Read, used_files
 from ffd.core._document.cache import RERUN_HINT, cache_file_paths, is_covered
@@ -41,7 +42,7 @@ WARNINGS_COUNT = 5
 DIGEST_CHARS = 16
 
 _OUTPUT_NAME = re.compile(r"(?<![a-z])(o|out|output|outfile|save|dest|destination|log|logfile)(?![a-z])")
-_SYSTEM_PATHS = ("/dev/std", "/dev/fd/", "/proc/", "/sys/", "/etc/", "/usr/")
+_SYSTEM_PATHS = (*KERNEL_PATHS, "/etc/", "/usr/")
 
 
 class Finding(NamedTuple):

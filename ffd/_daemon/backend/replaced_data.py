@@ -11,6 +11,7 @@ import stat
 from contextlib import suppress
 from itertools import islice
 
+from ffd._host.file_changes.named_paths import KERNEL_PATHS, WORDS_COUNT
 from ffd._host.file_changes.sources import change_time_ns
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import COMMENT, WORD, join_path, parse_command
@@ -23,7 +24,6 @@ from ffd.core._workflow.work_queue.owners import done_count
 from ffd.core.model import Workflow
 from ffd.core.spec import Task
 
-WORDS_COUNT = 1_000  # of one task
 ENTRIES_COUNT = 1_000  # of one directory
 
 
@@ -66,7 +66,7 @@ def changed_since(paths: dict[str, str], since_ms: int) -> list[str]:
 def _changed_at_ns(path: str) -> int:
     """Return when a file, a link to it, or a file directly in a directory last changed."""
     status = os.stat(path)
-    if status.st_mode & stat.S_ISVTX or path.startswith(("/proc/", "/sys/")):  # Everyone writes to /tmp.
+    if status.st_mode & stat.S_ISVTX or path.startswith(KERNEL_PATHS):  # Everyone writes to /tmp.
         return 0
     times = [change_time_ns(status), change_time_ns(os.lstat(path))]
     if stat.S_ISDIR(status.st_mode):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from ffd._daemon.execution.read_checks import ReadChecker
+from ffd._daemon.execution.named_data import NamedData
 from ffd._daemon.write_path.inbox import Inbox
 from ffd.core.effects import Artifact, CheckArtifacts
 from ffd.core.reports import ArtifactsChecked
@@ -32,7 +32,7 @@ class ArtifactChecker:
         self._require_stored = require_stored
         self._runtime = runtime
         self._inbox = inbox
-        self.read_checker: ReadChecker | None = None  # set if tasks share the daemon's files
+        self.named_data: NamedData | None = None  # set if tasks share the daemon's files
         self._pending: asyncio.Queue[CheckArtifacts] = asyncio.Queue()  # bounded by the number of ready items
 
     def perform(self, effect: CheckArtifacts) -> None:
@@ -51,7 +51,7 @@ class ArtifactChecker:
                 [each for each in artifacts if each.path.startswith(STORED_SCHEME) and await self._is_gone(each)]
             )
             verdicts = tuple((item, stale.isdisjoint(group)) for item, group in check.items)
-            reads = await self.read_checker.changes(check.reads) if self.read_checker and check.reads else {}
+            reads = await self.named_data.changes(check) if self.named_data else {}
             await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts, reads)])
 
     async def _is_gone(self, artifact: Artifact) -> bool:

@@ -19,11 +19,11 @@ from ffd._daemon.execution.demand import Demand
 from ffd._daemon.execution.edited_files import EditedFilesCheck
 from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd._daemon.execution.idle_stacks import IdleStacks
+from ffd._daemon.execution.later_outputs import LaterOutputs
 from ffd._daemon.execution.launch_secrets import LaunchSecrets
 from ffd._daemon.execution.launcher import Launcher
 from ffd._daemon.execution.named_data import NamedData
 from ffd._daemon.execution.overwritten_models import OverwrittenModelsCheck
-from ffd._daemon.execution.read_checks import ReadChecker
 from ffd._daemon.execution.submitted_files import SubmittedFiles
 from ffd._daemon.execution.submitter_env import SubmitterEnvs
 from ffd._daemon.execution.timers import Timers
@@ -81,12 +81,14 @@ class Executor:
         self.files_check = EditedFilesCheck(state, deps.settings.limits, inbox.report)
         self._artifact_checker = ArtifactChecker(runtime, inbox, blobs.require_content)
         self.watcher = Watcher(deps, runtime, inbox, poison, ephemeral, self.files_check)
-        has_file_system = deps.variables_dir is not None  # A simulated daemon has none.
-        if has_file_system and deps.settings.daemon.runtime in ("local", "slurm"):
+        self.named_data: NamedData | None = None
+        # A simulated daemon has no directories.
+        if deps.variables_dir is not None and deps.settings.daemon.runtime in ("local", "slurm"):
             self.watcher.models_check = OverwrittenModelsCheck(state)
             self.watcher.checkpoint_links = CheckpointLinks(deps, state)
-            self.files_check.named_data = NamedData(state, submitted_files, blobs.read)
-            self._artifact_checker.read_checker = ReadChecker(blobs.read)
+            later_outputs = LaterOutputs(state, deps.variables_dir.with_name("later-outputs.json"))
+            self.named_data = NamedData(state, submitted_files, later_outputs, blobs.read)
+            self.files_check.named_data = self._artifact_checker.named_data = self.named_data
         notify_demand = optional.demand_of(runtime)
         self.demand = Demand(deps, state, partial(self._notify_demand, notify_demand)) if notify_demand else None
         self._effect_handlers: dict[type, Callable[[Any], None]] = {
@@ -152,3 +154,5 @@ class Executor:
         self.timers.forget(effect.workflow)
         self._submitter_envs.forget(effect.workflow)
         self._submitted_files.forget(effect.workflow)
+        if self.named_data is not None:
+            self.named_data.later_outputs.forget(effect.workflow)

@@ -28,14 +28,20 @@ class QueueData(msgspec.Struct):
     since_at_ms: int  # identifies the queue, since a task's queue can start over
     versions: NamedVersions = {}  # those that the first done values come from
     written: set[str] = set()  # those that changed while a worker ran, and so may be outputs
+    inputs: set[str] = set()  # those that were unchanged after the first durable result, and so are no outputs
 
-    def add(self, versions: NamedVersions, written: Iterable[str]) -> bool:
-        """Add what a worker's exit showed, and return whether any of it is new."""
-        before = (len(self.versions), len(self.written))
+    def add(self, versions: NamedVersions, written: Iterable[str], inputs: Iterable[str]) -> bool:
+        """Add what a search of a worker's paths showed, and return whether any of it is new."""
+        before = (len(self.versions), len(self.written), len(self.inputs))
+        for name in inputs:
+            version = versions[name]
+            if not version.is_optional and (version.size if isinstance(version, FileVersion) else version.count):
+                self.inputs.add(name)  # An empty one can only be an output.
+        written = [name for name in written if name not in self.inputs]
         self.written.update(name for name in written if name in self.versions or len(self.written) < PATHS_COUNT)
         names = [name for name in self.versions | versions if name not in self.written][:PATHS_COUNT]
         self.versions = {name: self.versions.get(name) or versions[name] for name in names}
-        return before != (len(self.versions), len(self.written))
+        return before != (len(self.versions), len(self.written), len(self.inputs))
 
 
 class History(msgspec.Struct, omit_defaults=True):

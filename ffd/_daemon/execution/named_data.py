@@ -1,13 +1,14 @@
 """Record the data that a command names when its attempt ends (see `_host.file_changes.named_paths`).
 
 A cached task's versions go to the core with its exit, to be stored with its result. Those of a work queue go to the
-record of the run's files. No other task is searched.
+record of the run's files. Any other task is searched only for what it adds to a cached task's directories.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
@@ -15,11 +16,12 @@ import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
-from ffd._daemon.execution.read_checks import open_snapshot
+from ffd._daemon.execution.later_outputs import LaterOutputs
+from ffd._daemon.execution.read_checks import ReadChecker, open_snapshot
 from ffd._daemon.execution.submitted_files import SubmittedFiles
 from ffd._host.file_changes.named_paths import WORDS_COUNT, Command, Found, Search
-from ffd._host.file_changes.sources import Disk
-from ffd._host.file_changes.versions import encode_version
+from ffd._host.file_changes.sources import Disk, tree_root
+from ffd._host.file_changes.versions import decode_version, encode_version
 from ffd._host.read_recorder import CLOCK_TICK_NS
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import join_path
@@ -33,12 +35,15 @@ from ffd.core._state.apply import State
 from ffd.core._text import some
 from ffd.core._workflow.input_artifacts import input_artifacts
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core.effects import CheckArtifacts
 from ffd.core.model import AttemptId
-from ffd.core.reports import AnyReport, ReplicaExited
+from ffd.core.reports import AnyReport, ReplicaExited, _ChangedReads
 from ffd.core.spec import Task
 from ffd.errors import FfdError
 
 TIMEOUT_S = 20.0  # for each attempt
+REQUEST_TIMEOUT_S = 5.0  # while a worker waits for its next value
+EXAMINED_WORKERS_COUNT = 4  # at their first values; the others name the same paths
 THREADS_COUNT = 4
 _ADVICE = "run with --no-cache after such an edit"
 
@@ -55,14 +60,53 @@ class NamedData:
     """The searches of one leader term. `read_blob(project, digest)` returns a code snapshot."""
 
     def __init__(
-        self, state: State, records: SubmittedFiles, read_blob: Callable[[str, str], Awaitable[bytes]]
+        self,
+        state: State,
+        records: SubmittedFiles,
+        later_outputs: LaterOutputs,
+        read_blob: Callable[[str, str], Awaitable[bytes]],
     ) -> None:
+        self.later_outputs = later_outputs
+        self._checker = ReadChecker(read_blob)
         self._state = state
         self._records = records
         self._read_blob = read_blob
         self._threads = anyio.CapacityLimiter(THREADS_COUNT)
 
+    async def changes(self, check: CheckArtifacts) -> dict[int, _ChangedReads]:
+        """Compare the recorded files of cached results before a hit."""
+        if check.reads is None:
+            return {}
+        for texts in islice(check.reads.items.values(), 1):
+            versions = {name: decode_version(name, text) for name, text in texts.items()}
+            self.later_outputs.watch(check.workflow, check.task, versions)
+        return await self._checker.changes(check.reads, self.later_outputs.of_task(check.workflow, check.task))
+
+    async def record_queue_inputs(self, attempt: AttemptId) -> None:
+        """Record the paths that a durable worker has left unchanged up to its first done value.
+
+        It has written a result by then, so these are inputs, even if they change before it exits.
+        """
+        if (current := self._state.current(attempt)) is None:
+            return
+        live, task, item, _ = current
+        if attempt.item >= EXAMINED_WORKERS_COUNT or item.worker is None or item.worker.done_count:
+            return
+        with anyio.move_on_after(REQUEST_TIMEOUT_S), suppress(ExprError, FfdError, OSError):
+            for each in await self._search(attempt, {}):
+                if self._state.current(attempt) is not None and task.row.work_queue is not None:
+                    inputs = each.versions.keys() - run_outputs(live.dag)
+                    self._records.note_queue_data(live, task, each.versions, each.written, inputs)
+
     def concerns(self, report: AnyReport) -> bool:
+        return self._needs_versions(report) or self._may_add_outputs(report)
+
+    def _may_add_outputs(self, report: AnyReport) -> bool:
+        return (
+            type(report) is ReplicaExited and not report.rank and bool(self.later_outputs.watched_for(report.attempt))
+        )
+
+    def _needs_versions(self, report: AnyReport) -> bool:
         """Return whether a report is the exit of a worker with done values, or may complete a cached result."""
         if not isinstance(report, ReplicaExited) or (current := self._state.current(report.attempt)) is None:
             return False
@@ -79,13 +123,18 @@ class NamedData:
         searches: dict[_Project, Search] = {}
         found: dict[AttemptId, list[Found]] = {}
         is_hung = False
-        exits = [each for each in reports if isinstance(each, ReplicaExited) and self.concerns(each)]
+        exits = [each for each in reports if isinstance(each, ReplicaExited) and self._needs_versions(each)]
         for attempt in dict.fromkeys(each.attempt for each in exits):
             found[attempt] = [Found({}, [], ["the files that the command names"], runs_python=False)]
             if not is_hung:
                 with anyio.move_on_after(TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
                     found[attempt] = await self._search(attempt, searches)
                 is_hung = scope.cancelled_caught
+        with anyio.move_on_after(TIMEOUT_S):
+            for report in reports:
+                if isinstance(report, ReplicaExited) and self._may_add_outputs(report) and not is_hung:
+                    with suppress(ExprError, FfdError, OSError):
+                        await self._find_outputs(report.attempt, searches)
         return [
             self._with_versions(each, found[each.attempt])
             if type(each) is ReplicaExited and each.attempt in found
@@ -101,20 +150,40 @@ class NamedData:
         started_at_ms = running.admitted_at_ms
         if spec.kind == "sbatch":  # The job waited in Slurm's queue.
             started_at_ms = running.running_at_ms or started_at_ms
-        commands = [_command(live, task, role, attempt.item, started_at_ms) for role in role_tasks(spec)]
+        known = self.later_outputs.of_task(attempt.workflow, attempt.task)
+        outputs = [join_path(tree_root(name), path) for name, paths in known.items() for path in paths]
+        commands = [_command(live, task, role, attempt.item, started_at_ms, outputs) for role in role_tasks(spec)]
 
         row = live.row
         is_snapshot_unkeyed = task.row.work_queue is None and spec.cache is not None and spec.cache._replaces_snapshot
         directory = "" if row.code or has_inputs(spec.env) else row.base_dir
         project = _Project(row.project, directory, row.code if is_snapshot_unkeyed else "")
+        search = await self._open(project, searches)
+        return await anyio.to_thread.run_sync(
+            lambda: list(map(search.record, commands)), abandon_on_cancel=True, limiter=self._threads
+        )
+
+    async def _find_outputs(self, attempt: AttemptId, searches: dict[_Project, Search]) -> None:
+        """Note what an attempt has added to the directories of the run's cached tasks."""
+        if (current := self._state.current(attempt)) is None:
+            return
+        live, task, _, running = current
+        row = live.row
+        command = _command(live, task, role_tasks(task.vertex.spec)[0], attempt.item, running.admitted_at_ms, [])
+        search = await self._open(_Project(row.project, "" if row.code else row.base_dir, row.code), searches)
+        for (cached_task, name), version in self.later_outputs.watched_for(attempt).items():
+            find = partial(search.created_paths, command, Disk(row.base_dir), name, version)
+            with suppress(OSError):
+                if paths := await anyio.to_thread.run_sync(find, abandon_on_cancel=True, limiter=self._threads):
+                    self.later_outputs.add(live, cached_task, name, paths, attempt.task)
+
+    async def _open(self, project: _Project, searches: dict[_Project, Search]) -> Search:
         if project not in searches and project.code:
             content = await self._read_blob(project.name, project.code)
             searches[project] = Search(await anyio.to_thread.run_sync(open_snapshot, content))
         elif project not in searches:
-            searches[project] = Search(Disk(directory) if directory else None)
-        return await anyio.to_thread.run_sync(
-            lambda: list(map(searches[project].record, commands)), abandon_on_cancel=True, limiter=self._threads
-        )
+            searches[project] = Search(Disk(project.directory) if project.directory else None)
+        return searches[project]
 
     def _with_versions(self, report: ReplicaExited, found: list[Found]) -> ReplicaExited:
         if (current := self._state.current(report.attempt)) is None:
@@ -125,6 +194,7 @@ class NamedData:
             self._records.note_queue_data(live, task, versions, [name for each in found for name in each.written])
             return report
 
+        self.later_outputs.watch(live.row.id, report.attempt.task, versions)
         warnings = dict(report.artifact_warnings)
         if names := [name for each in found for name in each.incomplete]:
             warnings["unrecorded paths"] = (
@@ -140,7 +210,9 @@ class NamedData:
         return replace(report, named_reads=named_reads, artifact_warnings=warnings)
 
 
-def _command(live: LiveWorkflow, task: LiveTask, role: Task, item: int, started_at_ms: int) -> Command:
+def _command(
+    live: LiveWorkflow, task: LiveTask, role: Task, item: int, started_at_ms: int, later_outputs: list[str]
+) -> Command:
     """Describe what an item of `task` ran. `role` is the task's definition, or that of one of its gang roles."""
     argv, with_, env, files, workdir, checkpoint = render_task_or_role(live, role, True, item, {})
     others = [each for each in islice(live.tasks.values(), WRITERS_COUNT) if each is not task]
@@ -159,10 +231,11 @@ def _command(live: LiveWorkflow, task: LiveTask, role: Task, item: int, started_
         workdir=workdir,
         started_ns=started_at_ms * 1_000_000 - CLOCK_TICK_NS,
         excluded=(*outputs, *keyed, *(cache.files if cache else ())),
-        outputs=(*outputs, *run_outputs(live.dag)),
+        outputs=(*outputs, *later_outputs, *run_outputs(live.dag)),
         ignores_code=cache is not None and bool(cache.key or cache.version),
         run_started_ns=live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS if started else 0,
         other_commands="\n".join(command_of(each.vertex.spec) for each in started),
+        later_commands="\n".join(command_of(each.vertex.spec) for each in others if not each.row.opened_at_ms),
     )
 
 

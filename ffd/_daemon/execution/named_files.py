@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any
 
+from ffd._host.file_changes.named_paths import KERNEL_PATHS
 from ffd._host.file_changes.submitted import read_submitted
 from ffd._portable.command_words import Word, is_source, join_path, may_be_path, parse_command
 from ffd._portable.program_files import FILES_COUNT, locate, used_files
@@ -20,7 +21,6 @@ SCANNED_TASKS_COUNT = 1_000
 SCANNED_CHARS = 100_000  # of the commands of one workflow
 WORDS_COUNT = 5_000
 READ_BYTES = 64 << 20  # Once this much is read, further files are left out.
-KERNEL_PATHS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/")  # /dev/shm holds ordinary files.
 # The options of sbatch whose separate value may also be the name of a script.
 _SBATCH_OPTIONS = ("-J", "--job-name", "-i", "--input", "--comment")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
 from pathlib import PurePath
@@ -19,7 +19,7 @@ import anyio.to_thread
 from msgspec.structs import replace
 
 from ffd._host.file_changes.sources import Disk, Snapshot, Verdict, compare
-from ffd._host.file_changes.versions import Version, decode_version
+from ffd._host.file_changes.versions import FileVersion, Version, decode_version
 from ffd.core.effects import _ReadsCheck
 from ffd.core.reports import _ChangedReads
 from ffd.errors import FfdError
@@ -39,8 +39,13 @@ class ReadChecker:
         self._read_blob = read_blob
         self._hung: list[_DiskScan] = []
 
-    async def changes(self, check: _ReadsCheck) -> dict[int, _ChangedReads]:
-        """Return the findings for each item that has any. A file that many items read is examined once."""
+    async def changes(
+        self, check: _ReadsCheck, outputs: Mapping[str, list[str]] | None = None
+    ) -> dict[int, _ChangedReads]:
+        """Return the findings for each item that has any. A file that many items read is examined once.
+
+        `outputs` has, by directory, the paths that later tasks have added (see `later_outputs`).
+        """
         decode = cache(decode_version)
         items = {
             item: {name: version for name, text in texts.items() if (version := decode(name, text))}
@@ -51,6 +56,11 @@ class ReadChecker:
         reads = list({read: None for versions in items.values() for read in versions.items()})
         on_disk = [read for read in reads if (check.base_dir and not check.code) or read[0].startswith("/")]
         verdicts = await self._scan_disk(check.base_dir, on_disk)
+        for name, version in on_disk:
+            added = (outputs or {}).get(name.rstrip("/"))
+            if added and verdicts.get((name, version)) == "changed" and not isinstance(version, FileVersion):
+                without = (name, replace(version, ignored=(*version.ignored, *added)))
+                verdicts[name, version] = (await self._scan_disk(check.base_dir, [without])).get(without, "changed")
         relative = [read for read in reads if not read[0].startswith("/")]
         if check.code and relative:
             with suppress(FfdError, OSError):

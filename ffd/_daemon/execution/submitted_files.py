@@ -269,8 +269,15 @@ class SubmittedFiles:
             names = await self._in_thread(lambda: _changed_names(live.row.base_dir, data)) or []
         return mixed_versions_doubt(live, attempt.task, some(names)) if names else None
 
-    def note_queue_data(self, live: LiveWorkflow, task: LiveTask, versions: NamedVersions, written: list[str]) -> None:
-        """Record the paths that an exited worker named, of which the `written` ones changed while it ran."""
+    def note_queue_data(
+        self,
+        live: LiveWorkflow,
+        task: LiveTask,
+        versions: NamedVersions,
+        written: list[str],
+        inputs: Iterable[str] = (),
+    ) -> None:
+        """Record the paths that a worker named. `QueueData` describes `written` and `inputs`."""
         row = live.row
         assert task.row.work_queue is not None
         since_at_ms = task.row.work_queue.since_at_ms
@@ -278,7 +285,7 @@ class SubmittedFiles:
         name = task.vertex.spec.name
         if name not in queues or queues[name].since_at_ms != since_at_ms:
             queues[name] = QueueData(since_at_ms)
-        if queues[name].add(versions, written):
+        if queues[name].add(versions, written, inputs):
             self._save(row.id)
 
     async def retry_warnings(self, row: Workflow, spec: Spec, again: Container[str]) -> tuple[str, ...]:

@@ -6,6 +6,7 @@
     /models/v2, the value of MODEL                recorded, with the files below it
     test set                                      recorded
     logs                                          left out, because a file in it changed while the task ran
+    logs/vocab.bin                                recorded, unless the task wrote another .bin file there
 
 Any word may be a path. The search runs when the task has ended, and the change times tell its inputs from its outputs.
 """
@@ -18,13 +19,14 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
+from pathlib import PurePath
 from string import Template
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ffd._host import read_recorder as recorder
-from ffd._host.file_changes.sources import Disk, Snapshot, Source, Tree, tree_root
+from ffd._host.file_changes.sources import Disk, Snapshot, Source, Tree, compare, tree_root
 from ffd._host.file_changes.versions import FileVersion, TreeVersion
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import (
@@ -33,6 +35,7 @@ from ffd._portable.command_words import (
     PATH_CHARS,
     WORD,
     Word,
+    is_source,
     join_path,
     may_be_path,
     parse_command,
@@ -44,7 +47,9 @@ COMMAND_CHARS = 100_000
 CANDIDATES_COUNT = 5_000  # of a command with all its scripts
 PATHS_COUNT = 200  # recorded for one command
 TREES_COUNT = 20  # of those paths
-_SYSTEM_DIRS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/", "/etc/", "/usr/lib/", "/usr/share/")
+UNTOUCHED_COUNT = 20  # files that are recorded in a directory to which the task writes
+KERNEL_PATHS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/")  # /dev/shm holds ordinary files.
+_SYSTEM_DIRS = (*KERNEL_PATHS, "/etc/", "/usr/lib/", "/usr/share/")
 _SHELL_WORD = re.compile(r"""(?:"[^"\n]*"|'[^'\n]*'|[^\s;&|<>"'])+""")
 _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
 
@@ -64,6 +69,7 @@ class Command(NamedTuple):
     ignores_code: bool = False
     run_started_ns: int = 0  # when the run's first task started, if that was another one
     other_commands: str = ""  # of the run's tasks that have started
+    later_commands: str = ""  # of its other tasks
 
 
 class Found(NamedTuple):
@@ -116,7 +122,7 @@ class Search:
         self._prefix = os.path.join(project.root, "") if isinstance(project, Disk) else ""
         self._read = cache(self._read_text)
         self._tree = cache(Tree)
-        self._tree_time = cache(Tree.changed_ns)
+        self._tree_times = cache(Tree.change_times)
         self._tree_version = cache(Tree.version)
 
     def record(self, command: Command) -> Found:
@@ -146,15 +152,32 @@ class Search:
                 found.incomplete.append(name)
         return found
 
+    def created_paths(self, command: Command, disk: Disk, name: str, recorded: TreeVersion) -> list[str]:
+        """Return the paths that were added to a tree while a command ran, and whose names are in it or its scripts."""
+        times = Tree(disk, name, recorded).change_times()
+        written = [path for path, time in times.items() if time >= command.started_ns and not _UNSTORABLE.search(path)]
+        if not written:
+            return []
+        used = used_files(parse_command(command.script[:COMMAND_CHARS]), self._read, command.workdir)
+        scripts = [(self._read(path) or b"").decode(errors="replace") for path in used if is_source(path)]
+        text = "\n".join((command.script, *command.values, *command.env.values(), *scripts))
+        created = []
+        for path in map(PurePath, written[:PATHS_COUNT]):
+            created += [str(each) for each in (path, *path.parents) if each.name and has_name(text, each.name)][:1]
+        before = replace(recorded, ignored=(*recorded.ignored, *written, *created), is_optional=False)
+        return sorted(set(created)) if created and compare(disk, name, before) == "same" else []
+
     def _add(self, found: Found, command: Command, source: Source, name: str, changed_ns: int | None) -> None:
         """Record a path unless the run has written it. `changed_ns` is None for a tree."""
         tree = None
         if changed_ns is None:
             tree = self._tree(source, name, self._tree_rules(name, command))
-            changed_ns = self._tree_time(tree)
+            changed_ns = max(self._tree_times(tree).values(), default=0)
         is_from_this_run = 0 < command.run_started_ns <= changed_ns and not name.endswith(CODE_SUFFIXES)
         if changed_ns >= command.started_ns or (is_from_this_run and has_name(command.other_commands, name)):
             found.written.append(name)
+            if tree:
+                self._add_untouched(found, command, source, name, self._tree_times(tree))
             return
         hashed_bytes = sum(each.size for each in found.versions.values() if type(each) is FileVersion and each.crc32)
         limit = recorder.HASHED_FILE_BYTES if hashed_bytes < recorder.HASHED_TOTAL_BYTES else recorder.SMALL_FILE_BYTES
@@ -163,6 +186,23 @@ class Search:
             found.incomplete.append(name)
         if version is not None:
             found.versions[name] = replace(version, is_optional=is_from_this_run)
+
+    def _add_untouched(self, found: Found, command: Command, source: Source, name: str, times: dict[str, int]) -> None:
+        """Record the other files of a directory to which only this task writes.
+
+        A file with the suffix of a written one is left out, because another item or run may have written it.
+        """
+        root = tree_root(name)
+        if root in command.outputs or has_name(f"{command.other_commands}\n{command.later_commands}", root):
+            return
+        suffixes = {PurePath(path).suffix for path, time in times.items() if time >= command.started_ns}
+        for relative in [path for path in times if PurePath(path).suffix not in suffixes][:UNTOUCHED_COUNT]:
+            path = join_path(root, relative)
+            if path in found.versions or len(found.versions) >= PATHS_COUNT or self._is_excluded(path, command):
+                continue
+            self._add(found, command, source, path, times[relative])
+            if path in found.versions:  # People clear such a directory.
+                found.versions[path] = replace(found.versions[path], is_optional=True)
 
     def _tree_rules(self, name: str, command: Command) -> TreeVersion:
         prefix = f"{tree_root(name)}/".removeprefix("./")

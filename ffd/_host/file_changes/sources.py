@@ -193,13 +193,13 @@ class Tree:
                 elif (len(patterns) <= 1 or patterns[0] == "**") and not self._is_ignored_code(entry):
                     self._files.append(path)
 
-    def changed_ns(self) -> int:
-        """Return the time of the last change."""
-        times = [0]
+    def change_times(self) -> dict[str, int]:
+        """Return when each file last changed. A truncated directory counts too, and so does an empty root."""
+        times = {}
         for path in self._files + self._truncated or ["."]:
             with suppress(FileNotFoundError):  # a broken link
-                times.append(self._source.changed_ns(join_path(self._root, path)))
-        return max(times)
+                times[path] = self._source.changed_ns(join_path(self._root, path))
+        return times
 
     def version(self) -> TreeVersion:
         versions = {}
