@@ -26,7 +26,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 from support.e2e.inference_scenario import FILES, MODEL, TEXTS, install, task_env, write_project
 
 TARGET_RATIO = 1.2
-QUEUE = "ffd.work_queue(os.listdir(shards), process, durable=True)"
+QUEUE = "ffd.work_queue(os.listdir(shards), process, durable=True, keep_going=True, skip_spare_workers=True)"
 LOOP = "for shard in sorted(os.listdir(shards))[int(os.environ['WORKER']) :: 4]: process(shard)"
 BY_HAND = f"""
 python embedding.py split texts.txt

@@ -112,14 +112,21 @@ async def barrier(name: str, timeout_s: float | None = None) -> None:
 
 
 async def work_queue(
-    values: Iterable[_Value], function: Callable[[_Value], Awaitable[object]], *, durable: bool = False
+    values: Iterable[_Value],
+    function: Callable[[_Value], Awaitable[object]],
+    *,
+    durable: bool = False,
+    keep_going: bool = False,
+    skip_spare_workers: bool = False,
 ) -> None:
     """Share `values` among this task's items, and await `function` for one value at a time. See `ffd.work_queue`."""
     session = current_session()
-    worker = Worker(session, values, durable)
+    worker = Worker(session, values, durable, keep_going, skip_spare_workers)
     while await session.join(worker.advance()):
         try:
             check_finished(await function(worker.value))
         except Exception as error:
-            await session.join(worker.fail(error))
-            raise
+            if not worker.pass_over(error):
+                await session.join(worker.fail(error))
+                raise
+    worker.raise_failures()

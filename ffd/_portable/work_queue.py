@@ -2,8 +2,10 @@
 
 from typing import NamedTuple
 
-MAX_VALUES_COUNT = 100_000  # each value costs an event and a commit
+MAX_VALUES_COUNT = 100_000  # each value costs two events and two commits
 MAX_ERROR_CHARS = 300
+MAX_LABEL_CHARS = 203  # the two ends of a long value, and "..."
+REVISION = 1  # see `TakenValue.revision`
 MAX_INPUTS_COUNT = 20  # the inputs whose versions are compared; each is written with every value
 MAX_INPUT_CHARS = 100  # of a name or a version
 INPUTS_VARIABLE = "FFD_BUCKET_VERSIONS"  # passes `ValueRequest.inputs` as JSON, from the task wrapper to the SDK
@@ -15,3 +17,5 @@ class TakenValue(NamedTuple):
     position: int
     stop_reason: str = ""
     interrupted: int = -1
+    error: str = ""
+    revision: int = 0

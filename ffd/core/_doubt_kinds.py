@@ -24,6 +24,7 @@ DoubtKind = Literal[
     "background",  # The script exited while its work was still running in the background.
     "uncaught_exception",  # The task exited with 0 right after an uncaught exception.
     "equal_trials",  # All trials of a sweep have the same value.
+    "shared_queue",  # The ranked trials of a sweep split one work queue, so each saw other values.
     "item_checkpoints",  # The items of a fan-out have the same checkpoint directory.
     "old_checkpoint",  # The snapshot of a fan-out has a checkpoint from which its program resumes.
     "shared_output",  # Several items of a fan-out saved their models to one file.

@@ -230,6 +230,8 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.InputsRead: lambda e: f"{_attempt_label(e)} read its inputs",
     ev.WorkerJoined: lambda e: f"{_attempt_label(e)} joined a work queue of size {e.count}",
     ev.ValueTaken: lambda e: f"{_attempt_label(e)} took {'no value' if e.position < 0 else f'value {e.position}'}",
+    ev.ValueNamed: lambda e: f"{_attempt_label(e)} works on the value {e.label}",
+    ev.ValueFailed: lambda e: f"{_attempt_label(e)} failed on its value",
     ev.WorkerFailed: lambda e: f"{_attempt_label(e)}: {e.error}",
     ev.WorkQueueReset: lambda e: f"the work queue of {e.task} starts over",
     ev.CacheMissed: lambda e: f"{e.task}[{e.miss.item}] had a cache miss: {e.miss.reason}",

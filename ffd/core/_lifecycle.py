@@ -2,7 +2,7 @@
 
 Each table maps (state, trigger) to the next state, and a missing key is an illegal transition. A trigger is an event
 name, with a suffix if the event can lead to several states, e.g. `WorkflowReopened.waiting`. Only a manual retry
-(`WorkflowReopened`, `ItemsRequeued`) or a superseded checkpoint leaves a terminal state.
+(`WorkflowReopened`, `ItemsRequeued`), a superseded checkpoint or a spare worker leaves a terminal state.
 
 Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md are generated from these tables.
 """
@@ -86,7 +86,7 @@ ITEM: Final[dict[tuple[str, str], ItemState]] = {
     ("backoff", "ItemReady"): "ready",
     ("backoff", "ItemEnded.failed"): "failed",
     ("backoff", "ItemEnded.cancelled"): "cancelled",
-    ("ready", "ItemEnded.skipped"): "skipped",  # its checkpoint was superseded, or is not kept
+    ("ready", "ItemEnded.skipped"): "skipped",  # its checkpoint was superseded or is not kept, or it is a spare worker
     ("ended", "ItemEnded.skipped"): "skipped",
     ("backoff", "ItemEnded.skipped"): "skipped",
     ("succeeded", "ItemEnded.skipped"): "skipped",

@@ -602,6 +602,8 @@ class WorkerJoined(Event, frozen=True, gc=False):
     count: int
     is_durable: bool
     inputs: dict[str, str] = {}
+    keeps_going: bool = False
+    skips_spare_workers: bool = False
 
 
 class ValueTaken(Event, frozen=True, gc=False):
@@ -609,6 +611,20 @@ class ValueTaken(Event, frozen=True, gc=False):
 
     attempt: AttemptId
     position: int
+    is_tracked: bool = False  # False in the events of 0.7.0, whose rows have no times, progress or failed values
+
+
+class ValueNamed(Event, frozen=True, gc=False):
+    """A worker sent the text of its current value."""
+
+    attempt: AttemptId
+    label: str
+
+
+class ValueFailed(Event, frozen=True, gc=False):
+    """The current value of a worker with `keep_going` failed, and waits for the item's next attempt."""
+
+    attempt: AttemptId
 
 
 class WorkerFailed(Event, frozen=True, gc=False):
@@ -770,6 +786,7 @@ class ItemEnded(Event, frozen=True, gc=False):
     """A task instance (item) succeeded, failed or was cancelled. Only a manual retry can run it again.
 
     "skipped" applies to a task that fans out over checkpoints: the item's checkpoint was replaced or could not be kept.
+    It also applies to a spare worker of a work queue.
     Even an item that has already ended can become skipped, and a skipped item never runs again.
     """
 
@@ -1149,6 +1166,8 @@ AnyEvent = (
     | ValueTaken
     | WorkerFailed
     | WorkQueueReset
+    | ValueNamed
+    | ValueFailed
     | TenantRulesChanged
     | NodeDrainScheduled
     | ProgressMade

@@ -22,6 +22,7 @@ from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep
 from ffd.core._row_parts.node_problem import NodeProblem, StuckReplica
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core._row_parts.rank_states import ReplicaDumps
+from ffd.core._row_parts.skip import Skip
 from ffd.core.spec import Request, Resources
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
@@ -436,6 +437,8 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     peer_evidence: PeerEvidence | None = None  # what can explain `stop_cause`, if that is only a symptom
     stack_verdict: Hang | None = None  # what the stacks showed when a timeout stopped the attempt
     dumps: dict[int, ReplicaDumps] | None = None  # what PyTorch's flight recorder showed, by replica
+    value_done_at_ms: int = 0  # when it last did a value of a durable work queue
+    has_only_failed_values: bool | None = None  # all that it took had failed before; None until it takes one
     first_started_at_ms: int = 0  # when a replica first started, if it has GPUs and that was before `running_at_ms`
 
     @property
@@ -470,6 +473,7 @@ class _WorkQueue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     count: int
     opened_by: AttemptId
     since_at_ms: int  # when that attempt was admitted
+    skips_spare_workers: bool = False  # as the latest worker to join has asked
 
 
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
@@ -527,15 +531,6 @@ class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
     reason: str = ""
 
 
-class _Skip(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The attempt numbers that a task's items skipped after a restore (see `_workflow.skipped_attempts`)."""
-
-    floor: int  # the last skipped number
-    last: int  # the number of an item's last attempt before the skip
-    exceptions: dict[int, int]  # that number for the items where it differs
-    survivors: tuple[int, ...] | None  # the items that keep their checkpoint directory; None means all
-
-
 class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A checkpoint that a task with `checkpoint.each` saved for other tasks (see `_workflow.checkpoints.kept`)."""
 
@@ -583,7 +578,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     has_older_code: bool = False  # a manual retry kept results that an older code snapshot made or contributed to
     requests: tuple[Request, ...] = ()  # the distinct per-item requests computed so far
     request_numbers: bytes = b""  # each item's position in `requests`, counted from 1; 0 if not computed yet
-    skips: tuple[_Skip, ...] = ()
+    skips: tuple[Skip, ...] = ()
     was_updated: bool = False  # a restart replaced the definition, so an active attempt may have its own `request`
     is_continued: bool = False  # a manual retry continued it from its checkpoints, so it bypasses the result cache
     has_needed_attention: bool = False  # spares views a search through the items of all other tasks

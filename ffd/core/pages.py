@@ -228,6 +228,20 @@ class GangRolePage(Page, frozen=True, kw_only=True):
         return range(self.first_rank, self.first_rank + self.replicas)
 
 
+class ValuePage(Page, frozen=True, kw_only=True):
+    """A value of a work queue.
+
+    Attributes:
+        item: The worker that took it.
+        name: Its JSON text, shortened if it is long, or `#N` for position N of the queue if the text is unknown.
+        age_ms: For a current value, how long ago the worker took it.
+    """
+
+    item: int
+    name: str
+    age_ms: int = 0
+
+
 class TaskPage(Page, frozen=True, kw_only=True):
     """The status of a task.
 
@@ -250,6 +264,9 @@ class TaskPage(Page, frozen=True, kw_only=True):
         copy_count: The number of copies of a sub-workflow that fans out. They are listed as its items.
         values_count: The number of values in the task's work queue, or 0 if it has none.
         done_values_count: How many of them are done.
+        current_values: The value that each worker is doing, oldest first, up to 1,000.
+        failed_values: The first 1,000 values that have failed and are not done yet.
+        failed_values_count: The number of all such values.
     """
 
     workflow: str  # handle
@@ -284,6 +301,9 @@ class TaskPage(Page, frozen=True, kw_only=True):
     values_count: int = 0
     done_values_count: int = 0
     first_attempt_at_ms: int | None = None
+    current_values: tuple[ValuePage, ...] = ()
+    failed_values: tuple[ValuePage, ...] = ()
+    failed_values_count: int = 0
 
 
 class AttemptPage(Page, frozen=True, kw_only=True):

@@ -346,6 +346,11 @@ class _ValueRequested(Report, frozen=True, gc=False):
     done: int = -1
     error: str = ""
     inputs: dict[str, str] = {}
+    keeps_going: bool = False
+    skips_spare_workers: bool = False
+    has_failed: bool = False
+    current: int = -1
+    label: str = ""
 
 
 class _ChangedReads(msgspec.Struct, frozen=True, gc=False):

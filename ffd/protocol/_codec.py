@@ -68,6 +68,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.TimePage: pages_pb2.TimePage,
     pages.UseValues: pages_pb2.UseValues,
     pages.UsePage: pages_pb2.UsePage,
+    pages.ValuePage: pages_pb2.ValuePage,
     pages.GangRolePage: pages_pb2.GangRolePage,
     pages.FailureArtifactPage: pages_pb2.FailureArtifactPage,
     pages.ItemPage: pages_pb2.ItemPage,

@@ -16,6 +16,11 @@ class ValueRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         done: The position that the worker has just done. Omit it in the first request.
         error: Why the worker gives up. It gets no value, and its attempt cannot succeed.
         inputs: The version of each input that the attempt has downloaded from a bucket, by its path.
+        keeps_going: Whether the worker goes on after a value has failed. This needs `is_durable`.
+        skips_spare_workers: Whether to skip the items for which no value is left. This needs `is_durable`.
+        has_failed: Whether the value `done` has failed instead. This needs `keeps_going`.
+        current: The position that the worker has just taken, in a request that only sends its `label`.
+        label: The text that users see for the value `current`.
     """
 
     call: str
@@ -25,6 +30,11 @@ class ValueRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     done: int | None = None
     error: str = ""
     inputs: dict[str, str] = {}
+    keeps_going: bool = False
+    skips_spare_workers: bool = False
+    has_failed: bool = False
+    current: int | None = None
+    label: str = ""
 
 
 class TakenValue(msgspec.Struct, frozen=True):
@@ -34,8 +44,12 @@ class TakenValue(msgspec.Struct, frozen=True):
         position: The value's position, or -1 if none is left for this worker or it must stop.
         stop_reason: Why the attempt should stop, or "".
         interrupted: The position during which the item's previous attempt ended, or -1.
+        error: Why the attempt cannot succeed, or "".
+        revision: 1 if the daemon knows the request's fields from `keeps_going` on. Release 0.7.0 omits it.
     """
 
     position: int = -1
     stop_reason: str = ""
     interrupted: int = -1
+    error: str = ""
+    revision: int = 0

@@ -1,7 +1,8 @@
 """The worker's side of `ffd.work_queue` and `ffd.aio.work_queue`.
 
-The daemon never sees the values. Each worker sorts them by their JSON text, so a position means the same value to all,
-and a digest shows that they have the same values. One request reports a value as done and takes the next.
+The daemon hands out positions. Each worker sorts the values by their JSON text, so a position means the same to all,
+and a digest shows that they have the same values. One request reports a value as done and takes the next. A second
+one names that value before the function starts, because a program that hangs or crashes could not do so later.
 """
 
 from __future__ import annotations
@@ -11,12 +12,13 @@ import hashlib
 import inspect
 import json
 import os
+import traceback
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
-from ffd._portable.work_queue import INPUTS_VARIABLE, MAX_VALUES_COUNT
+from ffd._portable.work_queue import INPUTS_VARIABLE, MAX_LABEL_CHARS, MAX_VALUES_COUNT, REVISION, TakenValue
 from ffd.errors import FfdError, Refusal
 from ffd.sdk._masking import hide_secrets
 from ffd.sdk._reporting.lead_role import require_lead_role
@@ -26,20 +28,35 @@ from ffd.sdk.lines import notice
 from ffd.sdk.session import Session
 
 T = TypeVar("T")
-LABEL_CHARS = 200
+LABEL_CHARS = MAX_LABEL_CHARS - len("...")
+NAMED_FAILURES_COUNT = 100  # in the final error; the log names all
 
 
 class Worker(Generic[T]):
     """One call of `work_queue`. Run its coroutines with the session's `wait` or `join`."""
 
-    def __init__(self, session: Session, values: Iterable[T], is_durable: bool) -> None:
+    def __init__(
+        self, session: Session, values: Iterable[T], is_durable: bool, keeps_going: bool, skips_spare_workers: bool
+    ) -> None:
+        # An unused option is not sent, so that a daemon of 0.7.0 accepts the request.
+        options = {"keeps_going": keeps_going, "skips_spare_workers": skips_spare_workers}
+        self._options = {name: True for name, is_set in options.items() if is_set}
+        if self._options and not is_durable:
+            raise Refusal(
+                "keep_going and skip_spare_workers need durable=True",
+                field="durable",
+                hint="let the function write each result to shared storage or a bucket, and pass durable=True",
+            )
         self._session = session
         self._entries = [(_identity(value), value) for value in _listed(values)]
         if session.env.task:
             _check_caller(session.env)
             self._entries.sort(key=lambda entry: (len(entry[0]), entry[0]))  # "9" comes before "10"
         self._position: int | None = None
+        self._failed: list[int] = []  # the positions that `keep_going` has passed over
+        self._reason_to_give_up = ""
         self._request = {
+            **self._options,
             "call": os.urandom(8).hex(),
             "digest": hashlib.sha256("\n".join(text for text, _ in self._entries).encode()).hexdigest()[:32],
             "count": len(self._entries),
@@ -61,12 +78,56 @@ class Worker(Generic[T]):
         is_first = self._position is None
         if stop.reason() and not is_first:  # The stop may have cut the function short.
             return False
-        taken = await self._session.take_value({**self._request, "done": self._position})
+        taken = await self._take()
+        self._reason_to_give_up = taken.error
         stop.tell(taken.stop_reason)
         if is_first and taken.interrupted >= 0:
             notice(f"an earlier attempt ended during the value {self._label(taken.interrupted)}, which now comes last")
         self._position = taken.position
+        if taken.position >= 0 and taken.revision >= REVISION:
+            naming = {**self._request, "current": taken.position, "label": self._label(taken.position)}
+            stop.tell((await self._session.take_value(naming)).stop_reason)
         return taken.position >= 0 and not stop.reason()
+
+    async def _take(self) -> TakenValue:
+        """Ask for the next value. A daemon of 0.7.0 refuses the options over HTTP, and ignores them over gRPC."""
+        request = {**self._request, "done": self._position}
+        if self._failed and self._failed[-1] == self._position:
+            request["has_failed"] = True
+        try:
+            taken = await self._session.take_value(request)
+        except Refusal as error:
+            if any(f"unknown field `{name}`" in error.message for name in self._options):
+                raise _old_daemon_error() from None
+            raise
+        if self._options and self._session.env.task and taken.revision < REVISION:
+            raise _old_daemon_error()
+        return taken
+
+    def pass_over(self, error: Exception) -> bool:
+        """Log the current value's exception and return True, if the worker goes on after it.
+
+        The exception is not kept, because its frames may hold GPU memory.
+        """
+        is_misuse = isinstance(error, Refusal) and error.field == "function"  # from `check_finished`
+        if "keeps_going" not in self._options or is_misuse:
+            return False
+        assert self._position is not None
+        self._failed.append(self._position)
+        traceback.print_exception(type(error), error, error.__traceback__)
+        notice(f"ffd.work_queue failed on the value {self._label(self._position)} with {type(error).__name__}")
+        return True
+
+    def raise_failures(self) -> None:
+        """Raise `RuntimeError` if the worker has passed over any value."""
+        if not self._failed:
+            return
+        names = ", ".join(map(self._label, self._failed[:NAMED_FAILURES_COUNT]))
+        if len(self._failed) > NAMED_FAILURES_COUNT:
+            names += f" and {len(self._failed) - NAMED_FAILURES_COUNT:,} more"
+        noun = "value" if len(self._failed) == 1 else "values"
+        message = f"ffd.work_queue failed on the {noun} {names}"
+        raise RuntimeError("; ".join(filter(None, (message, self._reason_to_give_up))))
 
     async def fail(self, error: Exception) -> None:
         """Name the value for which the function raised `error`, in the log and in the attempt's cause."""
@@ -95,6 +156,11 @@ def check_finished(result: object) -> None:
             field="function",
             hint="finish the work before returning; for an async function, use ffd.aio.work_queue",
         )
+
+
+def _old_daemon_error() -> Refusal:
+    message = "the daemon does not offer keep_going and skip_spare_workers of ffd.work_queue"
+    return Refusal(message, code="unsupported", hint="upgrade the daemon to a release after 0.7.0, or remove them")
 
 
 def _check_caller(env: TaskEnv) -> None:

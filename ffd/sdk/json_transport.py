@@ -107,9 +107,9 @@ class JsonTransport:
             raise NotYet
 
     async def take_value(self, request: dict[str, Any], timeout_s: float) -> TakenValue:
-        fields = TakenValue._fields
+        fields = ("position", "stop_reason", "interrupted")  # A daemon of 0.7.0 sends no others.
         response = await self._request("POST", f"{TASK}/work-queue", json.dumps(request), timeout_s, *fields)
-        return TakenValue(*(response[name] for name in fields))
+        return TakenValue(**{name: response[name] for name in TakenValue._fields if name in response})
 
     async def close(self) -> None:
         self._disconnect()

@@ -246,7 +246,14 @@ def barrier(name: str, timeout_s: float | None = None) -> None:
     session.wait(session.barrier(name, timeout_s))
 
 
-def work_queue(values: Iterable[_Value], function: Callable[[_Value], object], *, durable: bool = False) -> None:
+def work_queue(
+    values: Iterable[_Value],
+    function: Callable[[_Value], object],
+    *,
+    durable: bool = False,
+    keep_going: bool = False,
+    skip_spare_workers: bool = False,
+) -> None:
     """Share `values` among the items of this task, and call `function` for each value that this item takes.
 
     Use this to load a model once and work through many shards. The call returns when no value is left for this item,
@@ -261,21 +268,28 @@ def work_queue(values: Iterable[_Value], function: Callable[[_Value], object], *
         function: Does the work for one value, and stores the result. What it returns is ignored.
         durable: Whether each result is on shared storage or in a bucket when `function` returns. If not, an item
             repeats all its values after an attempt that did not succeed.
+        keep_going: Whether to log an exception and go on with the next value. Three failures in a row of values that
+            had not failed before still end the call. This needs `durable`.
+        skip_spare_workers: Whether to skip the items for which no value is left, so that they neither delay nor fail
+            the task. This needs `durable`, and a task without outputs or artifacts.
 
     Raises:
+        RuntimeError: At the end of a call with `keep_going`, if any value has failed. The message names them.
         Refusal: If the values are invalid or differ from those of the queue, or the attempt has already made this call.
         Superseded: If a newer attempt has replaced this attempt, or the workflow has ended.
     """
     from ffd.sdk._work_queue import Worker, check_finished  # slow import
 
     session = current_session()
-    worker = Worker(session, values, durable)
+    worker = Worker(session, values, durable, keep_going, skip_spare_workers)
     while session.wait(worker.advance()):
         try:
             check_finished(function(worker.value))
         except Exception as error:
-            session.wait(worker.fail(error))
-            raise
+            if not worker.pass_over(error):
+                session.wait(worker.fail(error))
+                raise
+    worker.raise_failures()
 
 
 def should_stop() -> bool:

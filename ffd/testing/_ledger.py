@@ -407,7 +407,7 @@ class Ledger:
         counts.admitted += 1
         retry = self._tasks(a.workflow)[a.task].retry
         progress = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item].last_progress
-        has_window = bool(retry.window_ms) and progress is not None and progress.has_saved
+        has_window = bool(retry.window_ms) and progress is not None and progress.opens_window
         is_gang = self._tasks(a.workflow)[a.task].gang.replicas > 1
         early_retries = 2 if retry.window_ms and is_gang else 0
         retries = retry.max_count or (counts.failed if has_window else early_retries)
@@ -470,7 +470,8 @@ class Ledger:
     def _progress_made(self, e: ev.ProgressMade) -> Iterator[str]:
         a = e.attempt
         item = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item]
-        if item.ran_ms < 600_000 and not self._tasks(a.workflow)[a.task].retry.window_ms:
+        has_done_values = item.worker is not None and item.worker.is_durable and item.worker.done_count > 0
+        if item.ran_ms < 600_000 and not has_done_values and not self._tasks(a.workflow)[a.task].retry.window_ms:
             yield f"S26 {a.label()} counts as progress, but it ran for only {item.ran_ms} ms"
         if self._tasks(a.workflow)[a.task].checkpoint is not None:
             counts = self._attempt_counts[(a.workflow, a.task, a.item), self._round[a.workflow]]

@@ -66,3 +66,17 @@ def test_a_bad_shard_stops_no_other_and_a_corrected_input_replaces_all_results(p
     texts.write_bytes(correct)
     page.run("```console\n$ ffd retry embed/split --with embed.yaml --yes --wait\n```")
     check_run(page, "embed.1", "vectors")
+
+
+def test_ten_bad_shards_need_no_retry_and_are_all_named(page: PageRunner) -> None:
+    work = page.home / "work"
+    write_project(work, {"env": task_env(install())})
+    lines = [b"\xff" if number % 20 == 7 else text.encode() for number, text in enumerate(TEXTS)]
+    (work / "texts.txt").write_bytes(b"\n".join(lines))
+    (work / "embed.yaml").write_text((work / "embed.yaml").read_text().replace("retry: 2", "retry: 0"))
+    names = ", ".join(f'"{number:05}"' for number in range(7, 200, 20))
+    page.run(f"```console exit=1\n$ ffd run embed.yaml -p gpus=0 -p workers=2\n...all failed values: {names}...\n```")
+    page.run("```console\n$ ffd logs embed/infer >../log\n$ ffd describe embed\n...190 of 200 values done...\n```")
+    loads = [line for line in (page.home / "log").read_text().splitlines() if "loaded the model" in line]
+    assert 1 <= len(loads) == len(set(loads)) <= 2  # Each line names its worker. A slow one may be skipped.
+    assert len(list(page.home.rglob("00*.npy"))) == 190

@@ -98,3 +98,39 @@ def test_results_are_complete_and_current(daemon, tmp_path):
     file.write_text(json.dumps({"name": "batch", "code": ".", "tasks": {"t": {"command": TASKS["infer"]["command"]}}}))
     summary = cli("run", file).stderr
     assert "to retry" in summary and "--keep-results" not in summary
+
+
+TOLERANT_PROGRAM = """
+import os, time
+import ffd
+
+def predict(shard):
+    while shard == "s30" and not os.path.exists("go"):
+        time.sleep(0.05)
+    assert not shard.endswith("7") or os.path.exists("repaired")
+    print("did", shard)
+
+ffd.work_queue([f"s{n}" for n in range(40)], predict, durable=True, keep_going=True, skip_spare_workers=True)
+"""
+
+
+def test_bad_and_hanging_values_are_named_and_spare_workers_never_start(daemon, tmp_path):
+    cli = partial(run_ffd, "--address", daemon.address, cwd=tmp_path)
+    infer = {"foreach": "range(5)", "resources": {"gpus": 1}, "command": [sys.executable, "-c", TOLERANT_PROGRAM]}
+    (tmp_path / "batch.json").write_text(json.dumps({"name": "batch", "tasks": {"infer": infer}}))
+
+    def page():
+        return json.loads(cli("describe", "batch/infer", "-o", "json").stdout)["task"]
+
+    assert cli("submit", "batch.json").returncode == 0
+    eventually(lambda: page()["counts"].get("skipped") == 3)
+    eventually(lambda: [value["name"] for value in page()["current_values"] if value["age_ms"]] == ['"s30"'])
+    described = cli("describe", "batch").stdout
+    assert '"s30"' in described.partition("Current values")[2] and '"s17"' in described.partition("Failed values")[2]
+    (tmp_path / "go").touch()
+    assert cli("wait", "batch").returncode == 1
+    assert 'all failed values: "s7", "s17", "s27", "s37"' in cli("describe", "batch").stdout
+    assert (page()["done_values_count"], page()["failed_values_count"]) == (36, 4)
+    (tmp_path / "repaired").touch()
+    assert cli("retry", "batch", "--yes", "--wait").returncode == 0
+    assert (page()["counts"], page()["done_values_count"]) == ({"succeeded": 2, "skipped": 3}, 40)

@@ -107,3 +107,26 @@ def test_outside_a_task_it_is_a_plain_loop(fresh_session):
 def test_bad_arguments_are_refused(fresh_session, values, function, text):
     with pytest.raises(Refusal, match=text):
         ffd.work_queue(values, function)
+
+
+@pytest.mark.parametrize("option", ["keep_going", "skip_spare_workers"])
+def test_options_need_durable_results_and_a_daemon_that_knows_them(enter, option):
+    enter()  # This daemon's responses have no revision, as in 0.7.0.
+    with pytest.raises(Refusal, match="need durable=True"):
+        ffd.work_queue([1], pytest.fail, **{option: True})
+    with pytest.raises(Refusal, match="daemon does not offer keep_going"):
+        ffd.work_queue([1], pytest.fail, durable=True, **{option: True})
+
+
+def test_keep_going_logs_each_exception_and_raises_at_the_end(fresh_session, capsys):
+    seen = []
+
+    async def parse(value):
+        seen.append(int(value))
+
+    with pytest.raises(RuntimeError, match='failed on the values "x", "y"'):
+        asyncio.run(ffd.aio.work_queue(["x", "1", "y", "2"], parse, durable=True, keep_going=True))
+    assert seen == [1, 2]
+    assert capsys.readouterr().err.count("ValueError: invalid literal") == 2
+    with pytest.raises(Refusal, match="returned a coroutine"):
+        ffd.work_queue(["1"], parse, durable=True, keep_going=True)

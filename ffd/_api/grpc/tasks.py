@@ -90,5 +90,10 @@ class Tasks(tasks_grpc.TasksBase):
             done=request.done if request.HasField("done") else None,
             error=request.error,
             inputs=dict(request.inputs),
+            keeps_going=request.keeps_going,
+            skips_spare_workers=request.skips_spare_workers,
+            has_failed=request.has_failed,
+            current=request.current if request.HasField("current") else None,
+            label=request.label,
         )
         return pb.TakeValueReply(**msgspec.structs.asdict(await work_queue.take_value(access, decoded)))

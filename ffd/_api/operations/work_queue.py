@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from ffd._api.access import Access
 from ffd._api.limits import check_name, check_non_negative
-from ffd._portable.work_queue import MAX_ERROR_CHARS, MAX_INPUT_CHARS, MAX_INPUTS_COUNT, MAX_VALUES_COUNT
+from ffd._portable.work_queue import (
+    MAX_ERROR_CHARS,
+    MAX_INPUT_CHARS,
+    MAX_INPUTS_COUNT,
+    MAX_LABEL_CHARS,
+    MAX_VALUES_COUNT,
+)
 from ffd.core.reports import _ValueRequested
 from ffd.errors import Refusal
 from ffd.protocol._work_queue import TakenValue, ValueRequest
@@ -17,8 +23,13 @@ async def take_value(access: Access, request: ValueRequest) -> TakenValue:
     if check_non_negative(request.count, "count") > MAX_VALUES_COUNT:
         message = f"the number of values exceeds the limit MAX_VALUES_COUNT = {MAX_VALUES_COUNT}"
         raise Refusal(message, code="limit", field="count")
-    if request.done is not None and not 0 <= request.done < request.count:
-        raise Refusal("done must be at least 0 and less than count", field="done")
+    for field, position in (("done", request.done), ("current", request.current)):
+        if position is not None and not 0 <= position < request.count:
+            raise Refusal(f"{field} must be at least 0 and less than count", field=field)
+    if (request.keeps_going or request.skips_spare_workers) and not request.is_durable:
+        raise Refusal("keeps_going and skips_spare_workers need is_durable", field="is_durable")
+    if request.has_failed and not request.keeps_going:
+        raise Refusal("has_failed needs keeps_going", field="has_failed")
     texts = (*request.inputs, *request.inputs.values())
     if len(request.inputs) > MAX_INPUTS_COUNT or any(len(text) > MAX_INPUT_CHARS for text in texts):
         message = f"inputs can have up to {MAX_INPUTS_COUNT} names and versions of {MAX_INPUT_CHARS} characters"
@@ -32,5 +43,10 @@ async def take_value(access: Access, request: ValueRequest) -> TakenValue:
         done=-1 if request.done is None else request.done,
         error=request.error[:MAX_ERROR_CHARS],
         inputs=request.inputs,
+        keeps_going=request.keeps_going,
+        skips_spare_workers=request.skips_spare_workers,
+        has_failed=request.has_failed,
+        current=-1 if request.current is None else request.current,
+        label=request.label[:MAX_LABEL_CHARS],
     )
     return await access.engine.take_value(report)

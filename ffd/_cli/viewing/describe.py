@@ -220,6 +220,7 @@ def _workflow_text(
     )
     table = output.table(ordered[:TASKS_SHOWN], show.task_columns(shortens_nodes=True), indent="  ") if tasks else ""
     text += _section("Tasks", table + _truncation_note(TASKS_SHOWN, len(tasks), "tasks"))
+    text += "".join(_value_sections(task) for task in ordered[:TASKS_SHOWN])
     text += _section("Trials", textwrap.indent("".join(f"{line}\n" for line in ranking_lines), "  "))
     uses = [row for task in ordered[:TASKS_SHOWN] for row in use_tables.named_uses(task.name, task)]
     text += use_tables.list_section("TASK", uses)
@@ -234,6 +235,24 @@ def _workflow_text(
     warnings = [f"  {terminal.cell(f'{task.name}: {task.warning}')}\n" for task in tasks if task.warning]
     text += _section("Warnings", hints.complete_warning("".join(warnings[:TASKS_SHOWN])))
     return text + _section("Last events", "".join(f"  {event_commands.event_line(event)}" for event in events))
+
+
+def _value_sections(task: TaskPage) -> str:
+    """List the current and the failed values of a task's work queue."""
+    item = output.Column("ITEM", lambda value: str(value.item), right=True)
+    age = output.Column("AGE", lambda value: terminal.duration(value.age_ms), right=True)
+    name = output.Column("VALUE", lambda value: value.name)
+    text = ""
+    for title, values, count, shown in (
+        ("Current", task.current_values, len(task.current_values), [item, age, name]),
+        ("Failed", task.failed_values, task.failed_values_count, [item, name]),
+    ):
+        if values:
+            table = output.table(values[:ITEMS_SHOWN], shown, indent="  ")
+            if count > ITEMS_SHOWN:
+                table += f"  ... {count - ITEMS_SHOWN} more values; -o json lists up to 1,000\n"
+            text += _section(f"{title} values of {task.name}", table)
+    return text
 
 
 def _goodput_table(tasks: list[TaskPage]) -> str:
@@ -255,6 +274,7 @@ def _task_text(page: TaskPage, items: list[ItemPage], links: details.Facts) -> s
     text = _format_fields(details.describe_task(page, items, terminal.now_ms()) + links)
     if page.cause is not None:
         text += _cause(refs.Target(page.workflow, page.name), page.cause, page)
+    text += _value_sections(page)
     if not page.fanout:
         return text + (
             use_tables.item_section(items[0], terminal.now_ms()) + versions_section(items[0]) if items else ""

@@ -16,6 +16,7 @@ from ffd._daemon.execution.report_pacing import spread_ms
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.running_term import require_running
 from ffd._daemon.series.curves import StoredBatch
+from ffd._portable.work_queue import REVISION
 from ffd.core._handlers.role_stop import spared_ranks
 from ffd.core._quota.teams import team_of
 from ffd.core._views import workflows
@@ -176,11 +177,11 @@ class TaskCalls(ABC):
         _, _, item, running = current
         if (cause := running.stop_cause) is not None:
             await term.commits.wait_durable()
-            return TakenValue(stop_reason=cause.kind)
+            return TakenValue(stop_reason=cause.kind, revision=REVISION)
         worker = item.worker  # Only this worker's own requests change its value, so that is durable by now.
         if worker is None or report.error:
-            return TakenValue()
-        return TakenValue(worker.current, interrupted=worker.last_interrupted)
+            return TakenValue(revision=REVISION)
+        return TakenValue(worker.current, interrupted=worker.last_interrupted, error=worker.error, revision=REVISION)
 
     def _record_activity(self, term: LoadedTerm, attempt: AttemptId, rank: int) -> None:
         """Postpone `timeout.idle`, unless the replica is a service, which stays active while the others hang."""

@@ -41,7 +41,8 @@ EVENT_LOG_READ_COUNT = 500  # event log entries per read
 EVENTS_PER_YIELD = 200  # yield to the event loop after converting this many events
 PACE_MS = 25.0  # minimum interval between a subscriber's pages; the end of a workflow is sent immediately
 PAGE_EVENTS_COUNT = 200  # maximum events per page, unless a single commit has more
-UNPUBLISHED = (ev.ValueTaken,)  # A work queue has up to 100,000, which would bury the run's other events.
+# A work queue has up to 100,000 values, which would bury the run's other events.
+UNPUBLISHED = (ev.ValueTaken, ev.ValueNamed, ev.ValueFailed)
 
 
 P = TypeVar("P", WatchPage, EventBatch)

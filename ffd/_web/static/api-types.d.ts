@@ -107,7 +107,8 @@ declare namespace Api {
     reused_count?: number; approval?: ApprovalPage | null; time?: TimePage | null; use?: UsePage | null;
     roles?: Array<GangRolePage>; fewest_replicas?: number; kept_checkpoints_bytes?: number; job_id?: string;
     gpu_numbers?: Array<number>; copy_count?: number; values_count?: number; done_values_count?: number;
-    first_attempt_at_ms?: number | null; }
+    first_attempt_at_ms?: number | null; current_values?: Array<ValuePage>; failed_values?: Array<ValuePage>;
+    failed_values_count?: number; }
   interface TenantUse { tenant: string; used_millis?: number; entitled_millis?: number | null;
     quota_millis?: number | null; borrowed_millis?: number; }
   interface TimePage { running_ms?: number; starting_ms?: number; waiting_ms?: number; lost_ms?: number;
@@ -125,6 +126,7 @@ declare namespace Api {
     requested_cpu_millis?: number; requested_memory_bytes?: number; }
   interface UseValues { gpu_percent?: number | null; gpu_memory_bytes?: number | null; cpu_millis?: number | null;
     memory_bytes?: number | null; }
+  interface ValuePage { item: number; name: string; age_ms?: number; }
   interface Verdict { allowed: boolean; reason: string; }
   interface WaitPage { task: string; item_count: number; reason: string; detail: string; }
   interface WhatIfPage { changes: Array<string>; outcome: string; check?: string; detail?: string;

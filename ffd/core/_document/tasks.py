@@ -484,11 +484,12 @@ class TaskReader:
         return {key: text for key, text in parsed.items() if isinstance(text, Template)}
 
     def _retry(self, name: str, value: int | RawRetry, checkpoint: Checkpoint | None, path: Path) -> Retry:
-        """Compile `retry`. Report a `retry.window` on a task without `checkpoint`, since only checkpoints renew it."""
+        """Compile `retry`. Report a `retry.window` on a task without `checkpoint`, which cannot resume."""
         retry = self._resources.retry(value, path)
         if retry.window_ms and checkpoint is None:
             message = f"`retry.window` limits the time without a new checkpoint, but task `{name}` has no `checkpoint`"
-            self.faults.add((*path, "window"), message, hint="add `checkpoint`, or use `retry.max` instead")
+            hint = "add `checkpoint` (for a durable work queue, `checkpoint: true`), or use `retry.max` instead"
+            self.faults.add((*path, "window"), message, hint=hint)
         return retry
 
     def _checkpoint(self, name: str, value: Any, path: Path) -> Checkpoint | None:

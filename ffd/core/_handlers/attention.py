@@ -182,7 +182,8 @@ def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptI
 
     runtime_saw_no_save = cause.reason == "nothing-saved"
     has_sdk_checkpoint = item.checkpoint is not None
-    if runtime_saw_no_save and not has_sdk_checkpoint:
+    has_done_value = work.state.failed_attempts[attempt].value_done_at_ms > 0
+    if runtime_saw_no_save and not has_sdk_checkpoint and not has_done_value:
         _add_warning(work, attempt, item, NOTHING_SAVED)
     elif NOTHING_SAVED in item.attention:
         _clear_warning(work, attempt, item, NOTHING_SAVED.kind)

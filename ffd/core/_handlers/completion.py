@@ -33,6 +33,7 @@ from ffd.core._handlers.recovery import has_failed_on_other_model, is_free_retry
 from ffd.core._handlers.result_doubts import check_trials_differ
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.waits.budget_items import pause_window
+from ffd.core._handlers.work_queue import is_unneeded, postpones_fail_fast, skip_spare_workers, spare_cause
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
 from ffd.core._workflow.approval_gates import skipped_rejection
@@ -51,6 +52,7 @@ from ffd.core._workflow.retry_rules import (
     with_window_note,
 )
 from ffd.core._workflow.subworkflows import failing_inner_task, unstarted_subworkflow
+from ffd.core._workflow.work_queue.failed_values import with_failed_values_note
 from ffd.core.model import (
     CANCELLATION_CAUSES,
     INFRASTRUCTURE_CAUSES,
@@ -265,6 +267,9 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
             work.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
             return
 
+    if event.outcome != "succeeded" and is_unneeded(task, attempt.item):
+        work.emit(ev.ItemEnded(attempt, "skipped", spare_cause(cause)))
+        return
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
         return
@@ -295,7 +300,7 @@ def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, it
         if not will_retry(
             spec, item, failed_attempt, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms
         ):
-            work.emit(ev.ItemEnded(attempt, "failed", with_window_note(spec, cause, left_ms)))
+            work.emit(ev.ItemEnded(attempt, "failed", with_window_note(spec, failed_attempt, cause, left_ms)))
             return
 
     assess_attempt(work, attempt, spec, item, cause)  # Record its progress, and the nodes that the retry should avoid.
@@ -382,13 +387,16 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
     task = live.tasks[attempt.task]
     if event.state == "failed" and not live.is_finally(attempt.task):
         # An item that a user cancelled on its own counts as failed, but the other items must keep running.
-        if event.cause is None or event.cause.kind != "item-cancelled":
+        is_cancelled = event.cause is not None and event.cause.kind == "item-cancelled"
+        if not is_cancelled and not postpones_fail_fast(task, attempt.item):
             _fail_fast(work, live, attempt.task)
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
         # The item really ran: `event.result` is set only for a cache hit.
         store_result(work, live, task, attempt)
     if task.vertex.producer:
         reader_item_ended(work, live, task, event)
+    if task.row.work_queue is not None and task.row.work_queue.skips_spare_workers and event.state != "skipped":
+        skip_spare_workers(work, live, task)
     _end_task_if_complete(work, live, task)
 
 
@@ -420,7 +428,10 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
     cancelled, the task is cancelled. In all other cases, the task succeeds.
     """
     if task.failed:
-        return "failed", task.row.cause
+        cause = task.row.cause
+        if cause is not None and task.row.work_queue is not None:
+            cause = with_failed_values_note(cause, task.items)
+        return "failed", cause
     if task.cancelled:
         return "cancelled", next(item.cause for item in task.items if item.state == "cancelled")
     return "succeeded", None

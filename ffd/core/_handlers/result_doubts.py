@@ -79,10 +79,16 @@ def _exits_with(spec: Task, main_file: str) -> bool:
     return module in re.findall(r"[\w-]+", program)
 
 
+def ranked_output(live: LiveWorkflow) -> tuple[str, str]:
+    """Return the task and the output by which a run ranks its trials, or two empty strings."""
+    labels = live.row.labels
+    task, _, output = labels.get(_MINIMIZE_LABEL, labels.get(_MAXIMIZE_LABEL, "")).partition(".")
+    return task, output
+
+
 def check_trials_differ(work: StepContext, live: LiveWorkflow, name: str) -> None:
     """Raise a doubt if the run ranks the trials of a task that has ended, and they all have the same value."""
-    labels = live.row.labels
-    ranked_task, _, output = labels.get(_MINIMIZE_LABEL, labels.get(_MAXIMIZE_LABEL, "")).partition(".")
+    ranked_task, output = ranked_output(live)
     if ranked_task != name:
         return
     trials = [copy_outputs(live, copy) for copy in live.dag.copies.get(name, ())]

@@ -2,6 +2,9 @@
 
 A request names the value that its worker has done, and the worker moves on only if that is its current value. So a
 repeated or late request changes nothing. The daemon responds with the worker's current value.
+
+With `skip_spare_workers`, an item without a value is *spare*. Values never change their owner, so once all are taken,
+a spare item cannot affect the result. It is skipped, even if it has failed, and the owners decide the task's outcome.
 """
 
 from __future__ import annotations
@@ -9,13 +12,19 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._handlers.doubts import raise_for_item
+from ffd.core._handlers.doubts import raise_doubt, raise_for_item
+from ffd.core._handlers.result_doubts import ranked_output
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._packed_env import artifact_locations
 from ffd.core._row_parts.item_progress import Worker
-from ffd.core._workflow.live import LiveTask
+from ffd.core._text import some
+from ffd.core._workflow.doubts import new_doubt
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.work_queue.differing_items import SHARED_QUEUE, SHARED_QUEUE_WARNING, has_differing_items
 from ffd.core._workflow.work_queue.doubts import joining_doubts
+from ffd.core._workflow.work_queue.failed_values import reason_to_give_up
 from ffd.core._workflow.work_queue.owners import NO_VALUE
-from ffd.core.model import Cause, Outcome
+from ffd.core.model import AttemptId, Cause, Outcome
 from ffd.core.reports import _ValueRequested
 from ffd.errors import Refusal
 
@@ -41,18 +50,53 @@ def value_requested(work: StepContext, report: _ValueRequested) -> None:
             work.emit(ev.WorkerFailed(report.attempt, report.error))
     elif not worker.call:
         raise_for_item(work, live, report.attempt, joining_doubts(live, task, worker, report))
+        _warn_of_trials(work, live, task, report.attempt)
         work.emit(
-            ev.WorkerJoined(report.attempt, report.call, report.digest, report.count, report.is_durable, report.inputs)
+            ev.WorkerJoined(
+                report.attempt,
+                report.call,
+                report.digest,
+                report.count,
+                report.is_durable,
+                report.inputs,
+                report.keeps_going,
+                report.skips_spare_workers,
+            )
         )
-        _take_next(work, task, worker, report)
+        _take_next(work, task, report.attempt)
+    elif report.current != NO_VALUE:
+        if report.current == worker.current and report.label and not worker.label:
+            work.emit(ev.ValueNamed(report.attempt, report.label))
     elif report.done != NO_VALUE and report.done == worker.current:
-        _take_next(work, task, worker, report)
+        if report.has_failed:
+            work.emit(ev.ValueFailed(report.attempt))
+        _take_next(work, task, report.attempt)
     work.answer(refusal)
 
 
-def _take_next(work: StepContext, task: LiveTask, worker: Worker, report: _ValueRequested) -> None:
-    assert task.value_owners is not None
-    work.emit(ev.ValueTaken(report.attempt, task.value_owners.next_position(report.attempt.item, worker)))
+def _take_next(work: StepContext, task: LiveTask, attempt: AttemptId) -> None:
+    worker = task.items[attempt.item].worker
+    assert task.value_owners is not None and worker is not None
+    if worker.current == NO_VALUE and (reason := reason_to_give_up(worker)):
+        work.emit(ev.WorkerFailed(attempt, reason))
+    else:
+        work.emit(ev.ValueTaken(attempt, task.value_owners.next_position(attempt.item, worker), is_tracked=True))
+
+
+def _warn_of_trials(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
+    """Doubt a ranking of the items that share a queue. Without a ranking, warn if they are not plain workers."""
+    spec = task.vertex.spec
+    if len(task.items) < 2 or "shared_queue" in spec.accept_doubts:
+        return
+    ranked_task, output = ranked_output(live)
+    if ranked_task == attempt.task:
+        text = (
+            f"the trials share one work queue, so each got other values and their {output} cannot be compared; "
+            "use a plain loop instead of ffd.work_queue"
+        )
+        raise_doubt(work, live, new_doubt("shared_queue", text, attempt.task))
+    elif has_differing_items(live, spec):
+        work.emit(ev.OutputsSet(attempt, outputs={}, warnings={SHARED_QUEUE: SHARED_QUEUE_WARNING}))
 
 
 def _refusal(task: LiveTask, worker: Worker, report: _ValueRequested) -> Refusal | None:
@@ -62,9 +106,13 @@ def _refusal(task: LiveTask, worker: Worker, report: _ValueRequested) -> Refusal
     if worker.call and worker.call != report.call:
         hint = "call it once, from one process; use more items for more workers, and another task for another queue"
         return Refusal("this attempt has already called ffd.work_queue", code="conflict", hint=hint)
-    if not worker.call and report.done != NO_VALUE:
+    if not worker.call and (report.done != NO_VALUE or report.current != NO_VALUE):
         message = "the daemon has no record of this worker's values, as happens after a restore from a backup"
         return Refusal(message, code="conflict", hint="retry the item")
+    spec = task.vertex.spec
+    if report.skips_spare_workers and not worker.call and (names := [*spec.outputs, *artifact_locations(spec.env)]):
+        message = f"skip_spare_workers needs a task without outputs or artifacts, but this one has {some(names)}"
+        return Refusal(message, code="conflict", hint="remove them or the option, since a skipped item would lack them")
 
     queue = task.row.work_queue
     if queue is not None and (queue.digest, queue.count) != (report.digest, report.count):
@@ -100,3 +148,40 @@ def worker_outcome(task: LiveTask, index: int, outcome: Outcome, cause: Cause | 
     if error:
         return "failed", Cause("error", f"exit code 0, but {error}", task.vertex_of(index).spec.gang.lead_rank, 0)
     return outcome, cause
+
+
+def is_unneeded(task: LiveTask, index: int) -> bool:
+    """Return whether an item is a spare worker for which no value is left."""
+    owners = task.value_owners
+    return owners is not None and not owners.untaken_count and owners.is_spare(index)
+
+
+def spare_cause(failure: Cause | None) -> Cause:
+    """Return why a spare worker is skipped. `failure` is the item's last cause, if it has one."""
+    message = "the work queue has no value left for this worker"
+    if failure is not None and failure.kind != "cancelled":
+        message += f" (earlier: {failure.message})"
+    return Cause("cancelled", message)
+
+
+def skip_spare_workers(work: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
+    """Skip a task's unneeded items. An active one is stopped first, and skipped when its attempt ends."""
+    spec = task.vertex.spec
+    if task.row.state != "open" or live.is_aborted(spec.name):
+        return
+    for index, item in enumerate(task.items):
+        if not is_unneeded(task, index):
+            continue
+        attempt = AttemptId(live.row.id, spec.name, index, item.number)
+        if item.state in ("launching", "running"):
+            work.emit(ev.AttemptStopping(attempt, spare_cause(None), work.stop_grace_ms(spec)))
+        elif item.state in ("ready", "backoff", "failed", "cancelled"):
+            work.emit(ev.ItemEnded(attempt, "skipped", spare_cause(item.cause)))
+
+
+def postpones_fail_fast(task: LiveTask, index: int) -> bool:
+    """Return whether the other workers finish the queue before this item's failure can abort the run."""
+    worker = task.items[index].worker
+    if worker is not None and worker.keeps_going and worker.failed:
+        return True
+    return task.value_owners is not None and task.value_owners.is_spare(index)

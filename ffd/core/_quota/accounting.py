@@ -68,6 +68,7 @@ def gpu_millis_by_model(task: Task, attempt: Attempt) -> dict[str, int]:
 def lost_since_ms(task: Task, attempt: Attempt, stopped_at_ms: int, ended_at_ms: int = 0) -> int:
     """Return the time from which the work of a failed attempt is lost. The first matching row applies.
 
+    it durably did a value of a work queue      its last such value or checkpoint
     the item has ever reported a checkpoint     the attempt's last report, or else its start
     the task has no `checkpoint`                the attempt's start
     ffd asked a working attempt to stop         that request, because the program had time to save
@@ -77,7 +78,9 @@ def lost_since_ms(task: Task, attempt: Attempt, stopped_at_ms: int, ended_at_ms:
     """
     ended_at_ms = ended_at_ms or max(stopped_at_ms, attempt.saved_at_ms)
     started_at_ms = all_running_at_ms(attempt, ended_at_ms)
-    if not _saves_unreported(task, attempt):
+    if attempt.value_done_at_ms:
+        since_ms = max(attempt.value_done_at_ms, attempt.saved_at_ms, attempt.saves.last_at_ms if attempt.saves else 0)
+    elif not _saves_unreported(task, attempt):
         since_ms = attempt.saved_at_ms
     elif _was_asked_to_save(attempt):
         since_ms = stopped_at_ms
@@ -91,6 +94,8 @@ def lost_since_ms(task: Task, attempt: Attempt, stopped_at_ms: int, ended_at_ms:
 
 def is_unconfirmed(task: Task, attempt: Attempt) -> bool:
     """Return whether the program may have saved a checkpoint that ffd has not seen, so that its losses are unknown."""
+    if attempt.value_done_at_ms:
+        return False
     return _saves_unreported(task, attempt) and (attempt.saves is None or _was_asked_to_save(attempt))
 
 

@@ -23,10 +23,16 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     held_at_ms: int = 0  # the start of the stall's first recovery hold, or 0
     holds_count: int = 0  # the stall's recovery holds
     paused_at_ms: int = 0  # the start of a wait for a budget, whose length is then added to `failed_at_ms`
+    has_done_values: bool = False  # the item has durably done a value of its work queue
 
     @property
     def has_saved(self) -> bool:
         return self.interval_ms > 0
+
+    @property
+    def opens_window(self) -> bool:
+        """Whether `retry.window` applies."""
+        return self.has_saved or self.has_done_values
 
 
 class Attention(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -82,8 +88,14 @@ class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
     current: int = -1  # the position of the value in progress
     passed_count: int = 0  # this many of its first positions are done, current or interrupted
     done_count: int = 0
-    interrupted: tuple[int, ...] = ()  # the positions during which attempts ended, oldest first
+    interrupted: tuple[int, ...] = ()  # the positions that failed or during which attempts ended, oldest first
     last_interrupted: int = -1  # `current` at the end of the previous attempt
     error: str = ""  # why the active attempt cannot succeed
     has_other_values: bool = False  # its latest call was refused for that
     inputs: dict[str, str] = {}  # the versions of its inputs from buckets, by path
+    keeps_going: bool = False  # it takes another value after one has failed
+    taken_at_ms: int = 0  # when it took `current`; 0 if a daemon of 0.7.0 handed that out
+    label: str = ""  # the text of the current value, once the worker has sent it
+    failed: dict[int, str] = {}  # the labels of its failed values, by position (see `work_queue.failed_values`)
+    postponed_count: int = 0  # this many of the last `interrupted` failed in the active attempt, and wait for the next
+    failures_in_a_row: int = 0  # of untried values, in the active attempt

@@ -607,6 +607,8 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.InputsRead: apply_cache.inputs_read,
     ev.WorkerJoined: apply_work_queue.worker_joined,
     ev.ValueTaken: apply_work_queue.value_taken,
+    ev.ValueNamed: apply_work_queue.value_named,
+    ev.ValueFailed: apply_work_queue.value_failed,
     ev.WorkerFailed: apply_work_queue.worker_failed,
     ev.WorkQueueReset: apply_work_queue.work_queue_reset,
     ev.NodesChanged: State._nodes_changed,

@@ -7,12 +7,13 @@ copies are added while the workflow runs (see `_workflow.computed_copies`).
 from __future__ import annotations
 
 from ffd.core import events as ev
+from ffd.core._row_parts.skip import Skip
 from ffd.core._state.apply_restart import set_flag
 from ffd.core._state.persistence import PersistentState
 from ffd.core._workflow.computed_copies import grown_dag
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow
-from ffd.core.model import Task, _Skip
+from ffd.core.model import Task
 
 
 def copies_added(state: PersistentState, e: ev.CopiesAdded, at_ms: int) -> None:
@@ -76,5 +77,5 @@ def _row_of_returning_task(state: PersistentState, workflow: int, attempts: int,
     if was_restored_from_backup:
         # A restore leaves a gap in attempt numbers, as in 1, 2, 1001, and the record of it was removed with the task.
         # To avoid listing attempts that never ran, treat all numbers from 1 to `attempts` as the gap.
-        row.skips = (_Skip(floor=attempts, last=0, exceptions={}, survivors=()),)
+        row.skips = (Skip(floor=attempts, last=0, exceptions={}, survivors=()),)
     return row

@@ -9,10 +9,11 @@ from __future__ import annotations
 from msgspec.msgpack import encode
 
 from ffd.core import events as ev
+from ffd.core._row_parts.skip import Skip
 from ffd.core._state.persistence import PersistentState
 from ffd.core._workflow.live import LiveTask
 from ffd.core._workflow.skipped_attempts import with_skip
-from ffd.core.model import REMOVED, AttemptId, Item, _Skip
+from ffd.core.model import REMOVED, AttemptId, Item
 
 
 def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) -> None:
@@ -32,7 +33,7 @@ def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) ->
         state._dirty_meta["restore"] = encode((e.next_workflow, e.attempt_floor, e.survivors))
 
 
-def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[_Skip, ...]:
+def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[Skip, ...]:
     """Return the gaps that restores from backups have left in the task's attempt numbers.
 
     For example, if attempt 1001 follows attempt 2, the gap has `last=2` and `floor=1000`.

@@ -91,7 +91,7 @@ def copy_result_to_item(e: ev.AttemptEnded, spec: TaskSpec, attempt: Attempt, it
     if item.awaited or e.cause is not None:
         item.awaited = awaited_after(item, attempt, e.cause)
     if item.worker is not None:
-        item.worker = worker_after_attempt(item.worker, is_success)
+        item.worker = worker_after_attempt(item.worker, is_success, e.cause)
     item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 means that it never ran.
 
     item.run_left_ms = 0

@@ -10,20 +10,25 @@ from ffd.core import events as ev
 from ffd.core._row_parts.item_progress import Worker
 from ffd.core._state.persistence import PersistentState
 from ffd.core._workflow.live import LiveTask
+from ffd.core._workflow.work_queue.failed_values import with_failed_value
 from ffd.core._workflow.work_queue.owners import NO_VALUE, ValueOwners, without_results
-from ffd.core.model import AttemptId, Item, _WorkQueue
+from ffd.core.model import Attempt, AttemptId, Item, _WorkQueue
 
 
 def worker_joined(state: PersistentState, e: ev.WorkerJoined, at_ms: int) -> None:
     task, item = _touch(state, e.attempt)
-    if task.row.work_queue is None:
+    if task.value_owners is None:
         assert item.live is not None
-        queue = _WorkQueue(e.digest, e.count, e.attempt, item.live.admitted_at_ms)
+        task.value_owners = ValueOwners(_WorkQueue(e.digest, e.count, e.attempt, item.live.admitted_at_ms))
+    queue = replace(task.value_owners.queue, skips_spare_workers=e.skips_spare_workers)
+    if queue != task.row.work_queue:
         task.row.work_queue = queue
-        task.value_owners = ValueOwners(queue)
+        task.value_owners.queue = queue
         state._dirty_tasks[(e.attempt.workflow, e.attempt.task)] = task.row
     worker = item.worker or Worker()
-    item.worker = replace(worker, call=e.call, is_durable=e.is_durable, has_other_values=False, inputs=e.inputs)
+    item.worker = replace(
+        worker, call=e.call, is_durable=e.is_durable, has_other_values=False, inputs=e.inputs, keeps_going=e.keeps_going
+    )
 
 
 def value_taken(state: PersistentState, e: ev.ValueTaken, at_ms: int) -> None:
@@ -35,8 +40,14 @@ def value_taken(state: PersistentState, e: ev.ValueTaken, at_ms: int) -> None:
         owners.add(e.attempt.item)
         state._dirty_tasks.update(owners.rows(e.attempt.workflow, e.attempt.task, e.position))
 
+    if e.is_tracked:
+        assert item.live is not None
+        _record_progress(item.live, worker, e.position, at_ms)
+        worker = replace(worker, taken_at_ms=at_ms, label="")
     if worker.current != NO_VALUE:
-        worker = replace(worker, done_count=worker.done_count + 1)
+        failed = dict(worker.failed)
+        failed.pop(worker.current, "")
+        worker = replace(worker, done_count=worker.done_count + 1, failed=failed, failures_in_a_row=0)
     own = owners.positions_of(e.attempt.item)
     if e.position == NO_VALUE or e.position in worker.interrupted:  # These come after all the others.
         passed_count = len(own)
@@ -44,6 +55,34 @@ def value_taken(state: PersistentState, e: ev.ValueTaken, at_ms: int) -> None:
         passed_count = bisect_right(own, e.position)
     interrupted = tuple([position for position in worker.interrupted if position != e.position])
     item.worker = replace(worker, current=e.position, passed_count=passed_count, interrupted=interrupted)
+
+
+def _record_progress(attempt: Attempt, worker: Worker, next_position: int, at_ms: int) -> None:
+    """Record what the retry rules need to know when a worker goes from its current value, if any, to the next."""
+    if worker.current != NO_VALUE and worker.is_durable:
+        attempt.value_done_at_ms = at_ms
+    if next_position != NO_VALUE and attempt.has_only_failed_values is not False:
+        attempt.has_only_failed_values = next_position in worker.failed
+
+
+def value_named(state: PersistentState, e: ev.ValueNamed, at_ms: int) -> None:
+    _, item = _touch(state, e.attempt)
+    assert item.worker is not None
+    item.worker = replace(item.worker, label=e.label)
+
+
+def value_failed(state: PersistentState, e: ev.ValueFailed, at_ms: int) -> None:
+    _, item = _touch(state, e.attempt)
+    worker = item.worker
+    assert worker is not None
+    is_untried = worker.current not in worker.failed
+    item.worker = replace(
+        with_failed_value(worker),
+        current=NO_VALUE,
+        interrupted=(*worker.interrupted, worker.current),
+        postponed_count=worker.postponed_count + 1,
+        failures_in_a_row=worker.failures_in_a_row + int(is_untried),
+    )
 
 
 def worker_failed(state: PersistentState, e: ev.WorkerFailed, at_ms: int) -> None:

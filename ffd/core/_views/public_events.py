@@ -379,6 +379,8 @@ FORMS: Mapping[type, Form | None] = {
     ev.InputsRead: None,
     ev.WorkerJoined: None,
     ev.ValueTaken: None,
+    ev.ValueNamed: None,
+    ev.ValueFailed: None,
     ev.WorkerFailed: None,
     ev.WorkQueueReset: None,
     ev.ProgressMade: None,

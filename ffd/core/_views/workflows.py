@@ -25,6 +25,7 @@ from ffd.core._trials.copies import copy_pages, mapped_copies
 from ffd.core._views.gang_roles import role_pages, workflow_gpu_millis
 from ffd.core._views.gpu_numbers import held_numbers
 from ffd.core._views.measured_use import last_uses
+from ffd.core._views.work_queue import with_work_queue
 from ffd.core._workflow.checkpoints.kept import MAX_CHECKPOINTS_COUNT, is_released
 from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.core._workflow.dag import Dag
@@ -40,7 +41,7 @@ from ffd.core._workflow.retry_review import review_retry
 from ffd.core._workflow.same_work import visible_params
 from ffd.core._workflow.skipped_attempts import attempt_numbers
 from ffd.core._workflow.subworkflows import failed_inner_task
-from ffd.core._workflow.work_queue.owners import done_count
+from ffd.core._workflow.work_queue.differing_items import SHARED_QUEUE
 from ffd.core.commands import Retry
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Cause, Item, Summary, Workflow
 from ffd.core.pages import (
@@ -159,15 +160,13 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
     sizes = {request.gang.replicas for request in task.row.requests} or {spec.gang.replicas}
     role_item = 0 if is_plain else None
     notes_first_attempt = spec.is_fanout and live.row.first_attempt_at_ms is not None
-    return TaskPage(
+    page = TaskPage(
         workflow=live.row.handle,
         name=name,
         state=task_state,
         finally_=live.is_finally(name),
         item_count=len(task.items) if task.items else int(task.row.state != "succeeded"),
         copy_count=len(mapped_copies(live, name)),
-        values_count=0 if task.row.work_queue is None else task.row.work_queue.count,
-        done_values_count=0 if task.row.work_queue is None else done_count(task.items),
         fanout=spec.is_fanout,
         counts=counts,
         needs=tuple(need.task for need in spec.needs),
@@ -193,6 +192,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         fewest_replicas=min(sizes) if spec.is_fanout and len(sizes) > 1 else 0,
         kept_checkpoints_bytes=sum([each.size_bytes for each in task.row.checkpoints if not each.is_released]),
     )
+    return with_work_queue(page, task, now_ms)
 
 
 def _approval_page(task: LiveTask) -> ApprovalPage:
@@ -247,7 +247,7 @@ def _early_warning(item: Item) -> str:
     if not warnings and not item.attention:
         return ""
     texts = [each.text for each in item.attention]
-    texts += [warnings[key] for key in (LOST_PROGRESS, NO_NVLINK, DRIVER_PROBLEM) if key in warnings]
+    texts += [warnings[key] for key in (LOST_PROGRESS, NO_NVLINK, DRIVER_PROBLEM, SHARED_QUEUE) if key in warnings]
     return "; ".join(texts)
 
 

@@ -172,7 +172,8 @@ class LiveTask:
         """
         if not self.items:
             return {self.row.state: 1}
-        if self.left or self.vertex.producer:  # Only a reader of checkpoints can have skipped items.
+        has_workers = self.row.work_queue is not None and self.row.state != "unapproved"
+        if self.left or self.vertex.producer or has_workers:  # Checkpoint readers and workers can be skipped.
             touched = [item for item in self.items if item is not self.shared]
             counts = dict(Counter(map(STATE, touched)))
             # Items that a batched retry has not reset yet count as ready.

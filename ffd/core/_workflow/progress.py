@@ -12,6 +12,8 @@ the time from the end of an attempt to the next progress. For example, with `ret
 The deadlines count from the failure, so that a program with rare checkpoints gets the whole period too. If ffd has seen
 no checkpoint of an item, ten minutes of work count as progress, but not for `retry.window`.
 
+A durably done value of a work queue is progress too.
+
 An attempt's checkpoints are stored at once (`Attempt.saves`), and are added to `Item.last_progress` when it ends.
 """
 
@@ -32,12 +34,16 @@ NO_PROGRESS: Final = Progress()
 
 def progress_at_ms(item: Item, attempt: Attempt, policy: Policy, now_ms: int) -> int:
     """Return the time of the last progress of an attempt that ends now, or 0 if it made none."""
-    saves, has_saved_before = attempt.saves, (item.last_progress or NO_PROGRESS).has_saved
+    saves, earlier = attempt.saves, item.last_progress or NO_PROGRESS
+    if attempt.value_done_at_ms:
+        return max(attempt.value_done_at_ms, saves.last_at_ms if saves else 0)
     if saves is not None and saves.last_at_ms:
         # A program that hangs during each save outlives the files that it has begun to write.
         hung_in_save = not attempt.saved_at_ms and 0 < attempt.hung_at_ms < saves.first_at_ms + policy.progress_ms
-        return 0 if hung_in_save and has_saved_before else saves.last_at_ms
-    return attempt.hung_at_ms or now_ms if not has_saved_before and has_made_progress(item, attempt, now_ms) else 0
+        return 0 if hung_in_save and earlier.has_saved else saves.last_at_ms
+    if earlier.opens_window or not has_made_progress(item, attempt, now_ms):
+        return 0
+    return attempt.hung_at_ms or now_ms
 
 
 def progress_after(
@@ -46,8 +52,11 @@ def progress_after(
     """Return what `Item.last_progress` becomes when an attempt ends now with `cause`."""
     progress, saves = item.last_progress, attempt.saves
     if task.checkpoint is not None and (at_ms := progress_at_ms(item, attempt, policy, now_ms)):
-        trained_ms = (progress or NO_PROGRESS).trained_ms + max(0, at_ms - (attempt.running_at_ms or at_ms))
-        progress = Progress(trained_ms, saves.interval_ms if saves else 0, now_ms)
+        earlier = progress or NO_PROGRESS
+        trained_ms = earlier.trained_ms + max(0, at_ms - (attempt.running_at_ms or at_ms))
+        interval_ms = (saves.interval_ms or earlier.interval_ms) if saves else 0
+        has_done_values = earlier.has_done_values or attempt.value_done_at_ms > 0
+        progress = Progress(trained_ms, interval_ms, now_ms, has_done_values=has_done_values)
     if progress is not None and not progress.failed_at_ms and cause.kind not in REQUEUED_CAUSES:
         progress = replace(progress, failed_at_ms=now_ms)
     return progress
@@ -62,7 +71,7 @@ def stalled_ms(item: Item, now_ms: int) -> int:
     if attempt is not None and attempt.saves is not None and attempt.saves.last_at_ms:
         interval_ms = max(attempt.saves.interval_ms, (progress or NO_PROGRESS).interval_ms)
         return max(0, now_ms - attempt.saves.last_at_ms - interval_ms)
-    if progress is None:
+    if progress is None or (attempt is not None and attempt.value_done_at_ms):
         return 0
     if attempt is not None and 0 < attempt.running_at_ms <= now_ms - PROGRESS_MS:
         return max(0, now_ms - progress.stalled_at_ms - progress.interval_ms) if progress.has_saved else 0

@@ -2,7 +2,7 @@
 
 A run that lasts for weeks meets many unrelated failures, which must not add up as if they were a crash loop. An attempt
 resets the counts if it worked for 10 minutes and, if its item has ever reported a checkpoint, reported one too. With
-`retry.window`, any checkpoint does so (see `progress`).
+`retry.window`, any checkpoint does so (see `progress`). A durably done value of a work queue always does.
 
     count                     reset by progress
     backoff exponent          yes
@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from ffd.core._limits import Limits
 from ffd.core._row_parts.item_progress import Progress
 from ffd.core._text import duration_text
+from ffd.core._workflow.work_queue.failed_values import VALUE_FAILURE_CAUSES
 from ffd.core.model import INFRASTRUCTURE_CAUSES, Attempt, Cause, Item
 from ffd.core.spec import Task
 
@@ -35,6 +36,8 @@ FINAL_CAUSES: Final = frozenset({"item-cancelled", "queue-timeout", "input", "ou
 
 
 def has_made_progress(item: Item, attempt: Attempt, now_ms: int) -> bool:
+    if attempt.value_done_at_ms:
+        return True
     has_run_long = 0 < attempt.running_at_ms <= (attempt.hung_at_ms or now_ms) - PROGRESS_MS
     return has_run_long and (item.checkpoint is None or attempt.saved_at_ms > 0)
 
@@ -47,8 +50,8 @@ def failures_in_a_row(item: Item, cause: Cause) -> int:
 
 
 def window_left_ms(task: Task, progress: Progress | None, now_ms: int) -> int | None:
-    """Return what is left of `retry.window`, or None if the task has none or has not saved a checkpoint."""
-    if not task.retry.window_ms or progress is None or not progress.has_saved:
+    """Return what is left of `retry.window`, or None if the task has none or it has not opened yet."""
+    if not task.retry.window_ms or progress is None or not progress.opens_window:
         return None
     return max(0, (progress.failed_at_ms or now_ms) + task.retry.window_ms - (progress.paused_at_ms or now_ms))
 
@@ -78,9 +81,13 @@ def will_retry(
     `left_ms` is the result of `window_left_ms`. Within the window, only an explicit `retry.max` limits the retries.
     After it, the task's own failures get none. Before it, a gang on several nodes gets `EARLY_GANG_RETRIES`, unless it
     has an explicit `retry.max`.
+
+    A window that only the values of a work queue have opened adds retries, and never removes any.
     """
     if not is_retryable(task, cause):
         return False
+    if attempt.saves is None and (left_ms == 0 or _has_only_failed_again(attempt, cause)):
+        left_ms = None
     retry = task.retry
     bound = limits.infrastructure_retries_count
     is_in_window = bool(left_ms) and item.user_failures + item.infra_failures < MAX_WINDOW_RETRIES
@@ -97,12 +104,22 @@ def will_retry(
     return (has_progressed or failures_in_a_row(item, cause) < bound) and item.infra_failures < LIFETIME_FACTOR * bound
 
 
-def with_window_note(task: Task, cause: Cause, left_ms: int | None) -> Cause:
+def _has_only_failed_again(attempt: Attempt, cause: Cause) -> bool:
+    """Return whether a worker did nothing but fail values that had failed before."""
+    return bool(attempt.has_only_failed_values) and not attempt.value_done_at_ms and cause.kind in VALUE_FAILURE_CAUSES
+
+
+def with_window_note(task: Task, attempt: Attempt, cause: Cause, left_ms: int | None) -> Cause:
     """Add to an item's last failure why `retry.window` did not retry it."""
-    if not task.retry.window_ms or left_ms or cause.kind in FINAL_CAUSES:
+    if not task.retry.window_ms or cause.kind in FINAL_CAUSES:
+        return cause
+    if attempt.saves is None and _has_only_failed_again(attempt, cause):
+        return replace(cause, message=f"{cause.message}; `retry.window` does not retry values that only fail again")
+    if left_ms:
         return cause
     if left_ms is None:
         note = "ffd has seen no checkpoint to restart from; it notices a new one after about a minute"
         return replace(cause, message=f"{cause.message}; {note}")
     window = duration_text(task.retry.window_ms)
-    return replace(cause, message=f"{cause.message}; no new checkpoint within `retry.window` ({window})")
+    missing = "no value was done" if attempt.saves is None else "no new checkpoint"
+    return replace(cause, message=f"{cause.message}; {missing} within `retry.window` ({window})")

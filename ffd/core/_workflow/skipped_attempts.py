@@ -1,7 +1,7 @@
 """Track the attempt numbers that a task skipped after a restore, so that no lost attempt counts as one of its own.
 
     attempts of an item:   1   (2 and 3 were lost)   1001   1002
-    `Task.skips`:          _Skip(floor=1000, last=1)
+    `Task.skips`:          Skip(floor=1000, last=1)
 
 A task records the skip when it next starts an attempt or is reset, so a restore rewrites no finished workflow.
 """
@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections import Counter
 
+from ffd.core._row_parts.skip import Skip
 from ffd.core._workflow.live import LiveTask
-from ffd.core.model import _Skip
 
 
-def with_skip(task: LiveTask, floor: int, survivors: tuple[int, ...] | None) -> tuple[_Skip, ...]:
+def with_skip(task: LiveTask, floor: int, survivors: tuple[int, ...] | None) -> tuple[Skip, ...]:
     """Return the task's skips, including the one up to `floor` unless that is 0."""
     skips = task.row.skips
     if not floor or (skips and skips[-1].floor == floor):
@@ -22,7 +22,7 @@ def with_skip(task: LiveTask, floor: int, survivors: tuple[int, ...] | None) -> 
     numbers = [item.number for item in task.items]
     last = Counter(numbers).most_common(1)[0][0] if numbers else task.row.attempts_before
     exceptions = {index: number for index, number in enumerate(numbers) if number != last}
-    return (*skips, _Skip(floor, last, exceptions, survivors))
+    return (*skips, Skip(floor, last, exceptions, survivors))
 
 
 def attempt_numbers(task: LiveTask, item: int, first: int, last: int) -> list[int]:

@@ -298,6 +298,8 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.DescriptionChanged(7, "the baseline", "me"),
     ev.WorkerJoined(_ATTEMPT, "ab", "cd", 200, True),
     ev.ValueTaken(_ATTEMPT, 7),
+    ev.ValueNamed(_ATTEMPT, "7"),
+    ev.ValueFailed(_ATTEMPT),
     ev.WorkerFailed(_ATTEMPT, "ffd.work_queue failed on the value 7"),
     ev.WorkQueueReset(7, "train"),
 )  # fmt: skip

@@ -27,6 +27,8 @@ def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> Non
     _, _, item, attempt = current
     if attempt.stop_cause is not None and attempt.stop_cause.kind in (*CANCELLATION_CAUSES, "item-cancelled"):
         return
+    if item.worker is not None and item.worker.is_durable:  # Its work queue keeps the progress.
+        return
 
     has_sdk_checkpoint = item.checkpoint is not None
     is_already_warned = LOST_PROGRESS in (attempt.warnings or ())

@@ -1,6 +1,6 @@
 """Track the values of a task's work queue (`ffd.work_queue`), which the task's items share as its *workers*.
 
-The daemon never sees the values. Each worker sorts them in the same way, so a *position* identifies one. Positions are
+The daemon has no list of values. Each worker sorts them in the same way, so a *position* identifies one. Positions are
 handed out in order, and stay with the item that took them:
 
     position   0  1  2  3  4  5  6
@@ -25,7 +25,8 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd.core._row_parts.item_progress import Worker
-from ffd.core.model import AttemptId, Item, _WorkQueue
+from ffd.core._workflow.work_queue.failed_values import VALUE_FAILURE_CAUSES, with_failed_value
+from ffd.core.model import AttemptId, Cause, Item, _WorkQueue
 
 NO_VALUE: Final = -1
 ROW_POSITIONS_COUNT: Final = 128  # part of the storage format
@@ -65,9 +66,14 @@ class ValueOwners:
                 return own[index]
         if self.untaken_count:
             return len(self.by_position)
-        if worker.interrupted:
-            return worker.interrupted[0]
-        return NO_VALUE
+        due = worker.interrupted[: len(worker.interrupted) - worker.postponed_count]
+        if not due:
+            return NO_VALUE
+        return next((position for position in due if position not in worker.failed), due[0])
+
+    def is_spare(self, item: int) -> bool:
+        """Return whether `skip_spare_workers` applies to an item so far. Even an empty queue needs its first worker."""
+        return self.queue.skips_spare_workers and item not in self._by_item and item != self.queue.opened_by.item
 
     def rows(self, workflow: int, task: str, first_position: int = 0) -> dict[tuple[int, str], OwnerRow]:
         """Return the owner rows by their keys, beginning with the row that has `first_position`."""
@@ -107,11 +113,13 @@ def without_results(worker: Worker) -> Worker:
     return replace(worker, passed_count=0, done_count=0)
 
 
-def worker_after_attempt(worker: Worker, has_succeeded: bool) -> Worker:
+def worker_after_attempt(worker: Worker, has_succeeded: bool, cause: Cause | None) -> Worker:
     """Return the state that a worker's next attempt starts from."""
     worker = replace(worker, last_interrupted=worker.current)
     if worker.current != NO_VALUE:
+        if worker.taken_at_ms and cause is not None and cause.kind in VALUE_FAILURE_CAUSES:
+            worker = with_failed_value(worker)
         worker = replace(worker, current=NO_VALUE, interrupted=(*worker.interrupted, worker.current))
     if not has_succeeded and not worker.is_durable:
         worker = without_results(worker)
-    return replace(worker, call="", error="")
+    return replace(worker, call="", error="", label="", taken_at_ms=0, postponed_count=0, failures_in_a_row=0)

@@ -119,7 +119,7 @@ class BarrierRequest(_message.Message):
     def __init__(self, rank: _Optional[int] = ..., name: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class TakeValueRequest(_message.Message):
-    __slots__ = ("call", "digest", "count", "is_durable", "done", "error", "inputs")
+    __slots__ = ("call", "digest", "count", "is_durable", "done", "error", "inputs", "keeps_going", "skips_spare_workers", "has_failed", "current", "label")
     class InputsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -134,6 +134,11 @@ class TakeValueRequest(_message.Message):
     DONE_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     INPUTS_FIELD_NUMBER: _ClassVar[int]
+    KEEPS_GOING_FIELD_NUMBER: _ClassVar[int]
+    SKIPS_SPARE_WORKERS_FIELD_NUMBER: _ClassVar[int]
+    HAS_FAILED_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    LABEL_FIELD_NUMBER: _ClassVar[int]
     call: str
     digest: str
     count: int
@@ -141,14 +146,23 @@ class TakeValueRequest(_message.Message):
     done: int
     error: str
     inputs: _containers.ScalarMap[str, str]
-    def __init__(self, call: _Optional[str] = ..., digest: _Optional[str] = ..., count: _Optional[int] = ..., is_durable: bool = ..., done: _Optional[int] = ..., error: _Optional[str] = ..., inputs: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    keeps_going: bool
+    skips_spare_workers: bool
+    has_failed: bool
+    current: int
+    label: str
+    def __init__(self, call: _Optional[str] = ..., digest: _Optional[str] = ..., count: _Optional[int] = ..., is_durable: bool = ..., done: _Optional[int] = ..., error: _Optional[str] = ..., inputs: _Optional[_Mapping[str, str]] = ..., keeps_going: bool = ..., skips_spare_workers: bool = ..., has_failed: bool = ..., current: _Optional[int] = ..., label: _Optional[str] = ...) -> None: ...
 
 class TakeValueReply(_message.Message):
-    __slots__ = ("position", "stop_reason", "interrupted")
+    __slots__ = ("position", "stop_reason", "interrupted", "error", "revision")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     STOP_REASON_FIELD_NUMBER: _ClassVar[int]
     INTERRUPTED_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     position: int
     stop_reason: str
     interrupted: int
-    def __init__(self, position: _Optional[int] = ..., stop_reason: _Optional[str] = ..., interrupted: _Optional[int] = ...) -> None: ...
+    error: str
+    revision: int
+    def __init__(self, position: _Optional[int] = ..., stop_reason: _Optional[str] = ..., interrupted: _Optional[int] = ..., error: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...

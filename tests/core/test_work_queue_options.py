@@ -1,0 +1,244 @@
+"""Test a work queue with bad values, spare workers, `retry.window`, and items that are trials."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from support import effort
+from support.core.work_queue_run import Run, disturb
+
+from ffd.core import events as ev
+from ffd.core.commands import CancelItem, Retry
+from ffd.core.reports import CheckpointReported, _ProgressUnsaved
+from ffd.core.spec import _MAXIMIZE_LABEL
+
+pytestmark = pytest.mark.safety
+WINDOW = {"window": "1m", "backoff": "1s"}
+
+
+class TolerantRun(Run):
+    """A run whose workers pass `durable`, `keep_going` and `skip_spare_workers`."""
+
+    def __init__(self, count=6, **fields):
+        super().__init__(count, is_durable=True, **fields)
+
+    def request(self, index, **fields):
+        return super().request(index, keeps_going=True, skips_spare_workers=True, **fields)
+
+    def advance(self, index, bad=()):
+        """Do or fail the item's current value, and name and return its next one."""
+        attempt = self.attempt(index)
+        if self.held.get(attempt, -1) in bad and self.item(index).state != "stopping":
+            assert self.request(index, has_failed=True) is None
+            self.held[attempt] = self.item(index).worker.current
+        else:
+            self.take(index)
+        if (taken := self.held[attempt]) >= 0:
+            self.request(index, done=-1, current=taken, label=f"s{taken}")
+        return taken
+
+    def work(self, index, bad=()):
+        taken = list(iter(lambda: self.advance(index, bad), -1))
+        self.exit(index)  # The program swallows the final error.
+        return taken
+
+    def failed_names(self):
+        return [value.name for value in self.page().failed_values]
+
+
+def test_bad_values_stop_no_others_and_a_retry_runs_only_them():
+    run = TolerantRun(retry=None, fail_fast=True)
+    assert run.advance(1) == 0
+    assert run.work(0, bad={1, 2, 4, 5}) == [1, 2, 3, 4, 5]
+    assert run.page().counts == {"failed": 1, "running": 1, "skipped": 1}
+    run.work(1, bad={0})
+    assert run.of(ev.WorkflowEnded)[0].cause.message.endswith("all failed values: s0, s1, s2, s4, s5")
+    run.ask(Retry)
+    assert [run.work(0, bad={1, 2, 4}), run.work(1)] == [[1, 2, 4, 5], [0]]
+    assert run.failed_names() == ["s1", "s2", "s4"]
+
+
+def test_three_untried_failures_in_a_row_end_the_attempt():
+    run = TolerantRun(20)
+    assert [run.work(0, bad=range(20)) for _ in range(3)] == [[0, 1, 2], [3, 4, 5], [6, 7, 8]]
+    assert "gave up after 3 failures in a row" in run.item(0).cause.message
+    assert run.work(1) == list(range(9, 20))
+
+
+def test_repeated_failures_and_labels_change_nothing():
+    run = TolerantRun()
+    assert [run.advance(0, bad={0, 1}) for _ in range(3)] == [0, 1, 2]
+    before = len(run.event_log)
+    assert not any(run.send(*run.requests))
+    assert len(run.event_log) == before
+
+
+def test_page_names_current_and_failed_values():
+    run = TolerantRun(retry=WINDOW)
+    assert [run.advance(1), run.advance(1)] == [0, 1]
+    run.exit(1, -1, signal=9)
+    assert [run.advance(1, bad={3}) for _ in range(3)] == [2, 3, 4]
+    run.now_ms += 7_000
+    run.advance(0)
+    run.restart()
+    current = run.page().current_values
+    assert [(value.item, value.name, value.age_ms) for value in current] == [(1, "s4", 7_000), (0, "s5", 0)]
+    run.exit(0, -1, kind="preempted")
+    assert run.failed_names() == ["s1", "s3"]
+    assert run.ledger.compare(run.state) == []
+
+
+def test_worker_that_leaks_memory_finishes_under_a_window():
+    run = Run(21, is_durable=True, retry=WINDOW, foreach=[0])
+    for _ in range(10):
+        for _ in range(3):
+            run.now_ms += 20_000
+            run.take(0)
+        run.now_ms += 100
+        run.send(_ProgressUnsaved(run.attempt(0), "no checkpoint"))
+        run.exit(0, -1, kind="oom")
+        assert run.item(0).state == "running"  # The backoff has not grown.
+    run.finish(0)
+    assert (run.page().state, run.page().time.lost_ms, run.page().warning) == ("succeeded", 10 * 100, "")
+
+
+@pytest.mark.parametrize("is_durable", [False, True])
+def test_only_a_durable_value_resets_the_backoff_and_a_count_keeps_its_meaning(is_durable):
+    run = Run(20, is_durable, checkpoint=None)
+    for _ in range(3):
+        for _ in range(2):
+            run.take(0)
+        run.exit(0, 1)
+    assert (run.item(0).state, bool(run.of(ev.ProgressMade))) == ("failed", is_durable)
+
+
+@pytest.mark.parametrize(("retry", "attempts"), [(WINDOW, 2), (WINDOW | {"max": 3}, 4)])
+def test_window_does_not_retry_values_that_only_fail_again(retry, attempts):
+    run = TolerantRun(retry=retry)
+    for _ in range(attempts):
+        run.work(0, bad={1, 4})
+    assert (run.item(0).state, run.item(0).number) == ("failed", attempts)
+
+
+def test_window_of_a_checkpoint_still_retries_failed_values():
+    run = TolerantRun(retry=WINDOW)
+    run.send(CheckpointReported(run.attempt(0), {"step": 1}))
+    for _ in range(2):
+        run.work(0, bad={1})
+    assert run.item(0).state == "running"
+
+
+@pytest.mark.parametrize(("retry", "state"), [(WINDOW, "failed"), (WINDOW | {"max": 2}, "running")])
+def test_window_ends_without_done_values_but_removes_no_counted_retry(retry, state):
+    run = TolerantRun(retry=retry)
+    assert [run.advance(0), run.advance(0)] == [0, 1]
+    run.exit(0, 1)
+    run.now_ms += 700_000
+    run.exit(0, 1)
+    assert run.item(0).state == state
+
+
+SPARES = {
+    "loading": ({}, lambda run: None),
+    "pending": ({"max_parallel": 1}, lambda run: None),
+    "failed": ({"retry": None}, lambda run: run.exit(1, 1)),
+    "backoff": ({"retry": {"max": 1, "backoff": "1m"}}, lambda run: run.exit(1, 1)),
+    "cancelled": ({}, lambda run: run.ask(CancelItem, task="infer", item=1)),
+    "other values": ({"retry": None}, lambda run: (run.request(1, count=7), run.exit(1, 1))),
+}
+
+
+@pytest.mark.parametrize(("fields", "trouble"), SPARES.values(), ids=SPARES)
+def test_spare_worker_holds_nothing_up(fields, trouble):
+    run = TolerantRun(fail_fast=True, **fields)
+    run.advance(0)
+    trouble(run)
+    run.restart()
+    run.work(0)
+    assert (run.states()[""], run.page().counts) == ("succeeded", {"succeeded": 1, "skipped": 2})
+
+
+@pytest.mark.parametrize("count", [0, 6])
+def test_worker_that_fails_after_its_values_fails_the_task(count):
+    run = TolerantRun(count, retry=None)
+    list(iter(lambda: run.advance(0), -1))
+    run.exit(0, 1)
+    assert run.states()[""] == "failed"
+
+
+@pytest.mark.parametrize(
+    "fields", [{"outputs": {"rows": "int"}}, {"artifacts": {"rows": {"path": "a", "store": True}}}]
+)
+def test_spare_workers_with_results_cannot_be_skipped(fields):
+    assert "without outputs or artifacts, but this one has rows" in TolerantRun(**fields).request(0).message
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_warned"),
+    [
+        ({"foreach": ["2", "1", "3"]}, False),
+        ({"foreach": [{"worker": 0, "model": "a"}, {"worker": 1, "model": "a"}]}, False),
+        ({"matrix": {"model": ["a"]}}, False),
+        ({"foreach": ["a", "b"], "accept_doubts": ["shared_queue"]}, False),
+        ({"foreach": ["a", "b"]}, True),
+        ({"foreach": [16, 32]}, True),
+        ({"matrix": {"seed": [0, 1]}}, True),
+    ],
+)
+def test_items_that_differ_are_warned(fields, is_warned):
+    run = Run(**fields)
+    run.take(0)
+    assert ("share one work queue" in run.page().warning) == is_warned
+    for index in run.active():
+        run.finish(index)
+    assert ("share one work queue" in run.page().warning) == is_warned
+    assert not run.of(ev.DoubtRaised)
+
+
+def test_ranking_of_items_that_share_a_queue_is_doubted():
+    run = Run(outputs={"acc": "float"}, labels={_MAXIMIZE_LABEL: "infer.acc"})
+    run.take(0)
+    assert [event.doubt.kind for event in run.of(ev.DoubtRaised)] == ["shared_queue"]
+
+
+@effort.each_seed(range(12), fresh=100)
+def test_every_good_value_is_done_unless_its_worker_has_failed_for_good(seed):
+    """Item 2 may fail every value, and item 3 never starts its work."""
+    random = Random(seed)
+    count = random.choice([1, 12, 40])
+    bad = set(random.sample(range(count), random.choice([0, count // 4])))
+    bad_for = [bad, bad, random.choice([bad, range(count)])]
+    retry = random.choice([None, {"max": 2, "backoff": "1ms"}, {"window": "1h", "backoff": "1ms"}])
+    run = TolerantRun(count, foreach=[0, 1, 2, 3], retry=retry, max_parallel=random.choice([None, 3]))
+    troubles_left = random.choice([0, 6])
+    is_disturbed = troubles_left > 0
+    while workers := [index for index in run.active() if index != 3]:
+        index = random.choice(workers)
+        if troubles_left and random.random() < 0.1:
+            troubles_left -= 1
+            disturb(run, random)
+            run.settle()
+        elif run.advance(index, bad_for[index]) < 0:
+            run.exit(index)
+
+    task = run.loaded().workflows[1].tasks["infer"]
+    owners = task.value_owners.by_position if task.value_owners else []
+    for position in set(range(count)) - bad:
+        if run.results.get(position) != run.version():
+            for index in owners[position : position + 1] or range(3):
+                item = run.item(index)
+                assert item.state in ("failed", "cancelled")
+                assert is_disturbed or bad_for[index] != bad or "gave up" in item.cause.message
+    if len(owners) == count:
+        assert task.row.state != "open"
+    if task.row.state == "succeeded":
+        assert run.results == dict.fromkeys(range(count), run.version())
+
+    for _ in range(3):  # After a repair, retries finish the rest.
+        run.ask(Retry)
+        while workers := [index for index in run.active() if index != 3]:
+            run.work(workers[0])
+    assert (run.states()[""], run.failed_names()) == ("succeeded", [])
+    assert run.results == dict.fromkeys(range(count), run.version())
+    assert run.ledger.compare(run.state) == []
