@@ -519,7 +519,7 @@ class KubernetesRuntime(PodStreams):
         if any(replica.is_over and replica.final_report is None for replica in replicas):
             return True  # It has exited, and its report waits for its log.
         gang = [replica for replica in replicas if not replica.is_over]
-        if gang and not self._api.health.failing_watches.isdisjoint(self._pod_watches):
+        if gang and not self._retries.health.failing_watches.isdisjoint(self._pod_watches):
             return True  # It may have exited.
         return any(self._nodes.is_cut_off(one.pod) or self._logs.is_unreadable(one.key) for one in gang)
 
