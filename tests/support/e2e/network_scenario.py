@@ -3,7 +3,7 @@
 Each replica appends every line that it prints to a ledger on shared storage, which no fault cuts. The tasks are:
 
     gang    two ranks that only print, so their logs alone keep `timeout.idle` from stopping them
-    saver   saves checkpoints, and so waits inside the SDK while the daemon is away
+    saver   saves checkpoints, and so waits inside the SDK while the daemon is unavailable
     queue   works through a queue, and waits in the same way
     relay   a chain of items, of which one ends during each fault
 
