@@ -41,6 +41,25 @@ def test_workflow_runs_on_fake_cluster(namespace: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.full
+def test_rerun_on_change_warns_that_pods_record_no_files(tmp_path: Path) -> None:
+    plain = {"command": ["train"], "cache": {"rerun_on_change": True}}
+    tasks = {"plain": plain, "versioned": plain | {"cache": {"rerun_on_change": True, "version": "1"}}}
+
+    async def scenario() -> None:
+        async with fake_world(tmp_path) as world:
+            daemon = RealDaemon(tmp_path / "state", "--config", config_of(world))
+            await daemon.start()
+            try:
+                async with daemon.client() as client:
+                    accepted = await client.submit(json.dumps({"tasks": tasks}).encode())
+                    assert "does not record the files of versioned, so" in str(accepted.warnings)
+            finally:
+                await asyncio.to_thread(daemon.stop)
+
+    anyio.run(scenario)
+
+
+@pytest.mark.full
 def test_pods_get_per_store_checkpoint_directory_and_grace_period(tmp_path: Path) -> None:
     workflow_file = json.dumps({"tasks": {"train": {"command": ["train"], "checkpoint": {"grace": "90s"}}}}).encode()
     specs = []
