@@ -170,6 +170,7 @@ class ControlPlane:
         self.server = f"https://{self._address}:{port}"
         self._write_config()
         etcd, peers = f"http://127.0.0.1:{store}", f"http://127.0.0.1:{peer}"
+        self.etcd = etcd
         self._run(
             "etcd", "--data-dir=etcd", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}",
             f"--listen-peer-urls={peers}", f"--initial-advertise-peer-urls={peers}",

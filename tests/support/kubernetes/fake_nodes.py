@@ -305,6 +305,10 @@ class FakeNodes:
         await pod.is_deleted.wait()
         await self._report_status(pod, manifest, final_phase, state)
 
+    async def extra_status(self, pod: Pod, manifest: Json, phase: str) -> Json:
+        """Return more fields for the status that a pod is about to report. A subclass can override this."""
+        return {}
+
     async def _report_status(self, pod: Pod, manifest: Json, phase: str, state: Json) -> None:
         """Report a pod's status. The patch includes the UID so that it cannot affect a later pod with the same name."""
         sidecar_state = {"terminated": {"exitCode": 0}} if phase in ("Succeeded", "Failed") else {"running": {}}
@@ -315,7 +319,7 @@ class FakeNodes:
             }
             for index, container in enumerate(manifest["spec"]["containers"])
         ]  # fmt: skip
-        status = {"phase": phase, "containerStatuses": statuses}
+        status = {"phase": phase, "containerStatuses": statuses, **await self.extra_status(pod, manifest, phase)}
         await self.call("PATCH", f"{pod.path}/status", {"metadata": {"uid": pod.uid}, "status": status}, STRATEGIC)
         if phase in ("Succeeded", "Failed"):
             found = await self.call("GET", pod.path)
