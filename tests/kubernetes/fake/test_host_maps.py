@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from aiohttp import web
 from msgspec.structs import replace
 from support.kubernetes.fake_api import TOKEN, Json, error_response
 from support.kubernetes.gang_role_checks import CREDENTIALS, gang_of, launch
+from support.kubernetes.host_names import start_gang
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, add_backend, fake_world, in_cluster
 from support.kubernetes.outages import Outage
 
@@ -21,7 +21,6 @@ from ffd.core.spec import Resources
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.kubernetes.lifecycle.host_maps import MAX_INLINE_COUNT
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
-from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import Wish, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -63,12 +62,7 @@ def seen_by_program(pod: Json, maps: dict[str, Json]) -> tuple[Json, Json]:
 async def start_and_compare(world: KubernetesWorld, order: Launch, maps_count: int) -> None:
     """Start a gang with a new runtime, and compare each pod with one that has its own lists."""
     async with opened(world) as watched:
-        while True:
-            with contextlib.suppress(Unavailable):
-                await launch(watched, order)
-                break
-            await next_poll()
-        await watched.started(order.attempt, len(order.places))
+        await start_gang(watched, order)
     assert not [report for report in watched.reports if isinstance(report, LaunchFailed | ReplicaExited)]
     maps = host_maps(world)
     assert len(maps) == maps_count
@@ -87,7 +81,7 @@ async def interrupt(world: KubernetesWorld, order: Launch, created_count: int) -
     async def answer(request: web.Request) -> web.StreamResponse:
         nonlocal created_count
         is_create = request.method == "POST" and request.headers["Authorization"] == f"Bearer {TOKEN}"
-        if not is_create or "binaryData" in await request.json():
+        if not is_create or "ffd-sdk" in (await request.json())["metadata"]["name"]:
             return await handle(request)
         created_count -= 1
         if created_count > 0:

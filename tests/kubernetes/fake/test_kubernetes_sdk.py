@@ -121,7 +121,7 @@ async def test_config_map_is_created_once_before_first_pod(world: KubernetesWorl
         for attempt in (A, attempt_of("b")):
             await watched.launch(world.order(attempt, Wish()))
     created = [call.rpartition("/")[2] for call in world.api.calls if call.startswith("POST /api/v1/namespaces")]
-    assert created == ["configmaps", "pods", "pods"]
+    assert created == ["configmaps", "configmaps", "pods", "pods"]  # The first request is a dry run.
     volume = next(entry for entry in next(world.api.pods())["spec"]["volumes"] if entry["name"] == "sdk")
     assert f"{MAPS}/{volume['configMap']['name']}" in world.api.objects
 

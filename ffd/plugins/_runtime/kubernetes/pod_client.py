@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.api_errors import QUOTA, as_retryable, classify_error, permission_error
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
+from ffd.plugins._runtime.kubernetes.client.missing_objects import create_object, may_be_missing
 from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Pod
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import name_of
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import FINALIZER, Key, key_of, service_of
@@ -21,8 +23,10 @@ from ffd.plugins._support.tenant_policy import TENANT, expand_tenant
 API = "/api/v1"
 STRATEGIC_PATCH = "application/strategic-merge-patch+json"  # This patch type can remove a single list element.
 NO_FINALIZERS = {"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}  # Removes only ffd's finalizer.
-# Interval for recreating shared objects, in case they were deleted or ffd has gained permission to create them.
+# Interval for checking shared objects, in case they were deleted or ffd has gained permission to create them.
 RECREATE_S = 60.0
+
+Prepare = Callable[[], Awaitable[dict[str, Any]]]  # Runs before a missing object is created, and returns its manifest.
 
 _log = logging.getLogger(__name__)
 
@@ -57,7 +61,7 @@ class Pods:
         self._settings = settings
         self._default_namespace = home
         self.rule = settings.namespace or home
-        self._shared: dict[str, tuple[float, str]] = {}  # Next creation time and last error, by collection path.
+        self._shared: dict[str, tuple[float, str]] = {}  # Next check time and last error, by collection path.
         self._shared_locks: dict[str, asyncio.Lock] = {}
         self._sdk: dict[str, Any] | None = None  # The manifest of the SDK ConfigMap, once it is built.
         self._sdk_lock = asyncio.Lock()
@@ -158,14 +162,14 @@ class Pods:
         """Convert an error about one pod to the retryable Unavailable, so that it does not stop the daemon."""
         return as_retryable(error)
 
-    async def ensure_service(self, namespace: str) -> None:
-        """Create the headless Service that gives gang replicas their DNS names."""
+    async def ensure_service(self, namespace: str, prepare: Prepare | None = None, *, check_now: bool = False) -> bool:
+        """Create the shared Service that gives gangs their DNS names. Return False if Kubernetes rejected it."""
         path = collection(API, namespace, "services")
-        await self._ensure_shared(
-            path,
-            service_of(self._settings),
-            "cannot create the headless Service, so gang replicas cannot resolve each other's host names",
+        warning = (
+            "cannot create the headless Service; unless it exists, gang replicas cannot resolve each other's names"
         )
+        await self._ensure_shared(path, service_of(self._settings), warning, prepare, check_now=check_now)
+        return not self._shared[path][1]
 
     async def provide_sdk(self, namespace: str) -> bool:
         """Create the ConfigMap from which pods mount the SDK. Return False if Kubernetes rejected it."""
@@ -181,21 +185,24 @@ class Pods:
         )
         return not self._shared[path][1]
 
-    async def _ensure_shared(self, path: str, body: dict[str, Any], warning: str) -> None:
-        """Create an object that all pods in a namespace share, such as the SDK ConfigMap.
+    async def _ensure_shared(
+        self, path: str, body: dict[str, Any], warning: str, prepare: Prepare | None = None, *, check_now: bool = False
+    ) -> None:
+        """Create an object that all pods in a namespace share, such as the SDK ConfigMap, if it is missing.
 
         If Kubernetes rejects the object, only log `warning`, so that tasks can still start. A rejection while the API
-        server may be restarting is retried instead.
+        server may be restarting is retried instead. The answer is reused for `RECREATE_S`, unless `check_now` is set.
         """
         async with self._shared_locks.setdefault(path, asyncio.Lock()):
             due_s, last_failure = self._shared.get(path, (0.0, ""))
-            if time.monotonic() < due_s:
+            if time.monotonic() < due_s and not check_now:
                 return
             failure = ""
             try:
-                await self._api.call("POST", path, Pod, body)
+                if await may_be_missing(self._api, path, body):
+                    await create_object(self._api, path, await prepare() if prepare else body)
             except Refused as error:
-                exists = error.action == "done"
+                exists = False
                 if QUOTA.search(error.message):  # Kubernetes checks quotas before name conflicts.
                     did_exist = path in self._shared and not last_failure
                     exists = await self._exists(f"{path}/{body['metadata']['name']}", if_denied=did_exist)

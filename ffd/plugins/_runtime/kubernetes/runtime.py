@@ -6,8 +6,8 @@ A finalizer keeps the pod object until its exit is committed, even if a user del
 therefore recover the status after a crash, and a stopped pod cannot be created again. If a replica is stopped before
 its pod exists, the runtime creates a tombstone pod that has the same name and never starts.
 
-The runtime modifies only pods that have its labels and annotation. It receives all updates through watches and never
-polls.
+The runtime modifies only pods that have its labels and annotation. It receives all updates through watches, and polls
+only for the objects that it may not watch (see `object_repair`).
 
 Only the first call can raise PluginError. After that, errors from the cluster are handled as `error_policy` prescribes:
 they fail one task, or are retried and reported through `degraded`.
@@ -48,8 +48,10 @@ from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import Cluster, gang_name
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
 from ffd.plugins._runtime.kubernetes.leader_label import LeaderLabel
+from ffd.plugins._runtime.kubernetes.lifecycle.gang_services import GangServices
 from ffd.plugins._runtime.kubernetes.lifecycle.held_pods import HeldPods
 from ffd.plugins._runtime.kubernetes.lifecycle.node_failures import NodeFailures
+from ffd.plugins._runtime.kubernetes.lifecycle.object_repair import repair_objects
 from ffd.plugins._runtime.kubernetes.lifecycle.ownership import Ownership
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_builder import PodBuilder
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_cleaner import PodCleaner
@@ -182,8 +184,17 @@ class KubernetesRuntime(PodStreams):
                     self._replicas,
                     self._report,
                 )
+                services = GangServices(api, settings, pods, self._replicas)
                 self._creator = PodCreator(
-                    cluster, self._builder, pods, self._gangs, self._ownership, self._retries, tracker, devices
+                    cluster,
+                    self._builder,
+                    pods,
+                    self._gangs,
+                    self._ownership,
+                    self._retries,
+                    tracker,
+                    devices,
+                    services,
                 )
                 cleanup_pods = Pods(api.with_own_slots(), settings, access.namespace)
                 self._cleaner = PodCleaner(cleanup_pods, self._gangs, self._retries, tracker)
@@ -233,6 +244,7 @@ class KubernetesRuntime(PodStreams):
             self._spawn(self._held.removed.run())
             self._held.review()
             self._spawn(self._held.run())
+            self._spawn(repair_objects(self._pods, self._creator, self._replicas))
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
             self._node_failures.on_synced(self._nodes)
@@ -399,6 +411,7 @@ class KubernetesRuntime(PodStreams):
             return
         if missing:
             await self._creator.create(order, missing, credentials)
+        self._creator.remember(order, credentials)
         self._creator.quota_line.leave(order.attempt)
         if any(each.secret_values for each in order.roles or (order,)):
             await for_each(self._attempts.get(order.attempt, {}).values(), partial(self._provide_secrets, order))
@@ -415,7 +428,7 @@ class KubernetesRuntime(PodStreams):
     async def _assemble(self, launch: Launch) -> None:
         """Let Kubernetes schedule a gang once all of its pods exist and none has failed.
 
-        This method creates the gang's Service and removes the pods' scheduling gates. A pod that has already succeeded
+        This method creates the shared Service and removes the pods' scheduling gates. A pod that has already succeeded
         does not block the others. That case arises if a previous daemon crashed after removing only some gates.
         """
         ranks = self._attempts.get(launch.attempt, {})
@@ -424,7 +437,7 @@ class KubernetesRuntime(PodStreams):
         ):
             return
         if len(launch.places) > 1:
-            await self._pods.ensure_service(ranks[0].pod.metadata.namespace)
+            await self._creator.services.provide_shared(ranks[0].pod.metadata.namespace)
         try:
             await self._creator.devices.assemble(launch, self._pods_of(launch.attempt))
             await self._gangs.assemble(launch, ranks[0].pod)

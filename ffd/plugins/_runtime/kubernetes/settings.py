@@ -160,6 +160,7 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     fast_network_template: str = ""  # The template of those gangs.
     fast_network_rdma: bool = False  # Give them `rdma: true`.
     clean_claims: bool = False  # Delete a run's directories on `checkpoint_claim` and `run_claim` with the run.
+    gang_services: bool = False  # Give each gang attempt its own Service, which changes the suffix of its host names.
 
     def __post_init__(self) -> None:
         errors = _metadata_errors(self.labels, self.annotations, self.env) + _node_label_errors(self)

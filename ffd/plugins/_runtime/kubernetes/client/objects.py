@@ -115,6 +115,7 @@ class PodSpec(KubeStruct, frozen=True, gc=False):
     ephemeral_containers: tuple[ContainerName, ...] = ()
     resource_claims: tuple[PodClaim, ...] = ()
     volumes: tuple[PodVolume, ...] = ()
+    subdomain: str = ""
 
 
 class Pod(KubeStruct, frozen=True, gc=False):

@@ -14,15 +14,17 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from typing import Any
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.plugins._runtime.kubernetes.claims.quota import quotas_in
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
-from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Pod, quantity
+from ffd.plugins._runtime.kubernetes.client.missing_objects import create_object, may_be_missing
+from ffd.plugins._runtime.kubernetes.client.objects import Pod, quantity
 from ffd.plugins._runtime.kubernetes.manifest.pod_hosts import MAP_ANNOTATION
-from ffd.plugins._runtime.kubernetes.manifest.pod_spec import OWNER
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import owned_by
 from ffd.plugins._runtime.kubernetes.pod_client import API, collection
 
 MAX_INLINE_COUNT = 16  # The pods of a gang up to this size have their own lists, which saves three round trips.
@@ -51,25 +53,19 @@ class HostMaps:
 
     async def create(self, attempt: AttemptId, owner: Pod, lists: dict[str, str]) -> bool:
         """Create the ConfigMap that `owner` refers to, unless it exists. Return False if Kubernetes refuses it."""
-        meta = owner.metadata
-        body = {
-            "apiVersion": "v1",
-            "kind": "ConfigMap",
-            "metadata": {
-                "name": map_of(owner),
-                "labels": {OWNER: meta.labels[OWNER]},
-                "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": meta.name, "uid": meta.uid}],
-            },
-            "immutable": True,  # The kubelets then do not watch it.
-            "data": lists,
-        }
+        path = collection(API, owner.metadata.namespace, "configmaps")
         try:
-            await self._api.call("POST", collection(API, meta.namespace, "configmaps"), KubeStruct, body)
+            await create_object(self._api, path, _manifest(owner, lists))
         except Refused as error:
-            if error.action != "done":
-                self._refuse(attempt, error.message)
-                return False
+            self._refuse(attempt, error.message)
+            return False
         return True
+
+    async def restore(self, owner: Pod, build_lists: Callable[[], dict[str, str]]) -> None:
+        """Create the ConfigMap that `owner` refers to again if it was deleted."""
+        path = collection(API, owner.metadata.namespace, "configmaps")
+        if await may_be_missing(self._api, path, _manifest(owner, {})):
+            await create_object(self._api, path, _manifest(owner, build_lists()))
 
     def forget(self, attempt: AttemptId) -> None:
         self._refused.discard(attempt)
@@ -79,6 +75,16 @@ class HostMaps:
         _log.warning(
             "cannot create a ConfigMap for the hosts of %s, so each pod lists them: %s", attempt.label(), reason
         )
+
+
+def _manifest(owner: Pod, lists: dict[str, str]) -> dict[str, Any]:
+    return {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": map_of(owner), **owned_by(owner)},
+        "immutable": True,  # The kubelets then do not watch it.
+        "data": lists,
+    }
 
 
 def new_map_name(owner_name: str) -> str:

@@ -24,11 +24,17 @@ class PodBuilder:
         self._has_warned_unreachable = False
 
     def build(
-        self, launch: Launch, rank: int, credentials: dict[str, str], node_labels: Mapping[str, str], has_sdk: bool
+        self,
+        launch: Launch,
+        rank: int,
+        credentials: dict[str, str],
+        node_labels: Mapping[str, str],
+        has_sdk: bool,
+        service: str = "",
     ) -> dict[str, Any]:
         """Return a replica's manifest, or raise Unstartable. A sidecar needs the SDK's ConfigMap (`has_sdk`)."""
         settings = self._settings if has_sdk else replace(self._settings, sidecar_image="")
-        pod = pod_of(settings, launch, rank, self._usable(credentials), node_labels, self._python)
+        pod = pod_of(settings, launch, rank, self._usable(credentials), node_labels, self._python, service)
         refer_to_secret(pod, launch)
         return pod
 

@@ -22,6 +22,12 @@ from ffd.plugins._runtime.kubernetes.client.api import Refused
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.gangs.gang import Gangs
 from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import Cluster
+from ffd.plugins._runtime.kubernetes.lifecycle.gang_services import (
+    OWNS_SERVICE,
+    GangServices,
+    has_lost_service,
+    own_service_of,
+)
 from ffd.plugins._runtime.kubernetes.lifecycle.host_maps import (
     MAX_INLINE_COUNT,
     HostMaps,
@@ -61,11 +67,19 @@ class Tracker(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """What the manifests of an attempt's pods are built from. `has_sdk` is whether the SDK's ConfigMap exists."""
+    """What the manifests of an attempt's pods are built from.
+
+    Attributes:
+        has_sdk: Whether the SDK's ConfigMap exists.
+        map_name: The ConfigMap with the gang's host lists, or "" if each pod has its own lists.
+        service: The gang's own Service, or "" if it uses the shared one.
+    """
 
     order: Launch
     credentials: dict[str, str]
     has_sdk: bool
+    map_name: str = ""
+    service: str = ""
 
 
 class PodCreator:
@@ -74,6 +88,7 @@ class PodCreator:
     Attributes:
         devices: The claims of the pods that are waiting for DRA devices.
         quota_line: The gangs that wait for a ResourceQuota.
+        services: The Services that give gangs their host names.
         withdrawn: The UIDs of pods that were deleted in order to be created again, for example to free their quota.
     """
 
@@ -87,6 +102,7 @@ class PodCreator:
         retries: Retries,
         tracker: Tracker,
         devices: DeviceRequests,
+        services: GangServices,
     ) -> None:
         self._settings = cluster.settings
         self._labels_of = cluster.labels_of
@@ -98,7 +114,9 @@ class PodCreator:
         self._ownership = ownership
         self._retries = retries
         self._tracker = tracker
+        self._large_gangs: dict[AttemptId, tuple[Launch, Credentials]] = {}
         self.devices = devices
+        self.services = services
         self.quota_line = QuotaLine(cluster.api, tracker.report)
         self.withdrawn: set[str] = set()
 
@@ -121,6 +139,23 @@ class PodCreator:
         self.quota_line.leave(attempt)
         self.devices.release(attempt)
         self._host_maps.forget(attempt)
+        self.services.forget(attempt)
+        self._large_gangs.pop(attempt, None)
+
+    def remember(self, order: Launch, credentials: Credentials) -> None:
+        """Keep what `restore_host_map` needs, until the attempt is abandoned."""
+        if any(map(is_map_owner, self._pods_of(order.attempt).values())):
+            self._large_gangs[order.attempt] = order, credentials
+
+    async def restore_host_map(self, attempt: AttemptId) -> None:
+        owner = next(filter(is_map_owner, self._pods_of(attempt).values()), None)
+        if owner is not None and attempt in self._large_gangs:
+            order, credentials = self._large_gangs[attempt]
+            request = _Request(order, credentials(), True, map_of(owner), own_service_of(owner))
+            await self._host_maps.restore(owner, partial(self._host_lists, request))
+
+    async def restore_service(self, attempt: AttemptId) -> None:
+        await self.services.restore_own(self._pods_of(attempt).values())
 
     def _fail(self, order: Launch, error: Unstartable) -> None:
         self.devices.release(order.attempt)
@@ -130,21 +165,35 @@ class PodCreator:
     async def _create_pods(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
         env, has_sdk = credentials(), await self._pods.provide_sdk(self._pods.namespace_of(order.project))
         request = _Request(order, env, has_sdk)
-        map_name = ""
-        if len(order.places) > MAX_INLINE_COUNT:
-            map_name = await self._provide_host_map(request, ranks[0])
+        if len(order.places) > 1:
+            if not self._pods_of(order.attempt):
+                await self._create_owner(request, ranks[0])
+            request = request._replace(service=await self._provide_service(order.attempt))
+            request = request._replace(map_name=await self._provide_host_map(request))
         existing = self._tracker.replicas_of(order.attempt)
-        await for_each([rank for rank in ranks if rank not in existing], partial(self._launch, request, map_name))
+        await for_each([rank for rank in ranks if rank not in existing], partial(self._launch, request))
 
-    async def _provide_host_map(self, request: _Request, rank: int) -> str:
-        """Create the gang's ConfigMap and return its name, or return "" if the pods need their own host lists.
-
-        If the gang has no pods yet, first create the pod of `rank` to own the ConfigMap.
-        """
-        order, attempt = request.order, request.order.attempt
+    async def _create_owner(self, request: _Request, rank: int) -> None:
+        """Create the pod of `rank` ahead of the others if it must own a Service or a ConfigMap for its gang."""
+        order = request.order
         namespace = self._pods.namespace_of(order.project)
-        if not self._pods_of(attempt) and await self._host_maps.is_available(order, namespace):
-            await self._launch(request, new_map_name(name_of(self._settings, (attempt, rank))), rank)
+        service = await self.services.choose_name(order.attempt, namespace)
+        map_name = ""
+        if len(order.places) > MAX_INLINE_COUNT and await self._host_maps.is_available(order, namespace):
+            map_name = new_map_name(name_of(self._settings, (order.attempt, rank)))
+        if service or map_name:
+            await self._launch(request._replace(service=service, map_name=map_name), rank, owns_service=bool(service))
+
+    async def _provide_service(self, attempt: AttemptId) -> str:
+        """Create the gang's own Service and return its name, or return "" if the gang uses the shared one."""
+        pods = self._pods_of(attempt).values()
+        if not await self.services.create_own(attempt, pods) and await self._withdraw(attempt):
+            raise Unavailable("the gang's own Service was refused, so it will use the shared one", code=QUEUED)
+        return next(map(own_service_of, pods), "")
+
+    async def _provide_host_map(self, request: _Request) -> str:
+        """Create the gang's ConfigMap and return its name, or return "" if the pods need their own host lists."""
+        attempt = request.order.attempt
         pods = self._pods_of(attempt).values()
         owner = next(filter(is_map_owner, pods), None)
         if owner is None:
@@ -152,17 +201,22 @@ class PodCreator:
         name = map_of(owner)
         if sum(map_of(pod) == name for pod in pods) > 1:
             return name
-        lists: dict[str, str] = {}
-        for first_rank in [role.first_rank for role in order.roles] or [0]:
-            with contextlib.suppress(Unstartable):  # `_launch` reports this for the role that it concerns.
-                lists |= move_lists_to_map(self._build(request, first_rank), order.for_rank(first_rank), name)
-        if await self._host_maps.create(attempt, owner, lists):
+        if await self._host_maps.create(attempt, owner, self._host_lists(request._replace(map_name=name))):
             return name
         if await self._withdraw(attempt):
             raise Unavailable(
                 "the ConfigMap with the gang's hosts was refused, so its pods will list them", code=QUEUED
             )
         return ""
+
+    def _host_lists(self, request: _Request) -> dict[str, str]:
+        """Return the data of the gang's ConfigMap."""
+        order = request.order
+        lists: dict[str, str] = {}
+        for rank in [role.first_rank for role in order.roles] or [0]:
+            with contextlib.suppress(Unstartable):  # `_launch` reports this for the role that it concerns.
+                lists |= move_lists_to_map(self._build(request, rank), order.for_rank(rank), request.map_name)
+        return lists
 
     async def _create_gang(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
         """Create a gang's missing pods. If the namespace's quota has no room for all of them, keep none."""
@@ -179,8 +233,9 @@ class PodCreator:
         except Unstartable as error:
             self._fail(order, error)
             return
-        if has_lost_map(self._pods_of(order.attempt).values()) and await self._withdraw(order.attempt):
-            raise Unavailable("the ConfigMap with the gang's hosts is gone, so its pods are created again", code=QUEUED)
+        pods = self._pods_of(order.attempt).values()
+        if (has_lost_map(pods) or has_lost_service(pods)) and await self._withdraw(order.attempt):
+            raise Unavailable("the gang's ConfigMap or Service is gone, so its pods are created again", code=QUEUED)
 
     async def _withdraw(self, attempt: AttemptId) -> bool:
         """Delete the pods of an incomplete gang without reporting their end, so that they can be created again.
@@ -202,16 +257,19 @@ class PodCreator:
 
     def _build(self, request: _Request, rank: int) -> dict[str, Any]:
         labels = self._labels_of(request.order.places[rank].node)
-        return self._builder.build(request.order.for_rank(rank), rank, request.credentials, labels, request.has_sdk)
+        launch = request.order.for_rank(rank)
+        return self._builder.build(launch, rank, request.credentials, labels, request.has_sdk, request.service)
 
-    async def _launch(self, request: _Request, map_name: str, rank: int) -> None:
-        """Create one replica's pod. `map_name` is the ConfigMap with the gang's host lists, or "" if there is none."""
+    async def _launch(self, request: _Request, rank: int, *, owns_service: bool = False) -> None:
+        """Create one replica's pod."""
         launch = request.order.for_rank(rank)
         key = (launch.attempt, rank)
         try:
             pod = self._build(request, rank)
-            if map_name:
-                move_lists_to_map(pod, launch, map_name)
+            if request.map_name:
+                move_lists_to_map(pod, launch, request.map_name)
+            if owns_service:
+                pod["metadata"]["annotations"][OWNS_SERVICE] = "true"
             self.devices.apply(pod, launch, rank)
             self._gangs.prepare(pod, launch, rank)
             await self._create_pod(key, pod, launch.project)

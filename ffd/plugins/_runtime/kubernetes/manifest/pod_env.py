@@ -46,7 +46,7 @@ BASE_ENV = {"PYTHONUNBUFFERED": "1", "HOME": HOME, "LOGNAME": "ffd"}
 
 
 def container_env(
-    settings: KubernetesSettings, launch: Launch, rank: int, credentials: dict[str, str]
+    settings: KubernetesSettings, launch: Launch, rank: int, credentials: dict[str, str], service: str = ""
 ) -> list[dict[str, Any]]:
     """Build the container's environment. ffd's own variables override those in the launch request."""
     env = BASE_ENV | grace_env(launch)
@@ -78,7 +78,7 @@ def container_env(
     if shared_dirs := persistent_dirs(settings, launch):
         env |= sdk_check_env(launch, shared_dirs, WrapperOptions())
     if launch.is_gang:
-        env |= _rendezvous(settings, launch, rank)
+        env |= _rendezvous(settings, launch, rank, service or settings.name)
     for name, value in env.items():
         if "\0" in value or is_too_long_for_linux(f"{name}={value}"):
             raise Unstartable(f"the environment variable {name!r} must not contain a NUL character or exceed 128 KiB")
@@ -108,12 +108,12 @@ def _secrets(launch: Launch) -> list[dict[str, Any]]:
     ]
 
 
-def _rendezvous(settings: KubernetesSettings, launch: Launch, rank: int) -> dict[str, str]:
+def _rendezvous(settings: KubernetesSettings, launch: Launch, rank: int, service: str) -> dict[str, str]:
     """Return the environment variables that let a gang's replicas find each other.
 
-    The host names come from the headless Service named by kubernetes.name, which also lists pods that are not ready.
+    The host names come from the headless Service named `service`, which also lists pods that are not ready.
     """
-    hosts = _hosts(settings.name, launch.attempt, len(launch.places))
+    hosts = _hosts(settings.name, service, launch.attempt, len(launch.places))
     uses_host_network = launch.template != "" and settings.templates[launch.template].host_network
     ports = _ports(name_of(settings, (launch.attempt, 0)), port_count(launch) or 1, uses_host_network)
     env = (
@@ -130,10 +130,10 @@ def _rendezvous(settings: KubernetesSettings, launch: Launch, rank: int) -> dict
 
 
 @lru_cache(CACHED_LISTS_COUNT)
-def _hosts(service: str, attempt: AttemptId, count: int) -> tuple[str, ...]:
+def _hosts(prefix: str, service: str, attempt: AttemptId, count: int) -> tuple[str, ...]:
     if count == 1:
         return ("localhost",)
-    settings = KubernetesSettings(name=service)
+    settings = KubernetesSettings(name=prefix)
     return tuple(f"{name_of(settings, (attempt, rank))}.{service}" for rank in range(count))
 
 

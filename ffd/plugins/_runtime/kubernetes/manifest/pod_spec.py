@@ -19,6 +19,7 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import WHOLE_MILLIS, Resources
 from ffd.errors import Refusal
+from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.gpu_labels import slice_profile
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_link, sidecar
 from ffd.plugins._runtime.kubernetes.manifest.pod_command import (
@@ -50,6 +51,9 @@ from ffd.plugins._support.python_envs import PythonSettings
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"
 PLACEHOLDER = "ffd/placeholder"  # Labels the pods that request nodes from an autoscaler. The value is kubernetes.name.
+SERVICE = "ffd/service"  # Labels the pods that need a host name. The value is the name of their Service.
+# If a Service has no port, Kubernetes rewrites even its unchanged EndpointSlices. Tasks do not use the discard port.
+UNUSED_PORT = {"name": "unused", "port": 9}
 GRACE_S = 30  # Kubernetes' default
 NO_TEMPLATE = PodTemplate()
 MIG = "nvidia.com/mig-"
@@ -98,10 +102,12 @@ def pod_of(
     credentials: dict[str, str],
     node_labels: Mapping[str, str] | None = None,
     python: PythonSettings | None = None,
+    service: str = "",
 ) -> dict[str, Any]:
     """Build a replica's pod manifest. The gang backend adds node affinity and scheduling gates afterwards.
 
     `node_labels` are the labels of the replica's node, which determine the resource name of a GPU slice.
+    `service` is the gang's own Service, or "" for the shared one.
 
     Raises Unstartable if the task cannot run on Kubernetes as defined in its workflow file.
     """
@@ -126,7 +132,7 @@ def pod_of(
         "name": CONTAINER,
         "image": image,
         "args" if use_entrypoint else "command": command,
-        "env": container_env(settings, order, rank, credentials | plan),
+        "env": container_env(settings, order, rank, credentials | plan, service),
         "resources": container_resources(settings, sidecar.task_share(order.resources), node_labels or {}, template),
         "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -153,7 +159,8 @@ def pod_of(
     }
     pod["spec"] |= _optional_fields(settings, template, order.project)
     if len(order.places) > 1:
-        pod["spec"] |= {"hostname": pod["metadata"]["name"], "subdomain": settings.name}
+        pod["spec"] |= {"hostname": pod["metadata"]["name"], "subdomain": service or settings.name}
+        pod["metadata"]["labels"][SERVICE] = service or settings.name
     if order.is_gang:
         add_hosts(pod, needs_own_address=runs_own_launcher(order) and len(order.places) > 1)
     if sidecar.is_wanted(settings, order.resources, credentials):
@@ -205,13 +212,28 @@ def permitted_template(settings: KubernetesSettings, launch: Launch) -> PodTempl
     return settings.templates[launch.template] if launch.template else NO_TEMPLATE
 
 
-def service_of(settings: KubernetesSettings) -> dict[str, Any]:
-    """Build the manifest of the headless Service that gives gang replicas their DNS names."""
+def service_of(settings: KubernetesSettings, name: str = "") -> dict[str, Any]:
+    """Build the manifest of a headless Service that gives gang replicas their DNS names, by default the shared one."""
+    name = name or settings.name
     return {
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": {"name": settings.name},
-        "spec": {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": {OWNER: settings.name}},
+        "metadata": {"name": name},
+        "spec": {
+            "clusterIP": "None",
+            "publishNotReadyAddresses": True,
+            "selector": {OWNER: settings.name, SERVICE: name},
+            "ports": [UNUSED_PORT],
+        },
+    }
+
+
+def owned_by(pod: Pod) -> dict[str, Any]:
+    """Build the metadata of an object that Kubernetes deletes together with a pod."""
+    meta = pod.metadata
+    return {
+        "labels": {OWNER: meta.labels[OWNER]},
+        "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": meta.name, "uid": meta.uid}],
     }
 
 
