@@ -229,14 +229,13 @@ def test_an_edit_while_a_later_task_runs_still_counts(daemon, path):
     assert changed_files(succeed(daemon, tasks)) == {"t": "data"}
 
 
-def test_an_input_counts_in_a_directory_to_which_the_task_writes(daemon):
-    write({"model/w.bin": "1", "model/other.json": "1", "eval.sh": 'echo 1 >"$1/scores.json"'})
-    tasks = {"t": {"run": "sh eval.sh model", "cache": True}}
+def test_an_input_counts_in_a_directory_with_a_declared_output(daemon):
+    write({"model/w.bin": "1", "eval.sh": 'echo 1 >"$1/scores.json"'})
+    tasks = {"t": {"run": "sh eval.sh model", "cache": True, "artifacts": {"scores": {"path": "model/scores.json"}}}}
     succeed(daemon, tasks)
-    write({"model/other.json": "2", "model/scores.json": "2"})
     assert not succeed(daemon, tasks).doubts
     write({"model/w.bin": "2"})
-    assert changed_files(succeed(daemon, tasks)) == {"t": "model/w.bin"}
+    assert changed_files(succeed(daemon, tasks)) == {"t": "model"}
 
 
 @pytest.mark.ci_cases(1)

@@ -235,7 +235,6 @@ def _command(
         ignores_code=cache is not None and bool(cache.key or cache.version),
         run_started_ns=live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS if started else 0,
         other_commands="\n".join(command_of(each.vertex.spec) for each in started),
-        later_commands="\n".join(command_of(each.vertex.spec) for each in others if not each.row.opened_at_ms),
     )
 
 

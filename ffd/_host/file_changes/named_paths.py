@@ -6,7 +6,6 @@
     /models/v2, the value of MODEL                recorded, with the files below it
     test set                                      recorded
     logs                                          left out, because a file in it changed while the task ran
-    logs/vocab.bin                                recorded, unless the task wrote another .bin file there
 
 Any word may be a path. The search runs when the task has ended, and the change times tell its inputs from its outputs.
 """
@@ -47,7 +46,6 @@ COMMAND_CHARS = 100_000
 CANDIDATES_COUNT = 5_000  # of a command with all its scripts
 PATHS_COUNT = 200  # recorded for one command
 TREES_COUNT = 20  # of those paths
-UNTOUCHED_COUNT = 20  # files that are recorded in a directory to which the task writes
 KERNEL_PATHS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/")  # /dev/shm holds ordinary files.
 _SYSTEM_DIRS = (*KERNEL_PATHS, "/etc/", "/usr/lib/", "/usr/share/")
 _SHELL_WORD = re.compile(r"""(?:"[^"\n]*"|'[^'\n]*'|[^\s;&|<>"'])+""")
@@ -69,7 +67,6 @@ class Command(NamedTuple):
     ignores_code: bool = False
     run_started_ns: int = 0  # when the run's first task started, if that was another one
     other_commands: str = ""  # of the run's tasks that have started
-    later_commands: str = ""  # of its other tasks
 
 
 class Found(NamedTuple):
@@ -176,8 +173,6 @@ class Search:
         is_from_this_run = 0 < command.run_started_ns <= changed_ns and not name.endswith(CODE_SUFFIXES)
         if changed_ns >= command.started_ns or (is_from_this_run and has_name(command.other_commands, name)):
             found.written.append(name)
-            if tree:
-                self._add_untouched(found, command, source, name, self._tree_times(tree))
             return
         hashed_bytes = sum(each.size for each in found.versions.values() if type(each) is FileVersion and each.crc32)
         limit = recorder.HASHED_FILE_BYTES if hashed_bytes < recorder.HASHED_TOTAL_BYTES else recorder.SMALL_FILE_BYTES
@@ -186,23 +181,6 @@ class Search:
             found.incomplete.append(name)
         if version is not None:
             found.versions[name] = replace(version, is_optional=is_from_this_run)
-
-    def _add_untouched(self, found: Found, command: Command, source: Source, name: str, times: dict[str, int]) -> None:
-        """Record the other files of a directory to which only this task writes.
-
-        A file with the suffix of a written one is left out, because another item or run may have written it.
-        """
-        root = tree_root(name)
-        if root in command.outputs or has_name(f"{command.other_commands}\n{command.later_commands}", root):
-            return
-        suffixes = {PurePath(path).suffix for path, time in times.items() if time >= command.started_ns}
-        for relative in [path for path in times if PurePath(path).suffix not in suffixes][:UNTOUCHED_COUNT]:
-            path = join_path(root, relative)
-            if path in found.versions or len(found.versions) >= PATHS_COUNT or self._is_excluded(path, command):
-                continue
-            self._add(found, command, source, path, times[relative])
-            if path in found.versions:  # People clear such a directory.
-                found.versions[path] = replace(found.versions[path], is_optional=True)
 
     def _tree_rules(self, name: str, command: Command) -> TreeVersion:
         prefix = f"{tree_root(name)}/".removeprefix("./")
