@@ -105,3 +105,32 @@ async def test_a_repeated_launch_creates_each_object_once(world: KubernetesWorld
                 break
         await eventually_async(lambda: len(world.nodes.started) == SIZE)
     assert writes["POST", "pods"] == writes["POST", "secrets"] == writes["PATCH", "pods"] == SIZE
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_patches_clear_managed_fields_unless_a_policy_refuses(tmp_path: Path, is_refused: bool) -> None:
+    clears: list[bool] = []
+
+    async def scenario() -> None:
+        async with fake_world(tmp_path) as world:
+            handle = world.api.handle
+
+            async def answer(request: web.Request) -> web.StreamResponse:
+                if request.method == "PATCH" and request.headers["Authorization"] == f"Bearer {TOKEN}":
+                    clears.append((await request.json())["metadata"].get("managedFields") == [{}])
+                    if is_refused and clears[-1]:
+                        return error_response(403, "Forbidden", 'admission webhook "owners" denied the request')
+                return await handle(request)
+
+            world.api.handle = answer
+            async with opened(world) as watched:
+                for attempt in (A, attempt_of("second")):
+                    clears.clear()
+                    await watched.launch(world.order(attempt, Wish(), 2))
+                    await watched.exits(attempt, 2)
+                    await watched.runtime.forget([attempt])
+            assert len(world.nodes.started) == 4
+            assert not list(world.api.pods())
+
+    asyncio.run(scenario())
+    assert clears == [not is_refused] * 4  # A refused form is not tried again.

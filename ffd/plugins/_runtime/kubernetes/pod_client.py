@@ -66,6 +66,7 @@ class Pods:
         self._sdk: dict[str, Any] | None = None  # The manifest of the SDK ConfigMap, once it is built.
         self._sdk_lock = asyncio.Lock()
         self._denied_since_s: dict[str, float | None] = {}  # By the path of each namespace that has accepted a pod.
+        self._clears_managed_fields = True  # False once the cluster has refused a patch only for that reason.
         self.namespace = "" if TENANT in self.rule else self.rule
         self.path = collection(API, self.namespace, "pods")
 
@@ -146,12 +147,30 @@ class Pods:
             return
         change = {**change, "metadata": {**change.get("metadata", {}), "uid": pod.metadata.uid}}
         try:
-            await self._api.call("PATCH", path_of(pod), KubeStruct, change, STRATEGIC_PATCH)
+            await self._send_patch(path_of(pod), change)
         except Refused as error:
             if error.action == "fail task":
                 raise
             if error.action != "done":
                 raise self.isolate_error(permission_error(error)) from None
+
+    async def _send_patch(self, path: str, change: dict[str, Any]) -> None:
+        """Send a patch that also clears the pod's `managedFields`, or the patch alone if the cluster refuses that.
+
+        Once the list is empty, the API server stops tracking who wrote each field. That makes every later write of
+        the pod smaller and cheaper, also the kubelet's.
+        """
+        if self._clears_managed_fields:
+            clearing = {**change, "metadata": {**change["metadata"], "managedFields": [{}]}}
+            try:
+                await self._api.call("PATCH", path, KubeStruct, clearing, STRATEGIC_PATCH)
+                return
+            except Refused as error:
+                is_invalid = error.action != "done" and error.status in (400, 422)
+                if error.action != "fail task" and not is_invalid:
+                    raise
+        await self._api.call("PATCH", path, KubeStruct, change, STRATEGIC_PATCH)
+        self._clears_managed_fields = False
 
     async def remove(self, pod: Pod) -> None:
         """Delete a pod that never ran, and remove its finalizer."""

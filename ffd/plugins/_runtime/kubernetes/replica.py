@@ -40,6 +40,7 @@ class Replica:
         has_left_pending: An event that is set once the replica has started or ended.
         is_reported: An event that is set together with `final_report`.
         has_secret: Whether this daemon has tried to create the Secret for stored secrets, and got a final answer.
+        last_pod: The pod's latest version, if it changed after the replica's end. `pod` stays as it was at the end.
     """
 
     key: Key
@@ -63,6 +64,7 @@ class Replica:
     is_stuck: bool = False
     is_held: bool = False
     stop_deadline: asyncio.TimerHandle | None = None
+    last_pod: Pod | None = None
 
     @property
     def awaits_node(self) -> bool:

@@ -48,6 +48,7 @@ from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import Cluster, gang_name
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
 from ffd.plugins._runtime.kubernetes.leader_label import LeaderLabel
+from ffd.plugins._runtime.kubernetes.lifecycle.cleanup_delay import CleanupDelay
 from ffd.plugins._runtime.kubernetes.lifecycle.gang_services import GangServices
 from ffd.plugins._runtime.kubernetes.lifecycle.held_pods import HeldPods
 from ffd.plugins._runtime.kubernetes.lifecycle.node_failures import NodeFailures
@@ -174,39 +175,7 @@ class KubernetesRuntime(PodStreams):
                     raise
                 self._api, self._pods, self._tokens = api, pods, PodTokens(api)
                 self._marks.connect(api, pods.namespace or access.namespace)
-                tracker = Tracker(lambda each: self._attempts.get(each, {}), self._on_pod, self._drop, self._report)
-                devices = DeviceRequests(
-                    api,
-                    settings,
-                    self._nodes,
-                    tracker.replicas_of,
-                    self._attempts_by_pod_uid.get,
-                    self._replicas,
-                    self._report,
-                )
-                services = GangServices(api, settings, pods, self._replicas)
-                self._creator = PodCreator(
-                    cluster,
-                    self._builder,
-                    pods,
-                    self._gangs,
-                    self._ownership,
-                    self._retries,
-                    tracker,
-                    devices,
-                    services,
-                )
-                cleanup_pods = Pods(api.with_own_slots(), settings, access.namespace)
-                self._cleaner = PodCleaner(cleanup_pods, self._gangs, self._retries, tracker)
-                self._logs = PodLogs(
-                    api, self._store, self._root, self._log_bytes, settings.log_streams_count, self._is_shared
-                )
-                self._exits = PodExits(
-                    self._logs, self._store, self._tail_bytes, self._stopper, tracker, self._pending_reason
-                )
-                removed = RemovedPods(self._nodes, self._marks)
-                self._held = HeldPods(self._nodes, api.health, settings, self._replicas, self._report, removed)
-                self._stuck = StuckPods(settings, pods, self._held, self._exits, self._retries, self._spawn)
+                self._build_lifecycle(cluster, access.namespace)
                 self._pod_watches = pod_watches = (Reflector(api, pods.path, Pod, self._on_pod, query), *earlier)
                 self._reflectors: list[Reflector[Any]] = [*pod_watches, self._nodes.reflector, *self._gangs.reflectors]
                 self._start_watches()
@@ -218,6 +187,26 @@ class KubernetesRuntime(PodStreams):
                 if settings.label_leader:
                     LeaderLabel(api, access.namespace, settings.name).start(self._spawn)
             await self._wait_for_sync()
+
+    def _build_lifecycle(self, cluster: Cluster, home: str) -> None:
+        """Create the parts that take a pod from its creation to its removal. `home` is the kubeconfig's namespace."""
+        api, settings, pods = cluster.api, self._settings, self._pods
+        tracker = Tracker(lambda each: self._attempts.get(each, {}), self._on_pod, self._drop, self._report)
+        devices = DeviceRequests(
+            api, settings, self._nodes, tracker.replicas_of, self._attempts_by_pod_uid.get, self._replicas, self._report
+        )
+        services = GangServices(api, settings, pods, self._replicas)
+        self._creator = PodCreator(
+            cluster, self._builder, pods, self._gangs, self._ownership, self._retries, tracker, devices, services
+        )
+        cleanup_pods = Pods(api.with_own_slots(), settings, home)
+        delay = CleanupDelay(cluster, self._nodes.volumes, tracker.replicas_of)
+        self._cleaner = PodCleaner(cleanup_pods, self._gangs, self._retries, tracker, delay, self._spawn)
+        self._logs = PodLogs(api, self._store, self._root, self._log_bytes, settings.log_streams_count, self._is_shared)
+        self._exits = PodExits(self._logs, self._store, self._tail_bytes, self._stopper, tracker, self._pending_reason)
+        removed = RemovedPods(self._nodes, self._marks)
+        self._held = HeldPods(self._nodes, api.health, settings, self._replicas, self._report, removed)
+        self._stuck = StuckPods(settings, pods, self._held, self._exits, self._retries, self._spawn)
 
     def _start_watches(self) -> None:
         for reflector in self._reflectors:
@@ -289,6 +278,7 @@ class KubernetesRuntime(PodStreams):
         if replica.is_held:
             self._held.on_pod(replica, pod)
         if replica.is_over:
+            replica.last_pod = pod if uid == replica.pod.metadata.uid else None
             return
         replica.pod = pod
         self._attempts_by_pod_uid[pod.metadata.uid] = key[0]
@@ -386,12 +376,14 @@ class KubernetesRuntime(PodStreams):
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
         await self._open()
+        self._cleaner.delay.on_launch(order)
         try:
             with self._retries.tracked(order.attempt, "start pods"):
                 await self._launch_attempt(order, credentials)
         except Unavailable as error:
             if isinstance(error, NoQuota):
                 self._held.on_quota_refusal(order.attempt)
+                self._cleaner.delay.on_quota_refusal(order.attempt)
                 self._creator.quota_line.watch_deadline(order, error.message)
                 if order.attempt not in self._create_errors:
                     _log.warning("cannot create a pod yet, will retry: %s", error.message)

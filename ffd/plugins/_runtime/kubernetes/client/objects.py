@@ -79,6 +79,7 @@ class PodStatus(KubeStruct, frozen=True, gc=False):
     conditions: tuple[Condition, ...] = ()
     container_statuses: tuple[ContainerStatus, ...] = ()
     init_container_statuses: tuple[ContainerStatus, ...] = ()
+    extended_resource_claim_status: KubeStruct | None = None  # Set if DRA provides a resource such as `nvidia.com/gpu`.
 
 
 class Gate(KubeStruct, frozen=True, gc=False):
@@ -103,6 +104,7 @@ class ClaimSource(KubeStruct, frozen=True, gc=False):
 
 class PodVolume(KubeStruct, frozen=True, gc=False):
     persistent_volume_claim: ClaimSource | None = None
+    ephemeral: KubeStruct | None = None  # Set if the pod owns the volume's claim.
 
 
 class PodSpec(KubeStruct, frozen=True, gc=False):
