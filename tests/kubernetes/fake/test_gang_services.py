@@ -10,7 +10,7 @@ from aiohttp import web
 from support.kubernetes.fake_api import Json, error_response
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.gang_role_checks import launch, reinforcement_learning
-from support.kubernetes.host_names import resolved_hosts, start_gang
+from support.kubernetes.host_names import resolved_hosts, start_gangs
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, add_backend, fake_world, in_cluster, with_settings
 from support.kubernetes.outages import Outage
 from support.waiting import eventually_async
@@ -62,7 +62,7 @@ def test_a_new_shared_service_selects_adopted_gangs_from_the_start(tmp_path: Pat
             )
             Outage(world).start("PATCH .*ffd/service", *(("500", 3) if may_label else ("policy",)))
             async with opened(world) as watched:
-                await start_gang(watched, world.order(B, Wish(waits=True), 2))
+                await start_gangs(watched, world.order(B, Wish(waits=True), 2))
             assert len(resolved_hosts(at_creation)) == 4
             assert ("ffd/service" in world.api.objects[SHARED]["spec"]["selector"]) == may_label
 
@@ -79,7 +79,7 @@ def test_a_gang_gets_its_own_service_or_else_the_shared_one(tmp_path: Path, back
             Outage(world).start(REFUSALS[refusal], "policy")
             order = reinforcement_learning()
             async with opened(world) as watched:
-                await start_gang(watched, order)
+                await start_gangs(watched, order)
             (subdomain,) = subdomains(world)
             assert (subdomain == "ffd") == (refusal != "none")
             assert next(path for path in world.api.objects if "/services/" in path) == SHARED
@@ -115,7 +115,7 @@ def test_the_next_leader_reads_the_subdomain_from_the_pods(
                 del world.api.objects[f"{ROOT}/pods/{world.name(A)}"]
             with_settings(world, gang_services=is_on)
             async with opened(world) as watched:
-                await start_gang(watched, order)
+                await start_gangs(watched, order)
             (after,) = subdomains(world)
             assert (after != before) == loses_owner
 

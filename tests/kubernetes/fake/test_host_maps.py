@@ -11,7 +11,7 @@ from aiohttp import web
 from msgspec.structs import replace
 from support.kubernetes.fake_api import TOKEN, Json, error_response
 from support.kubernetes.gang_role_checks import CREDENTIALS, gang_of, launch
-from support.kubernetes.host_names import start_gang
+from support.kubernetes.host_names import start_gangs
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, add_backend, fake_world, in_cluster
 from support.kubernetes.outages import Outage
 
@@ -62,7 +62,7 @@ def seen_by_program(pod: Json, maps: dict[str, Json]) -> tuple[Json, Json]:
 async def start_and_compare(world: KubernetesWorld, order: Launch, maps_count: int) -> None:
     """Start a gang with a new runtime, and compare each pod with one that has its own lists."""
     async with opened(world) as watched:
-        await start_gang(watched, order)
+        await start_gangs(watched, order)
     assert not [report for report in watched.reports if isinstance(report, LaunchFailed | ReplicaExited)]
     maps = host_maps(world)
     assert len(maps) == maps_count

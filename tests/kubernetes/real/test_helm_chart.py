@@ -95,6 +95,12 @@ def test_the_lease_tolerates_a_slow_database_unless_the_operator_shortens_it():
     assert Release({**HEAD_NODES, "settings": {"daemon": {"lease_ttl_ms": "5s"}}}).settings.daemon.lease_ttl_ms == 5_000
 
 
+def test_gang_services_are_optional_and_need_no_further_permission():
+    usual, large = Release(), Release({"settings": {"kubernetes": {"gang_services": True}}})
+    assert [each.settings.of_plugin("kubernetes").gang_services for each in (usual, large)] == [False, True]
+    assert large.all("Role", "ClusterRole") == usual.all("Role", "ClusterRole")
+
+
 def test_the_service_selects_the_label_that_the_leader_sets():
     release = Release(HEAD_NODES, "a-release-with-a-long-name")
     kubernetes = release.settings.of_plugin("kubernetes")

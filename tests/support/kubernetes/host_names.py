@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 
 from ffd.core.effects import Launch
@@ -12,14 +13,18 @@ from support.kubernetes.fake_api import Json
 from support.kubernetes.gang_role_checks import launch
 
 
-async def start_gang(watched: Watched, order: Launch) -> None:
-    """Repeat a launch as the daemon does, and wait until all replicas have started."""
-    while True:
-        with contextlib.suppress(Unavailable):
-            await launch(watched, order)
-            break
-        await next_poll()
-    await watched.started(order.attempt, len(order.places))
+async def start_gangs(watched: Watched, *orders: Launch) -> None:
+    """Launch gangs at once, retrying as the daemon does, and wait until all replicas have started."""
+
+    async def launch_until_done(order: Launch) -> None:
+        while True:
+            with contextlib.suppress(Unavailable):
+                return await launch(watched, order)
+            await next_poll()
+
+    await asyncio.gather(*map(launch_until_done, orders))
+    for order in orders:
+        await watched.started(order.attempt, len(order.places))
 
 
 def resolved_hosts(objects: list[Json]) -> set[str]:
