@@ -16,7 +16,7 @@ class ValueRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         done: The position that the worker has just done. Omit it in the first request.
         error: Why the worker gives up. It gets no value, and its attempt cannot succeed.
         inputs: The version of each input that the attempt has downloaded from a bucket, by its path.
-        keeps_going: Whether the worker goes on after a value has failed. This needs `is_durable`.
+        keeps_going: Whether the worker continues after a value has failed. This needs `is_durable`.
         skips_spare_workers: Whether to skip the items for which no value is left. This needs `is_durable`.
         has_failed: Whether the value `done` has failed instead. This needs `keeps_going`.
         current: The position that the worker has just taken, in a request that only sends its `label`.

@@ -105,7 +105,7 @@ class Worker(Generic[T]):
         return taken
 
     def pass_over(self, error: Exception) -> bool:
-        """Log the current value's exception and return True, if the worker goes on after it.
+        """Log the current value's exception and return True, if the worker continues after it.
 
         The exception is not kept, because its frames may hold GPU memory.
         """

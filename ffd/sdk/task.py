@@ -268,7 +268,7 @@ def work_queue(
         function: Does the work for one value, and stores the result. What it returns is ignored.
         durable: Whether each result is on shared storage or in a bucket when `function` returns. If not, an item
             repeats all its values after an attempt that did not succeed.
-        keep_going: Whether to log an exception and go on with the next value. Three failures in a row of values that
+        keep_going: Whether to log an exception and take the next value. Three failures in a row of values that
             had not failed before still end the call. This needs `durable`.
         skip_spare_workers: Whether to skip the items for which no value is left, so that they neither delay nor fail
             the task. This needs `durable`, and a task without outputs or artifacts.

@@ -76,7 +76,7 @@ def test_ten_bad_shards_need_no_retry_and_are_all_named(page: PageRunner) -> Non
     (work / "embed.yaml").write_text((work / "embed.yaml").read_text().replace("retry: 2", "retry: 0"))
     names = ", ".join(f'"{number:05}"' for number in range(7, 200, 20))
     page.run(f"```console exit=1\n$ ffd run embed.yaml -p gpus=0 -p workers=2\n...all failed values: {names}...\n```")
-    page.run("```console\n$ ffd logs embed/infer >../log\n$ ffd describe embed\n...190 of 200 values done...\n```")
-    loads = [line for line in (page.home / "log").read_text().splitlines() if "loaded the model" in line]
-    assert 1 <= len(loads) == len(set(loads)) <= 2  # Each line names its worker. A slow one may be skipped.
+    page.run("```console\n$ ffd describe embed\n...190 of 200 values done...\n```")
+    loads = [log.read_bytes().count(b"loaded the model") for log in page.home.rglob("infer.*.log")]
+    assert sorted(loads) in ([1, 1], [0, 1])  # A slow worker may be skipped while it loads.
     assert len(list(page.home.rglob("00*.npy"))) == 190

@@ -240,7 +240,7 @@ def _workflow_text(
 def _value_sections(task: TaskPage) -> str:
     """List the current and the failed values of a task's work queue."""
     item = output.Column("ITEM", lambda value: str(value.item), right=True)
-    age = output.Column("AGE", lambda value: terminal.duration(value.age_ms), right=True)
+    age = output.Column("AGE", lambda value: terminal.duration(value.age_ms) if value.age_ms else "", right=True)
     name = output.Column("VALUE", lambda value: value.name)
     text = ""
     for title, values, count, shown in (

@@ -31,7 +31,7 @@ def with_failed_value(worker: Worker) -> Worker:
 
 
 def reason_to_give_up(worker: Worker) -> str:
-    """Return why a worker gets no further value after one has failed, or "" if it goes on."""
+    """Return why a worker gets no further value after one has failed, or "" if it continues."""
     if worker.failures_in_a_row >= MAX_FAILURES_IN_A_ROW:
         return f"the worker gave up after {MAX_FAILURES_IN_A_ROW} failures in a row, so check its program and its GPU"
     if worker.failures_in_a_row and len(worker.failed) >= MAX_FAILED_COUNT:
@@ -55,7 +55,7 @@ def failed_values(items: Sequence[Item]) -> list[tuple[int, int, str]]:
 def with_failed_values_note(cause: Cause, items: Sequence[Item]) -> Cause:
     """Add all failed values to the cause of a task, which is otherwise that of one worker's last attempt."""
     failed = failed_values(items)
-    if not failed:
+    if not any(label for _, _, label in failed):  # Workers of 0.7.0 send no labels.
         return cause
     names = ", ".join([value_name(position, label) for position, _, label in failed[:NAMED_IN_CAUSE_COUNT]])
     if len(failed) > NAMED_IN_CAUSE_COUNT:
