@@ -53,9 +53,10 @@ BENCHES = (
     "failover",  # Takeover time of a standby with Postgres, and the CPU use of an idle pair of daemons.
     "throttled",  # The daemon drains a backlog on a tenth of a core. `throttled 300` runs 300 workflows.
     "cluster_day",  # 30,000 workflows on a real daemon with 500 nodes, across a kill -9. `cluster_day 10` runs a tenth.
-    "kubernetes",  # Pod throughput and latency on a real control plane with 1,000 fake nodes.
+    "pod_cost",  # Time, requests and etcd bytes of pods with the chart's settings, against bare pods and Indexed Jobs.
+    "kubernetes",  # Pod latency and the daemon's recovery on a real control plane with 1,000 fake nodes.
     "hang_verdict",  # The time until a hung gang of 512 simulated replicas has its verdict.
-    "large_gang",  # Restarts of gangs of 128 to 1,024 pods, against a minimal client. `large_gang 1` runs one round.
+    "large_gang",  # Restarts of gangs of 128 to 1,024 pods: CPU time and pauses. `large_gang 1` runs one round.
     "kubernetes_logs",  # 5,000 pods that each log a line per second. `kubernetes_logs 1000` runs fewer.
     "sidecar_logs",  # The same pods with sidecars, across an outage. `sidecar_logs 1000 30` is smaller and shorter.
     "restart",  # Time from a failure to the next attempt's start on real kubelets. `restart 1` repeats once.

@@ -31,10 +31,12 @@ class Daemon:
         self.address = f"unix:{state}/bench.sock"
         self.args = args
         self.module = "ffd._cli.main"
+        self.executable = ""  # The `ffd` command of another release, to run in place of `module`.
         self.process: subprocess.Popen[bytes] | None = None
 
     def spawn(self) -> None:
-        command = [sys.executable, "-m", self.module, "daemon", "run", "--state", str(self.state)]
+        program = [self.executable] if self.executable else [sys.executable, "-m", self.module]
+        command = [*program, "daemon", "run", "--state", str(self.state)]
         with (self.state / "daemon.err").open("ab") as err:
             self.process = subprocess.Popen([*command, "--listen", self.address, *self.args], stderr=err, stdout=err)
 

@@ -2,8 +2,8 @@
 
 The nodes run no containers, so pods either succeed immediately or run forever.
 
-The daemon's runs alternate with those of a baseline client that makes the same API calls. That client creates each pod,
-watches it, streams its log and deletes it, without scheduling or storing anything.
+It measures how soon a pod is created, and how soon a killed daemon is back. The pods have no sidecar, and the baseline
+client makes the same API calls without scheduling or storing anything. `pod_cost` measures throughput.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import asyncio
 import logging
 import multiprocessing
 import ssl
-import statistics
 import sys
 import time
 from collections import Counter
@@ -26,7 +25,7 @@ from typing import Any, NamedTuple
 import aiohttp
 import msgspec
 
-from bench.daemon import Daemon, document, follow, scratch
+from bench.daemon import Daemon, document, scratch
 from bench.table import show, verdict
 from ffd.client._client import Client
 from ffd.core.effects import Launch
@@ -40,7 +39,7 @@ sys.path.append(str(Path(__file__).parents[1] / "tests"))
 from support.kubernetes.control_plane import TOKEN, ControlPlane, NotInstalled
 from support.kubernetes.fake_nodes import FakeNodes, Json, Life
 
-NODES_COUNT, PODS_COUNT, REPETITIONS = 1000, 1000, 3
+NODES_COUNT = 1000
 CHAIN_COUNT, SUBMITS_COUNT = 200, 200
 RUNNING_COUNT, KILLS_COUNT = 5000, 3
 MAX_CONCURRENT_CALLS = 32  # The baseline client uses the same concurrency limit as the daemon.
@@ -68,13 +67,6 @@ class Pod(msgspec.Struct):
 class Event(msgspec.Struct):
     type: str
     object: Pod
-
-
-class BatchTiming(NamedTuple):
-    """The timings for one batch of 1,000 pods."""
-
-    elapsed_s: float  # Time until all pods have succeeded.
-    cpu_s: float  # CPU time until all pods have been deleted.
 
 
 class Latencies(NamedTuple):
@@ -167,19 +159,6 @@ class BaselineClient:
         content_type = "application/merge-patch+json"
         await self.call("PATCH", f"{PODS}/{name}", {"metadata": {"finalizers": None}}, content_type)
 
-    async def run_batch(self, first: int) -> BatchTiming:
-        ended_s = []
-
-        async def run_and_delete(number: int) -> None:
-            name = await self.run_pod(number)
-            ended_s.append(time.perf_counter())
-            await self.delete_pod(name)
-
-        deleted, cpu_s, start = self.counts["gone"], time.process_time(), time.perf_counter()
-        await asyncio.gather(*[run_and_delete(number) for number in range(first, first + PODS_COUNT)])
-        await self.all_reached("gone", deleted + PODS_COUNT)
-        return BatchTiming(max(ended_s) - start, time.process_time() - cpu_s)
-
     async def latencies(self, first: int) -> Latencies:
         """Run pods in sequence and measure their creation latencies."""
         after_submit_s, names = [], []
@@ -195,16 +174,6 @@ class BaselineClient:
         """Return the delays between each pod's success and the creation of the next pod."""
         phase_times = [self.at_s[name] for name in names]
         return [after["Pending"] - before["Succeeded"] for before, after in pairwise(phase_times)]
-
-
-async def run_daemon_batch(daemon: Daemon, client: Client, pods: BaselineClient) -> BatchTiming:
-    deleted, number = pods.counts["gone"], (await client.status()).commit_number
-    cpu_s, start = daemon.cpu_s(), time.perf_counter()
-    await client.submit(document("pods", {"work": {**END, "foreach": list(range(PODS_COUNT))}}))
-    await follow(client, f"{number}.999999", 1)
-    elapsed_s = time.perf_counter() - start
-    await pods.all_reached("gone", deleted + PODS_COUNT)
-    return BatchTiming(elapsed_s, daemon.cpu_s() - cpu_s)
 
 
 async def daemon_latencies(client: Client, pods: BaselineClient) -> Latencies:
@@ -282,7 +251,9 @@ def fake_cluster(directory: str, nodes_count: int) -> Iterator[ControlPlane | No
 
 @asynccontextmanager
 async def baseline_client(plane: ControlPlane) -> AsyncIterator[BaselineClient]:
-    tls = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=plane.certificate), limit=0)
+    context = ssl.create_default_context(cafile=plane.certificate)
+    context.set_ecdh_curve("prime256v1")  # A slower group in the host's configuration must not slow the baseline.
+    tls = aiohttp.TCPConnector(ssl=context, limit=0, keepalive_timeout=75)
     timeout = aiohttp.ClientTimeout(total=None)
     headers = {"Authorization": f"Bearer {TOKEN}"}
     async with aiohttp.ClientSession(plane.server, headers=headers, connector=tls, timeout=timeout) as http:
@@ -314,11 +285,6 @@ async def measure(plane: ControlPlane, directory: str) -> None:
 
 async def measure_all(daemon: Daemon, pods: BaselineClient) -> None:
     async with daemon.client() as client:
-        timings = [
-            (await pods.run_batch(1 + k * PODS_COUNT), await run_daemon_batch(daemon, client, pods))
-            for k in range(REPETITIONS)
-        ]
-        show(throughput_rows(timings))
         show(latency_rows(await pods.latencies(1_000_000), await daemon_latencies(client, pods)))
     empty_s = max([await restart_s(daemon, pods) for _ in range(KILLS_COUNT)])
     async with daemon.client() as client:
@@ -333,24 +299,6 @@ async def measure_all(daemon: Daemon, pods: BaselineClient) -> None:
             ("kill -9 with no running pods to the next new pod", f"{empty_s:.1f} s", ""),
         ]
     )
-
-
-def throughput_rows(timings: list[tuple[BatchTiming, BatchTiming]]) -> list[tuple[str, str, str]]:
-    ratio = statistics.median(baseline.elapsed_s / measured.elapsed_s for baseline, measured in timings)
-    baseline_s, daemon_s = [
-        statistics.median(timing.elapsed_s for timing in side) for side in zip(*timings, strict=True)
-    ]
-    baseline_ms, daemon_ms = [
-        statistics.median(timing.cpu_s for timing in side) * 1000 / PODS_COUNT for side in zip(*timings, strict=True)
-    ]
-    return [
-        (f"baseline: {PODS_COUNT:,} pods from submission to success", f"{PODS_COUNT / baseline_s:.0f} pods/s", ""),
-        (f"daemon: {PODS_COUNT:,} pods from submission to success", f"{PODS_COUNT / daemon_s:.0f} pods/s", ""),
-        ("ratio", f"{ratio:.2f}", verdict(ratio, 0.9, 0.95)),
-        ("baseline: CPU time per pod", f"{baseline_ms:.2f} ms", ""),
-        ("daemon: CPU time per pod", f"{daemon_ms:.2f} ms", ""),
-        ("ratio", f"{daemon_ms / baseline_ms:.2f}", verdict(daemon_ms / baseline_ms, 1.3, 1.1, less=True)),
-    ]
 
 
 def latency_rows(baseline: Latencies, measured: Latencies) -> list[tuple[str, str, str]]:

@@ -1,7 +1,7 @@
 """Restart gangs of 128, 512 and 1,024 replicas on a real control plane with fake nodes.
 
-A restart lasts from `ffd restart` until all new pods run and the old ones are gone. The baseline is a minimal client
-that deletes and creates copies of the same pods. It uses no scheduling gates or finalizers, and reads no logs.
+A restart lasts from `ffd restart` until all new pods run and the old ones are gone. The pods have no sidecar.
+This shows how the daemon's work grows with the size, and `pod_cost` compares a restart with other clients.
 
 `large_gang 1` restarts each gang once instead of three times, and `large_gang 1 32 64` also sets the sizes.
 """
@@ -9,13 +9,12 @@ that deletes and creates copies of the same pods. It uses no scheduling gates or
 from __future__ import annotations
 
 import asyncio
-import json
 import statistics
 import time
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from bench.daemon import Daemon, document, scratch
-from bench.kubernetes import PODS, WAIT, BaselineClient, baseline_client, configured_daemon, fake_cluster
+from bench.kubernetes import WAIT, BaselineClient, baseline_client, configured_daemon, fake_cluster
 from bench.loop_pauses import longest_pause_s
 from bench.table import show, verdict
 
@@ -27,7 +26,7 @@ QUIET_S = 0.5  # The daemon has finished once it uses almost no CPU time for thi
 class Restart(NamedTuple):
     elapsed_s: float
     cpu_s: float
-    pause_s: float = 0.0
+    pause_s: float
 
 
 async def until_quiet(daemon: Daemon) -> None:
@@ -38,10 +37,7 @@ async def until_quiet(daemon: Daemon) -> None:
             return
 
 
-async def daemon_restarts(
-    daemon: Daemon, pods: BaselineClient, size: int, rounds: int
-) -> tuple[list[Restart], list[dict[str, Any]]]:
-    """Run and restart a gang. Return the measurements, and the pods of its last attempt."""
+async def daemon_restarts(daemon: Daemon, pods: BaselineClient, size: int, rounds: int) -> list[Restart]:
     restarts = []
     async with daemon.client() as client:
         pods.counts.clear()
@@ -60,37 +56,9 @@ async def daemon_restarts(
             await until_quiet(daemon)
             pause_s = longest_pause_s((daemon.state / "daemon.err").read_text(), began_s)
             restarts.append(Restart(elapsed_s, daemon.cpu_s() - cpu_s, pause_s))
-        manifests = json.loads(await pods.call("GET", PODS))["items"]
         pods.counts.clear()
         await client.cancel(ref)
         await pods.all_reached("gone", size)
-    return restarts, manifests
-
-
-async def baseline_restarts(pods: BaselineClient, manifests: list[dict[str, Any]], rounds: int) -> list[Restart]:
-    specs = [{**pod["spec"], "nodeName": ""} for pod in manifests]
-
-    async def create(attempt: int) -> list[str]:
-        names = [f"bare-{len(specs)}-{attempt}-{rank}" for rank in range(len(specs))]
-        copies = [{"metadata": {"name": name}, "spec": spec} for name, spec in zip(names, specs, strict=True)]
-        pods.counts.clear()
-        await asyncio.gather(*[pods.call("POST", PODS, pod) for pod in copies])
-        await pods.all_reached("Running", len(names))
-        return names
-
-    async def delete(names: list[str]) -> None:
-        await asyncio.gather(*[pods.call("DELETE", f"{PODS}/{name}") for name in names])
-        await pods.all_reached("gone", len(names))
-
-    restarts = []
-    names = await create(0)
-    for attempt in range(1, rounds + 1):
-        cpu_s = time.process_time()
-        began_s = time.monotonic()
-        await delete(names)
-        names = await create(attempt)
-        restarts.append(Restart(time.monotonic() - began_s, time.process_time() - cpu_s))
-    await delete(names)
     return restarts
 
 
@@ -104,17 +72,16 @@ async def measure_size(daemon: Daemon, pods: BaselineClient, size: int, rounds: 
     """Show the results for one gang size, and return the daemon's CPU time per replica."""
     await daemon.start()
     try:
-        restarts, manifests = await daemon_restarts(daemon, pods, size, rounds)
+        restarts = await daemon_restarts(daemon, pods, size, rounds)
     finally:
         daemon.stop()
     own = summarize(restarts)
-    baseline = summarize(await baseline_restarts(pods, manifests, rounds))
-    own_ms, baseline_ms = (1000 * each.cpu_s / size for each in (own, baseline))
+    own_ms = 1000 * own.cpu_s / size
     pause_verdict = verdict(own.pause_s, 0.3, less=True) if size == PAUSE_TARGET_SIZE else ""
     show(
         [
-            (f"{size:,} replicas: restart", f"{own.elapsed_s:.1f} s", f"baseline: {baseline.elapsed_s:.1f} s"),
-            (f"{size:,} replicas: CPU time per replica", f"{own_ms:.1f} ms", f"baseline: {baseline_ms:.1f} ms"),
+            (f"{size:,} replicas: restart", f"{own.elapsed_s:.1f} s", ""),
+            (f"{size:,} replicas: CPU time per replica", f"{own_ms:.1f} ms", ""),
             (f"{size:,} replicas: longest pause of the event loop", f"{own.pause_s:.2f} s", pause_verdict),
         ]
     )

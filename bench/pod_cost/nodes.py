@@ -1,0 +1,87 @@
+"""Fake nodes whose pods have addresses and stand-ins for their sidecars. They run in a process of their own."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import ipaddress
+import logging
+import ssl
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+
+from bench.kubernetes import TOKEN, FakeNodes, Json, Life
+from ffd._runner.sidecar.shipper import ROUTE
+
+LONG, SHORT = "sleep 9999", "true"
+LINE = b"x" * 79 + b"\n"
+POD_NETWORK = ipaddress.ip_network("10.128.0.0/9")  # The addresses are only recorded. Nothing connects to them.
+
+
+def behave(pod: Json) -> Life:
+    return Life(waits=LONG in str(pod["spec"]["containers"][0]))
+
+
+class Nodes(FakeNodes):
+    """Nodes on which each sidecar has its own TLS connection, and sends the batches for one line of output."""
+
+    def __init__(self, server: str, certificate: Path, daemon_certificate: Path) -> None:
+        super().__init__(server, behave, TOKEN, certificate)
+        self._daemon_tls = ssl.create_default_context(cafile=daemon_certificate)
+        self._free_addresses = POD_NETWORK.hosts()
+        self._addresses: dict[str, str] = {}
+        self._shippers: dict[str, asyncio.Task[None]] = {}
+
+    def end_newest(self, count: int, exit_code: int) -> None:
+        for pod in [pod for pod in self._pods.values() if not pod.end.done()][-count:]:
+            pod.end.set_result(exit_code)
+
+    async def extra_status(self, pod: Any, manifest: Json, phase: str) -> Json:
+        sidecars = manifest["spec"].get("initContainers", ())
+        if phase == "Running":
+            self._addresses[pod.uid] = str(next(self._free_addresses))
+            if sidecars:
+                self._shippers[pod.uid] = asyncio.create_task(self._ship(pod.end, sidecars[0]))
+        elif sidecars:
+            await self._shippers.pop(pod.uid)  # A pod ends after its sidecar.
+        state = {"running": {}} if phase == "Running" else {"terminated": {"exitCode": 0}}
+        statuses = [{"name": each["name"], "image": each["image"], "state": state} for each in sidecars]
+        address = self._addresses[pod.uid]
+        return {"podIP": address, "podIPs": [{"ip": address}], "initContainerStatuses": statuses}
+
+    async def _ship(self, end: asyncio.Future[int], sidecar: Json) -> None:
+        env = {variable["name"]: variable["value"] for variable in sidecar["env"]}
+        url = env["FFD_ADDRESS"].replace("grpcs", "https") + ROUTE
+        connector = aiohttp.TCPConnector(ssl=self._daemon_tls, keepalive_timeout=75)
+        headers = {"Authorization": f"Bearer {env['FFD_TOKEN']}"}
+        offset = 0
+        async with aiohttp.ClientSession(connector=connector, headers=headers) as http:
+            while True:
+                data = base64.b64encode(LINE[offset:]).decode()
+                batch = {"rank": int(env["FFD_RANK"]), "offset": offset, "data": data, "is_last": end.done()}
+                async with http.post(url, json=batch) as response:
+                    receipt = await response.json()
+                if not response.ok:  # The daemon has not seen the pod yet.
+                    await asyncio.sleep(0.2)
+                    continue
+                if batch["is_last"]:
+                    return
+                offset = receipt["offset"]
+                await asyncio.wait([end], timeout=receipt["quiet_ms"] / 1000)
+
+
+def serve(server: str, certificate: Path, daemon_certificate: Path, count: int, orders: Connection) -> None:
+    """Run `count` nodes until this process is killed. `orders` delivers the arguments of `Nodes.end_newest`."""
+    logging.getLogger("aiohttp").setLevel(logging.CRITICAL)  # Log readers disconnect.
+
+    async def run() -> None:
+        async with Nodes(server, certificate, daemon_certificate) as nodes:
+            await nodes.add(count)
+            orders.send("ready")
+            while True:
+                nodes.end_newest(*await asyncio.to_thread(orders.recv))
+
+    asyncio.run(run())
