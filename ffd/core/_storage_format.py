@@ -73,6 +73,10 @@ Format versions:
     * Attempts and `ReplicaEnded` have `peer_evidence`. Items can need attention for a `slow_restart`.
     * Node problems: `NodeProblemStarted`, `NodeProblemEnded` and `Node.problems`.
     * `ReplicaStuck` and `Workflow.stuck_replicas`.
+14. Rows in format 13 need no migration. It adds:
+    * Work queues: `ValueNamed` and `ValueFailed`, their fields in workers, and done values as an item's progress.
+    * Budgets: `FirstReplicaStarted` with its usage column, `BudgetWarningShared`, extra hours and paused retry windows.
+    * `Cache.rerun_on_change`. The reads of a cached result can include a directory's version.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -89,4 +93,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 13
+FORMAT = 14

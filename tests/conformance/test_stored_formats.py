@@ -30,6 +30,7 @@ from ffd.core._document.scalars import NEVER_MS
 from ffd.core._state.apply import State
 from ffd.core._step import step
 from ffd.core._storage_format import FORMAT
+from ffd.core._views.tenants import quota_pages
 from ffd.core._views.usage import usage_report
 from ffd.core._views.workflows import attempt_ids
 from ffd.core._workflow.expr_context import output_values
@@ -581,5 +582,22 @@ def test_format_13_stores_hangs_a_stuck_replica_and_node_problems(tmp_path: Path
             assert [(each.attempt, each.rank, each.node) for each in run.row.stuck_replicas] == [(1, 2, "n3")]
             problems = [(node.name, each.kind, node.lost_gpus) for node in state.nodes for each in node.problems]
             assert problems == [("n3", "cuda-failed", (0, 1))]
+
+    asyncio.run(job())
+
+
+def test_format_14_stores_failed_values_extra_hours_and_a_paused_window(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 14)) as store:
+            assert await check(store) == []
+            state = State.load((await store.load(None)).rows)
+            worker = state.workflows[1].tasks["infer"].items[1].worker
+            assert (worker.keeps_going, worker.label, worker.failed) == (True, "s4", {1: "s1", 3: "s3"})
+            gangs = state.workflows[2].tasks["infer"]
+            assert gangs.vertex.spec.cache.rerun_on_change
+            assert gangs.items[0].last_progress.paused_at_ms == 610_200
+            assert gangs.items[1].live.first_started_at_ms == 10_100
+            budgets = [page for page in quota_pages(state, 670_000) if page.period_end_at_ms]
+            assert [(page.used, page.nominal, page.extra) for page in budgets] == [(2.8, 1.5, 0.5)]
 
     asyncio.run(job())
