@@ -35,7 +35,7 @@ async def may_be_missing(api: Api, path: str, body: dict[str, Any]) -> bool:
 
 
 async def create_object(api: Api, path: str, body: dict[str, Any]) -> None:
-    """Create an object, or raise Refused. It is no error if the object exists."""
+    """Create an object unless it exists. Raise Refused if Kubernetes rejects it."""
     try:
         await api.call("POST", path, KubeStruct, body)
     except Refused as error:
