@@ -2,9 +2,10 @@
 
 from typing import NamedTuple
 
-MAX_VALUES_COUNT = 100_000  # each value costs two events and two commits
+MAX_VALUES_COUNT = 100_000  # each value costs two events and a commit
 MAX_ERROR_CHARS = 300
 MAX_LABEL_CHARS = 203  # the two ends of a long value, and "..."
+MAX_NEXT_LABELS_COUNT = 256  # in one request
 REVISION = 1  # see `TakenValue.revision`
 MAX_INPUTS_COUNT = 20  # the inputs whose versions are compared; each is written with every value
 MAX_INPUT_CHARS = 100  # of a name or a version

@@ -351,6 +351,7 @@ class _ValueRequested(Report, frozen=True, gc=False):
     has_failed: bool = False
     current: int = -1
     label: str = ""
+    next_labels: tuple[str, ...] = ()
 
 
 class _ChangedReads(msgspec.Struct, frozen=True, gc=False):

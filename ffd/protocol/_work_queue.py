@@ -21,6 +21,8 @@ class ValueRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         has_failed: Whether the value `done` has failed instead. This needs `keeps_going`.
         current: The position that the worker has just taken, in a request that only sends its `label`.
         label: The text that users see for the value `current`.
+        next_labels: The labels of the positions that follow `done`. If the worker gets one of them, it need not send
+            that `label`.
     """
 
     call: str
@@ -35,6 +37,7 @@ class ValueRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     has_failed: bool = False
     current: int | None = None
     label: str = ""
+    next_labels: tuple[str, ...] = ()
 
 
 class TakenValue(msgspec.Struct, frozen=True):

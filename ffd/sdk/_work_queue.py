@@ -1,8 +1,10 @@
 """The worker's side of `ffd.work_queue` and `ffd.aio.work_queue`.
 
 The daemon hands out positions. Each worker sorts the values by their JSON text, so a position means the same to all,
-and a digest shows that they have the same values. One request reports a value as done and takes the next. A second
-one names that value before the function starts, because a program that hangs or crashes could not do so later.
+and a digest shows that they have the same values. One request reports a value as done and takes the next.
+
+The daemon needs a value's label before the function starts, because a program that hangs or crashes could not send it
+later. So each request has the labels of the values that are likely to come next. Any other takes a second request.
 """
 
 from __future__ import annotations
@@ -15,10 +17,18 @@ import os
 import traceback
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import lru_cache
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
-from ffd._portable.work_queue import INPUTS_VARIABLE, MAX_LABEL_CHARS, MAX_VALUES_COUNT, REVISION, TakenValue
+from ffd._portable.work_queue import (
+    INPUTS_VARIABLE,
+    MAX_LABEL_CHARS,
+    MAX_NEXT_LABELS_COUNT,
+    MAX_VALUES_COUNT,
+    REVISION,
+    TakenValue,
+)
 from ffd.errors import FfdError, Refusal
 from ffd.sdk._masking import hide_secrets
 from ffd.sdk._reporting.lead_role import require_lead_role
@@ -29,6 +39,7 @@ from ffd.sdk.session import Session
 
 T = TypeVar("T")
 LABEL_CHARS = MAX_LABEL_CHARS - len("...")
+MIN_NEXT_LABELS_COUNT = 16
 NAMED_FAILURES_COUNT = 100  # in the final error; the log names all
 
 
@@ -53,6 +64,8 @@ class Worker(Generic[T]):
             _check_caller(session.env)
             self._entries.sort(key=lambda entry: (len(entry[0]), entry[0]))  # "9" comes before "10"
         self._position: int | None = None
+        self._likely_next = range(0)  # the positions whose labels the next request has
+        self._label = lru_cache(2 * MAX_NEXT_LABELS_COUNT)(self._make_label)  # Requests overlap; values can be large.
         self._failed: list[int] = []  # the positions that `keep_going` has passed over
         self._reason_to_give_up = ""
         self._request = {
@@ -83,17 +96,27 @@ class Worker(Generic[T]):
         stop.tell(taken.stop_reason)
         if is_first and taken.interrupted >= 0:
             notice(f"an earlier attempt ended during the value {self._label(taken.interrupted)}, which now comes last")
-        self._position = taken.position
         if taken.position >= 0 and taken.revision >= REVISION:
-            naming = {**self._request, "current": taken.position, "label": self._label(taken.position)}
-            stop.tell((await self._session.take_value(naming)).stop_reason)
+            if taken.position not in self._likely_next:
+                naming = {**self._request, "current": taken.position, "label": self._label(taken.position)}
+                stop.tell((await self._session.take_value(naming)).stop_reason)
+            self._likely_next = self._likely_after(taken.position)
+        self._position = taken.position
         return taken.position >= 0 and not stop.reason()
+
+    def _likely_after(self, position: int) -> range:
+        """Predict the next position from how far the other workers have moved the queue during the current value."""
+        stride = max(0, position - (self._position or 0))
+        count = min(MIN_NEXT_LABELS_COUNT + 2 * stride, MAX_NEXT_LABELS_COUNT)
+        return range(position + 1, len(self._entries))[:count]
 
     async def _take(self) -> TakenValue:
         """Ask for the next value. A daemon of 0.7.0 refuses the options over HTTP, and ignores them over gRPC."""
         request = {**self._request, "done": self._position}
         if self._failed and self._failed[-1] == self._position:
             request["has_failed"] = True
+        if self._likely_next:
+            request["next_labels"] = [self._label(position) for position in self._likely_next]
         try:
             taken = await self._session.take_value(request)
         except Refusal as error:
@@ -137,7 +160,7 @@ class Worker(Generic[T]):
         with suppress(FfdError):  # The function's own error matters more.
             await self._session.take_value({**self._request, "error": message})
 
-    def _label(self, position: int) -> str:
+    def _make_label(self, position: int) -> str:
         text = json.dumps(json.loads(self._entries[position][0]), ensure_ascii=False)
         text = hide_secrets(text).encode(errors="backslashreplace").decode()
         if len(text) <= LABEL_CHARS:

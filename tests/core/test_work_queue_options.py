@@ -10,8 +10,9 @@ from support.core.work_queue_run import Run, disturb
 
 from ffd.core import events as ev
 from ffd.core.commands import CancelItem, Retry
-from ffd.core.reports import CheckpointReported, _ProgressUnsaved
+from ffd.core.reports import CheckpointReported, InventoryReported, _ProgressUnsaved
 from ffd.core.spec import _MAXIMIZE_LABEL
+from ffd.testing._builders import nodes
 
 pytestmark = pytest.mark.safety
 WINDOW = {"window": "1m", "backoff": "1s"}
@@ -72,6 +73,14 @@ def test_repeated_failures_and_labels_change_nothing():
     before = len(run.event_log)
     assert not any(run.send(*run.requests))
     assert len(run.event_log) == before
+
+
+@pytest.mark.parametrize(("labels", "name"), [(("s1", "s2", "s3"), "s2"), (("s1",), "#2")])
+def test_one_request_takes_and_names_a_value(labels, name):
+    run = TolerantRun()
+    assert [run.advance(0), run.advance(1)] == [0, 1]
+    run.request(0, next_labels=labels)
+    assert [value.name for value in run.page().current_values] == [name, "s1"]
 
 
 def test_page_names_current_and_failed_values():
@@ -139,13 +148,25 @@ def test_window_ends_without_done_values_but_removes_no_counted_retry(retry, sta
     assert run.item(0).state == state
 
 
+@pytest.mark.parametrize("retry", [2, WINDOW])
+def test_done_value_gives_a_gang_no_free_retries_for_a_bad_one(retry):
+    run = Run(2, is_durable=True, retry=retry, foreach=[0, 1], gang=2, resources={"gpus": 8})
+    run.send(InventoryReported(tuple(nodes(4, gpu_count=8))))  # Item 1 occupies the only other nodes.
+    run.settle()
+    run.take(0)
+    for _ in range(3):
+        assert run.take(0) == 1
+        run.exit(0, 1)
+        run.run(400_000)
+    assert (run.item(0).state, run.item(0).number) == ("failed", 3)
+
+
 SPARES = {
     "loading": ({}, lambda run: None),
     "pending": ({"max_parallel": 1}, lambda run: None),
     "failed": ({"retry": None}, lambda run: run.exit(1, 1)),
     "backoff": ({"retry": {"max": 1, "backoff": "1m"}}, lambda run: run.exit(1, 1)),
     "cancelled": ({}, lambda run: run.ask(CancelItem, task="infer", item=1)),
-    "other values": ({"retry": None}, lambda run: (run.request(1, count=7), run.exit(1, 1))),
 }
 
 
@@ -159,9 +180,38 @@ def test_spare_worker_holds_nothing_up(fields, trouble):
     assert (run.states()[""], run.page().counts) == ("succeeded", {"succeeded": 1, "skipped": 2})
 
 
+@pytest.mark.parametrize("exits_first", [False, True])
+def test_worker_with_other_values_is_not_spare(exits_first):
+    run = TolerantRun(retry=None)
+    run.advance(0)
+    run.request(1, count=7)
+    steps = [lambda: run.work(0), lambda: run.exit(1, 1)]
+    for step in reversed(steps) if exits_first else steps:
+        step()
+    assert (run.states()[""], run.page().counts) == ("failed", {"succeeded": 1, "failed": 1, "skipped": 1})
+    assert "got other values (7)" in run.of(ev.WorkflowEnded)[0].cause.message
+
+
+def test_worker_that_finds_no_values_skips_no_others():
+    run = TolerantRun(0, retry=None, fail_fast=True)
+    run.work(0)
+    run.request(1, count=6)
+    run.exit(1, 1)
+    assert run.states()[""] == "failed"
+
+
+def test_skipped_worker_is_not_the_cause_of_a_failure():
+    run = TolerantRun(retry=None, fail_fast=True)
+    run.advance(0)
+    run.exit(1, 7)
+    run.work(0, bad={2})
+    cause = run.of(ev.WorkflowEnded)[0].cause
+    assert cause.item == 0 and cause.message.endswith("all failed values: s2")
+
+
 @pytest.mark.parametrize("count", [0, 6])
 def test_worker_that_fails_after_its_values_fails_the_task(count):
-    run = TolerantRun(count, retry=None)
+    run = TolerantRun(count, retry=None, fail_fast=True)
     list(iter(lambda: run.advance(0), -1))
     run.exit(0, 1)
     assert run.states()[""] == "failed"

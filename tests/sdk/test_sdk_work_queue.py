@@ -11,7 +11,9 @@ from grpclib.const import Status
 from support.sdk.sdk_fakes import DropReply, Reject
 
 import ffd
+from ffd._portable.work_queue import REVISION, TakenValue
 from ffd.errors import Refusal
+from ffd.sdk.session import current_session
 
 
 @pytest.fixture
@@ -130,3 +132,25 @@ def test_keep_going_logs_each_exception_and_raises_at_the_end(fresh_session, cap
     assert capsys.readouterr().err.count("ValueError: invalid literal") == 2
     with pytest.raises(Refusal, match="returned a coroutine"):
         ffd.work_queue(["1"], parse, durable=True, keep_going=True)
+
+
+def test_only_an_unexpected_value_takes_a_second_request(enter, monkeypatch):
+    enter()
+    positions = iter([3, 10, 35, 90, 900, 1, 2, -1])
+    labels, named_separately = {}, []
+
+    async def take_value(request):
+        if "current" in request:
+            named_separately.append(request["current"])
+            labels[request["current"]] = request["label"]
+            return TakenValue(request["current"], revision=REVISION)
+        labels.clear()
+        labels.update(enumerate(request.get("next_labels", ()), (request["done"] or 0) + 1))
+        return TakenValue(next(positions), revision=REVISION)
+
+    def check_named(value):
+        assert labels[value] == str(value)
+
+    monkeypatch.setattr(current_session(), "take_value", take_value)
+    ffd.work_queue(range(1000), check_named)
+    assert named_separately == [3, 900, 1]

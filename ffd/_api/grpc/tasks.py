@@ -95,5 +95,6 @@ class Tasks(tasks_grpc.TasksBase):
             has_failed=request.has_failed,
             current=request.current if request.HasField("current") else None,
             label=request.label,
+            next_labels=tuple(request.next_labels),
         )
         return pb.TakeValueReply(**msgspec.structs.asdict(await work_queue.take_value(access, decoded)))

@@ -9,6 +9,7 @@ from ffd._portable.work_queue import (
     MAX_INPUT_CHARS,
     MAX_INPUTS_COUNT,
     MAX_LABEL_CHARS,
+    MAX_NEXT_LABELS_COUNT,
     MAX_VALUES_COUNT,
 )
 from ffd.core.reports import _ValueRequested
@@ -48,5 +49,6 @@ async def take_value(access: Access, request: ValueRequest) -> TakenValue:
         has_failed=request.has_failed,
         current=-1 if request.current is None else request.current,
         label=request.label[:MAX_LABEL_CHARS],
+        next_labels=tuple(label[:MAX_LABEL_CHARS] for label in request.next_labels[:MAX_NEXT_LABELS_COUNT]),
     )
     return await access.engine.take_value(report)

@@ -5,6 +5,7 @@ repeated or late request changes nothing. The daemon responds with the worker's 
 
 With `skip_spare_workers`, an item without a value is *spare*. Values never change their owner, so once all are taken,
 a spare item cannot affect the result. It is skipped, even if it has failed, and the owners decide the task's outcome.
+An item that came with other values is not spare, because the queue may lack some of them.
 """
 
 from __future__ import annotations
@@ -71,6 +72,7 @@ def value_requested(work: StepContext, report: _ValueRequested) -> None:
         if report.has_failed:
             work.emit(ev.ValueFailed(report.attempt))
         _take_next(work, task, report.attempt)
+        _name_next(work, task, report)
     work.answer(refusal)
 
 
@@ -81,6 +83,15 @@ def _take_next(work: StepContext, task: LiveTask, attempt: AttemptId) -> None:
         work.emit(ev.WorkerFailed(attempt, reason))
     else:
         work.emit(ev.ValueTaken(attempt, task.value_owners.next_position(attempt.item, worker), is_tracked=True))
+
+
+def _name_next(work: StepContext, task: LiveTask, report: _ValueRequested) -> None:
+    """Name the value that a worker has just taken, if its request has the label. This saves a second commit."""
+    worker = task.items[report.attempt.item].worker
+    assert worker is not None
+    index = worker.current - report.done - 1
+    if 0 <= index < len(report.next_labels):
+        work.emit(ev.ValueNamed(report.attempt, report.next_labels[index]))
 
 
 def _warn_of_trials(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
@@ -150,10 +161,22 @@ def worker_outcome(task: LiveTask, index: int, outcome: Outcome, cause: Cause | 
     return outcome, cause
 
 
+def _is_spare(task: LiveTask, index: int) -> bool:
+    """Return whether `skip_spare_workers` applies to an item so far.
+
+    It never applies to an empty queue, whose first worker may have listed a directory that its node has not mounted.
+    """
+    owners = task.value_owners
+    if owners is None or not owners.queue.skips_spare_workers or not owners.queue.count:
+        return False
+    worker = task.items[index].worker
+    return not owners.positions_of(index) and (worker is None or not worker.has_other_values)
+
+
 def is_unneeded(task: LiveTask, index: int) -> bool:
     """Return whether an item is a spare worker for which no value is left."""
     owners = task.value_owners
-    return owners is not None and not owners.untaken_count and owners.is_spare(index)
+    return owners is not None and not owners.untaken_count and _is_spare(task, index)
 
 
 def spare_cause(failure: Cause | None) -> Cause:
@@ -184,4 +207,4 @@ def postpones_fail_fast(task: LiveTask, index: int) -> bool:
     worker = task.items[index].worker
     if worker is not None and worker.keeps_going and worker.failed:
         return True
-    return task.value_owners is not None and task.value_owners.is_spare(index)
+    return _is_spare(task, index)

@@ -85,8 +85,10 @@ def has_failed_on_suspect(task: Task, item: Item, attempt: Attempt, cause: Cause
         return False
     if all(place.node != avoided.suspect for place in attempt.places):
         return False
-    if item.last_progress is not None:
-        return True
+    if (progress := item.last_progress) is not None:
+        has_only_values = progress.has_done_values and not progress.has_saved and progress.trained_ms < PROGRESS_MS
+        if not has_only_values:  # Otherwise, one good value would get a bad one a day of free retries.
+            return True
     # A gang that has never made progress waits only when it has no hold, so that a broken program fails quickly.
     failures_count = item.user_failures + item.infra_failures
     failures_count -= item.user_failures_at_progress + item.infra_failures_at_progress

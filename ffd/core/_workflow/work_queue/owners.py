@@ -71,10 +71,6 @@ class ValueOwners:
             return NO_VALUE
         return next((position for position in due if position not in worker.failed), due[0])
 
-    def is_spare(self, item: int) -> bool:
-        """Return whether `skip_spare_workers` applies to an item so far. Even an empty queue needs its first worker."""
-        return self.queue.skips_spare_workers and item not in self._by_item and item != self.queue.opened_by.item
-
     def rows(self, workflow: int, task: str, first_position: int = 0) -> dict[tuple[int, str], OwnerRow]:
         """Return the owner rows by their keys, beginning with the row that has `first_position`."""
         rows = {}

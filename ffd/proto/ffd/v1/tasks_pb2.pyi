@@ -119,7 +119,7 @@ class BarrierRequest(_message.Message):
     def __init__(self, rank: _Optional[int] = ..., name: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class TakeValueRequest(_message.Message):
-    __slots__ = ("call", "digest", "count", "is_durable", "done", "error", "inputs", "keeps_going", "skips_spare_workers", "has_failed", "current", "label")
+    __slots__ = ("call", "digest", "count", "is_durable", "done", "error", "inputs", "keeps_going", "skips_spare_workers", "has_failed", "current", "label", "next_labels")
     class InputsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -139,6 +139,7 @@ class TakeValueRequest(_message.Message):
     HAS_FAILED_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
     LABEL_FIELD_NUMBER: _ClassVar[int]
+    NEXT_LABELS_FIELD_NUMBER: _ClassVar[int]
     call: str
     digest: str
     count: int
@@ -151,7 +152,8 @@ class TakeValueRequest(_message.Message):
     has_failed: bool
     current: int
     label: str
-    def __init__(self, call: _Optional[str] = ..., digest: _Optional[str] = ..., count: _Optional[int] = ..., is_durable: bool = ..., done: _Optional[int] = ..., error: _Optional[str] = ..., inputs: _Optional[_Mapping[str, str]] = ..., keeps_going: bool = ..., skips_spare_workers: bool = ..., has_failed: bool = ..., current: _Optional[int] = ..., label: _Optional[str] = ...) -> None: ...
+    next_labels: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, call: _Optional[str] = ..., digest: _Optional[str] = ..., count: _Optional[int] = ..., is_durable: bool = ..., done: _Optional[int] = ..., error: _Optional[str] = ..., inputs: _Optional[_Mapping[str, str]] = ..., keeps_going: bool = ..., skips_spare_workers: bool = ..., has_failed: bool = ..., current: _Optional[int] = ..., label: _Optional[str] = ..., next_labels: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TakeValueReply(_message.Message):
     __slots__ = ("position", "stop_reason", "interrupted", "error", "revision")
