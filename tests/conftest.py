@@ -10,7 +10,9 @@ import sys
 
 import pytest
 
-pytest.register_assert_rewrite("support", "ffd.testing.conformance._blobs")
+pytest.register_assert_rewrite(
+    "support", *(f"ffd.testing.conformance.{name}" for name in ("_blobs", "runtime", "store"))
+)
 pytest_plugins = [
     "support.disk_space",
     "support.effort",

@@ -186,6 +186,19 @@ def test_why_names_the_reason_even_after_the_task_has_run_again(name: str) -> No
     assert reason.says in PAGE.read_text()
 
 
+def test_why_names_the_stop_of_a_spare_worker() -> None:
+    cluster = Cluster(nodes(), {"t": Behaviour(run_ms=HOUR_MS)})
+    cluster.send(submit(from_yaml("tasks: {t: {run: a, foreach: [0, 1]}}")))
+    cluster.run(1_000)
+    for done in (-1, 0):
+        cluster.send(reports._ValueRequested(FIRST, "call", "digest", 1, True, done, skips_spare_workers=True))
+    cluster.send(reports.ReplicaExited(FIRST, 0, exit_code=0))
+    cluster.run(60_000)
+    assert cluster.of(AttemptStopping)
+    assert "the work queue has no value left for this worker" in why(cluster, "t", 1)
+    assert "the work queue has no value left for this worker" in PAGE.read_text()
+
+
 def test_why_names_a_superseded_checkpoint() -> None:
     source = """
     tasks:
@@ -211,6 +224,7 @@ def test_a_new_way_to_stop_a_task_joins_the_list() -> None:
     counts = {name: len(re.findall(r"emit\((?:ev\.)?AttemptStopping\(", source)) for name, source in sources.items()}
     running = {"_step": 1, "attention": 1, "cancel_item": 2, "readers": 1, "completion": 1, "drain": 1, "budgets": 1}
     running |= {"failure_artifacts": 1, "idle_gpus": 1, "report_handlers": 3, "restart": 1, "restore": 1, "timers": 1}
+    running |= {"work_queue": 1}
     not_started = {"launch": 1, "path_waits": 1, "queue_timeouts": 1}
     assert {name: count for name, count in counts.items() if count} == running | not_started
 
