@@ -550,7 +550,11 @@ RENAMED: dict[str, dict[str, str]] = {
         "GROUPS": "ffd._api.auth.identities:GROUPS",
         "remember_groups": "ffd._api.auth.identities:remember_groups",
     },
-    "ffd._api.grpc.server": {"DEAD_PEER_OPTIONS": "ffd._compat.removed:DEAD_PEER_OPTIONS"},
+    "ffd._api.grpc.server": {
+        "DEAD_PEER_OPTIONS": "ffd._compat.removed:DEAD_PEER_OPTIONS",
+        "socket": "socket:",
+        "suppress": "contextlib:suppress",
+    },
     "ffd._api.http.cluster_routes": {"shapes": "schemas"},
     "ffd._api.http.task_routes": {"shapes": "schemas"},
     "ffd._api.http.tenant_routes": {"shapes": "schemas"},
