@@ -349,3 +349,22 @@ async def test_batches_that_a_full_disk_refuses_are_reported_as_lost(world: Kube
             exited = await end_of(watched, 0)
     assert "output was lost" in exited.artifact_warnings["lost log"]
     assert await log_of(world) == b"kept\n" + CUT
+
+
+@in_cluster
+async def test_a_single_pod_loses_its_managed_fields_but_starts_if_that_fails(world: KubernetesWorld) -> None:
+    patches = []
+
+    async def fail(request: Any) -> Any:
+        if request.path.endswith("/status"):  # The node was faster.
+            world.api.on_request("PATCH", "/pods/", fail)
+            return None
+        patches.append(await request.json())
+        return error_response(500, "InternalError", "etcdserver: leader changed")
+
+    with_settings(world, sidecar_image="ffd")
+    world.api.on_request("PATCH", "/pods/", fail)
+    async with opened(world) as watched:
+        runtime = await start(watched, world)
+        assert not runtime.degraded()
+    assert [patch["metadata"]["managedFields"] for patch in patches] == [[{}]]

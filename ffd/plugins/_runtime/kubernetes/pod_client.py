@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -153,6 +154,12 @@ class Pods:
                 raise
             if error.action != "done":
                 raise self.isolate_error(permission_error(error)) from None
+
+    async def clear_managed_fields(self, pod: Pod) -> None:
+        """Try once to clear a pod's `managedFields`. A failure only leaves its later writes more expensive."""
+        if self._clears_managed_fields:
+            with contextlib.suppress(Refused, Unavailable, PluginError):
+                await self.patch(pod, {})
 
     async def _send_patch(self, path: str, change: dict[str, Any]) -> None:
         """Send a patch that also clears the pod's `managedFields`, or the patch alone if the cluster refuses that.

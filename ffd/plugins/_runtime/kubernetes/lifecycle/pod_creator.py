@@ -292,6 +292,9 @@ class PodCreator:
             raise Refused(409, "AlreadyExists", message, "fail task")
         if key[1] not in self._tracker.replicas_of(key[0]):  # The watch may have delivered a newer version already.
             self._tracker.on_pod(created, True)
+        # A pod with a sidecar is large, and its status changes often. The removal of a gate clears the fields anyway.
+        if created.spec.init_containers and not created.spec.scheduling_gates:
+            await self._pods.clear_managed_fields(created)
 
     async def create_tombstone(self, key: Key, reason: str, project: str) -> None:
         """Prevent a replica from starting by creating a placeholder (tombstone) pod with the replica's pod name.
