@@ -47,6 +47,15 @@ async def test_the_shared_service_has_a_port_and_selects_only_gangs(world: Kuber
     assert subdomains(world) == {"ffd"}
 
 
+@in_cluster
+async def test_services_are_hidden_from_istio(world: KubernetesWorld) -> None:
+    with_settings(world, gang_services=True)
+    async with opened(world) as watched:
+        await launched_waiting(watched, world, A, 2)
+    services = [each for path, each in world.api.objects.items() if "/services/" in path]
+    assert [each["metadata"]["annotations"] for each in services] == [{"networking.istio.io/exportTo": "~"}] * 2
+
+
 @pytest.mark.parametrize("may_label", [True, False])
 def test_a_new_shared_service_selects_adopted_gangs_from_the_start(tmp_path: Path, may_label: bool) -> None:
     async def scenario() -> None:

@@ -54,6 +54,8 @@ PLACEHOLDER = "ffd/placeholder"  # Labels the pods that request nodes from an au
 SERVICE = "ffd/service"  # Labels the pods that need a host name. The value is the name of their Service.
 # If a Service has no port, Kubernetes rewrites even its unchanged EndpointSlices. Tasks do not use the discard port.
 UNUSED_PORT = {"name": "unused", "port": 9}
+# Istio would otherwise give every proxy in its mesh a listener on that port for each pod, even for pods outside it.
+HIDDEN_FROM_ISTIO = {"networking.istio.io/exportTo": "~"}
 GRACE_S = 30  # Kubernetes' default
 NO_TEMPLATE = PodTemplate()
 MIG = "nvidia.com/mig-"
@@ -218,7 +220,7 @@ def service_of(settings: KubernetesSettings, name: str = "") -> dict[str, Any]:
     return {
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": {"name": name},
+        "metadata": {"name": name, "annotations": HIDDEN_FROM_ISTIO},
         "spec": {
             "clusterIP": "None",
             "publishNotReadyAddresses": True,
