@@ -14,11 +14,12 @@ from support.forked_cli import run_ffd
 from support.kubernetes import kueue_checks
 from support.kubernetes.daemon_runs import config_of
 from support.kubernetes.fake_api import error_response, merged
-from support.kubernetes.fake_kueue import ROOT, FakeKueue
+from support.kubernetes.fake_kueue import ROOT, FakeKueue, group_of
 from support.kubernetes.fake_podgroups import FakePodGroups
 from support.kubernetes.gang_checks import GPUS, SAME_SIZE, Test, run
 from support.kubernetes.kubernetes_world import KubernetesWorld, add_backend, with_settings
 from support.kubernetes.sidecar_checks import a_gang_with_sidecars_runs
+from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
 from ffd.errors import PluginError, Unavailable
@@ -81,6 +82,28 @@ def test_cluster_without_gang_backend_is_rejected(backend: str, tmp_path: Path) 
 
 
 # -------------------------------------------------------------------------------------------------------------- kueue
+
+
+def test_a_workload_that_kueue_creates_after_the_gang_ended_is_deleted(tmp_path: Path) -> None:
+    async def scenario(world: KubernetesWorld) -> None:
+        add_backend(world)
+        kueue = world.api.controllers.pop()
+        async with opened(world) as watched:
+            await watched.launch(world.order(A, Wish(), 2))
+            await watched.runtime.stop(A, 2, 0, "cancelled")
+            await watched.exits(A, 2)
+            await watched.runtime.forget([A])
+            (name,) = {group_of(pod) for pod in world.api.pods()}  # Kueue's finalizer keeps the pods.
+            world.api.controllers.append(kueue)
+            path = f"{kueue_checks.WORKLOADS}/{name}"
+            world.api.change(path, {"metadata": {"name": name, "namespace": "ffd", "uid": name}, "status": {}})
+
+            async def is_clean() -> bool:
+                return path not in world.api.objects and not list(world.api.pods())
+
+            await eventually_async(is_clean)
+
+    run(scenario, tmp_path, "kueue")
 
 
 @pytest.mark.parametrize("check", kueue_checks.CHECKS, ids=lambda check: check.__name__)

@@ -166,6 +166,7 @@ class KubernetesRuntime(PodStreams):
                         self._reject_gang,
                         self._on_admitted,
                         self._pods_of,
+                        lambda call: self._spawn(self._retries.until_done(call, "remove finished pods")),
                     )
                     self._gangs = await backend.open(cluster)
                     query = {"labelSelector": f"{OWNER}={settings.name}"}

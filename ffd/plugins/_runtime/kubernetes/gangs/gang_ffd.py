@@ -5,7 +5,7 @@ Each pod is pinned to its node when it is created, and no other objects are need
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple
 
 from ffd.core.effects import Launch
@@ -32,6 +32,7 @@ class Cluster(NamedTuple):
         refuse: Fails a gang that can never start. It takes the gang's name and a reason.
         admitted: Tells the runtime that `is_held` has become false for an attempt's pods without a change to them.
         pods_of: Returns the existing pods of an attempt, by rank.
+        clean_up: Repeats a cleanup call in the background until it succeeds.
     """
 
     api: Api
@@ -41,6 +42,7 @@ class Cluster(NamedTuple):
     refuse: Callable[[str, str], None]
     admitted: Callable[[AttemptId], None] = lambda attempt: None
     pods_of: Callable[[AttemptId], Mapping[int, Pod]] = lambda attempt: {}
+    clean_up: Callable[[Callable[[], Awaitable[None]]], None] = lambda call: None
 
 
 def node_affinity(node: str) -> Json:

@@ -16,8 +16,10 @@ pods, ffd supplies a hash without the ports.
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import re
+from functools import partial
 
 import msgspec
 
@@ -49,6 +51,7 @@ QUEUE, NAME, COUNT = f"{GROUP}/queue-name", f"{GROUP}/pod-group-name", f"{GROUP}
 MANAGED = f"{GROUP}/managed"  # Kueue sets this label on the pods that it manages.
 ROLE_HASH = f"{GROUP}/role-hash"  # The name of a pod's pod set. Kueue's webhook adds it unless the pod has it.
 MAX_POD_SETS = 8  # Kueue creates no Workload for a group with more, and the pods would wait forever.
+LATE_WORKLOAD_S = 600.0  # How long after a gang's end Kueue may still create its Workload.
 HOSTNAME = "kubernetes.io/hostname"
 NOT_INSTALLED = PluginError(
     "kubernetes.gang_backend is kueue, but Kueue is not installed in the cluster",
@@ -94,8 +97,10 @@ class KueueGangs(FfdGangs):
         self._labels_of = cluster.labels_of
         self._reject_gang = cluster.refuse
         self._pods_of = cluster.pods_of
+        self._clean_up = cluster.clean_up
         self._root = f"/apis/{GROUP}/{version}"
         self._workloads: dict[tuple[str, str], Conditioned] = {}
+        self._ended_early: set[tuple[str, str]] = set()  # The gangs that ended before their Workload was seen.
         self._flavors: dict[str, Flavor] = {}
         self.reflectors = (
             Reflector(api, collection(self._root, cluster.namespace, "workloads"), Conditioned, self._on_workload),
@@ -111,10 +116,14 @@ class KueueGangs(FfdGangs):
 
     def _on_workload(self, workload: Conditioned, exists: bool) -> None:
         metadata = workload.metadata
+        key = (metadata.namespace, metadata.name)
         if not exists:
-            self._workloads.pop((metadata.namespace, metadata.name), None)
+            self._workloads.pop(key, None)
+        elif key in self._ended_early:
+            self._ended_early.remove(key)
+            self._clean_up(partial(self._delete_workload, *key))
         elif metadata.name.startswith(f"{self._settings.name}-"):
-            self._workloads[metadata.namespace, metadata.name] = workload
+            self._workloads[key] = workload
             quota = next(
                 (condition for condition in workload.status.conditions if condition.type == "QuotaReserved"), None
             )
@@ -213,12 +222,19 @@ class KueueGangs(FfdGangs):
     async def dissolve(self, attempt: AttemptId, pod: Pod) -> None:
         """Delete the attempt's Workload, the object through which Kueue tracks the gang.
 
-        Otherwise, Kueue would keep the pods of an unsuccessful gang.
+        Otherwise, Kueue would keep the pods of an unsuccessful gang, and its quota. If the gang ended right after its
+        launch, Kueue may still be creating the Workload, which is then deleted when it appears.
         """
         if NAME not in pod.metadata.labels:
             return
-        name = gang_name(self._settings, attempt)
-        await delete_object(self._api, f"{self._root}/namespaces/{pod.metadata.namespace}/workloads/{name}")
+        key = (pod.metadata.namespace, gang_name(self._settings, attempt))
+        if key not in self._workloads:
+            self._ended_early.add(key)
+            asyncio.get_running_loop().call_later(LATE_WORKLOAD_S, self._ended_early.discard, key)
+        await self._delete_workload(*key)
+
+    async def _delete_workload(self, namespace: str, name: str) -> None:
+        await delete_object(self._api, f"{self._root}/namespaces/{namespace}/workloads/{name}")
 
     # -------------------------------------------------------------------------------------------------------- doctor
 
