@@ -10,6 +10,9 @@ forked child inherits the file and the handler, and `exec` drops both. The handl
 * SIGURG is ignored by default, so a signal that races with `exec` or with the interpreter's shutdown is harmless.
 * Each thread dumps only itself. Reading the frames of a thread that is running often crashes the interpreter.
 * The file is closed if the program sets its own handler for SIGURG, so the probe does not trigger that handler.
+
+The signal can still crash a thread in the middle of a Python function call. In loops that only make calls, that happens
+up to once in 1,600 dumps on Python 3.11, and has not been seen on 3.9 or 3.13. Native code is not at risk.
 """
 
 import faulthandler

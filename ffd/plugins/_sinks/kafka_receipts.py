@@ -7,6 +7,9 @@ therefore keeps the offset and key of the last acknowledged record of each parti
     partition 1 holds event  2       receipt: event 3 at offset 1, which is gone
 
 The last record that partition 1 still holds is event 2, so the daemon sends events 3 and 4 again.
+
+Reading a record needs the `Read` permission and, for lz4, snappy or zstd, the package cramjam. Without them, only a
+partition that has become too short is noticed, and all stored events are sent again.
 """
 
 from __future__ import annotations

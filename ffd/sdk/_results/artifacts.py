@@ -3,6 +3,8 @@
 The runtime passes its own check as a shell script in FFD_CHECK_ARTIFACTS (see
 `ffd.plugins._runtime.shell_wrapper.artifacts`). If the check fails, the script also records the reason in $FFD_OUTPUT,
 which fails the attempt with the cause `input`.
+
+Long lists and the outputs of whole sub-workflows are not verified, and neither is anything that a `finally` task reads.
 """
 
 from __future__ import annotations
