@@ -152,6 +152,9 @@ def progress(step: int, total: int | None = None, **metrics: float) -> None:
     This function is cheap enough to call on every step. A background thread sends the reports, usually once per second,
     and the daemon keeps every point for `ffd metrics`. If several processes report a metric, the lowest rank is kept.
 
+    It installs no SIGTERM handler, because a program that is stuck in native code would then hold its GPUs for the
+    whole grace period.
+
     Args:
         step: The number of completed steps.
         total: The total number of steps, or None if it is unknown.

@@ -23,7 +23,8 @@ from ffd.core.spec import Spec
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/parts/document.md").read_text()
 CELLS = [re.sub(r"\(.*?\)", "", row.split("|")[2]) for row in PAGE.splitlines() if "| `params`" in row]
-ROWS = [re.findall(r"`([a-z_.]+)`", cell) for cell in CELLS]
+FIELDS = [re.findall(r"`([a-z_.]+)`", cell) for cell in CELLS]
+ROWS = [FIELDS[0] + FIELDS[1] + FIELDS[2], *FIELDS[3:]]  # The first three rows are evaluated at submission.
 # Sample values of fields that are a single expression.
 SINGLE_EXPRESSION: dict[str, Any] = {"when": True, "foreach": [1]}
 DEPENDENT_FIELDS: dict[str, dict[str, Any]] = {  # Task fields that are valid only together with another field.

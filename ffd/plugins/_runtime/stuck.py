@@ -6,6 +6,9 @@
     later    the process exits, and the runtime offers the resources again
 
 The report has neither an exit status nor a failure category, so the core keeps the cause of the stop.
+
+A local daemon that restarts during the wait starts it again. With `proctrack/cgroup`, Slurm itself withholds the node.
+Otherwise ffd keeps the allocation, until its time limit at most. The grace period of an `sbatch` task is `KillWait`.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@
 
 No pod waits longer than `MAX_DELAY_S`, and none waits that may hold something that the next pods need. Nothing is
 stored: a waiting pod keeps its finalizer, so the next leader reports its exit again, and then removes it.
+
+A finished pod can hold a gang backend's quota, a quota on `count/pods` or Secrets, a volume that is not shared, a
+device claim or a ComputeDomain.
 """
 
 from __future__ import annotations
