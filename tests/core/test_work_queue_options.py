@@ -161,6 +161,24 @@ def test_done_value_gives_a_gang_no_free_retries_for_a_bad_one(retry):
     assert (run.item(0).state, run.item(0).number) == ("failed", 3)
 
 
+@pytest.mark.parametrize("checkpoint", [True, None])
+@pytest.mark.parametrize(("nodes_count", "retry"), [(5, 2), (4, 4)], ids=["spare node", "full cluster"])
+def test_gang_outlasts_a_node_that_crashes_after_each_value(nodes_count, retry, checkpoint):
+    run = Run(12, is_durable=True, retry=retry, checkpoint=checkpoint, foreach=[0, 1], gang=2, resources={"gpus": 8})
+    run.send(InventoryReported(tuple(nodes(nodes_count, gpu_count=8))))
+    run.settle()
+    faulty = run.item(0).live.places[0].node
+    for _ in range(8):
+        if all(place.node != faulty for place in run.item(0).live.places):
+            break
+        run.take(0)
+        run.take(0)
+        run.exit(0, 1)
+        run.run(400_000)
+        assert run.item(0).state == "running"
+    assert run.item(0).number == (2 if nodes_count == 5 else 9)
+
+
 SPARES = {
     "loading": ({}, lambda run: None),
     "pending": ({"max_parallel": 1}, lambda run: None),

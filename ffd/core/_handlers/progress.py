@@ -15,7 +15,7 @@ from ffd.core._handlers.quarantine import review_node, set_node_timer
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._scheduler.retry_placement import fits_now_without, listed_nodes
 from ffd.core._workflow.avoided_nodes import NONE_AVOIDED, avoided_after
-from ffd.core._workflow.progress import progress_after, progress_at_ms
+from ffd.core._workflow.progress import nodes_proven_at_ms, progress_after
 from ffd.core._workflow.retry_rules import PROGRESS_MS
 from ffd.core.model import Attempt, AttemptId, Cause, Item
 from ffd.core.spec import Task
@@ -108,7 +108,7 @@ def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: I
 
     avoided = item.avoided
     if attempt._is_multi_node:
-        has_progressed = progress_at_ms(item, attempt, state.policy, state.now_ms) > 0
+        has_progressed = nodes_proven_at_ms(item, attempt, state.policy, state.now_ms) > 0
         counted = cause
         has_only_waited = cause.node != cause._failed_node
         if has_only_waited and avoided is not None and cause.node in avoided.failed:  # It would make a suspect.

@@ -39,7 +39,7 @@ from ffd.core._workflow.avoided_nodes import (
     with_nodes,
     without_suspicion,
 )
-from ffd.core._workflow.progress import progress_at_ms
+from ffd.core._workflow.progress import nodes_proven_at_ms
 from ffd.core._workflow.retry_rules import window_left_ms
 from ffd.core.model import Attempt, AttemptId, Cause, Item, Recovery
 from ffd.core.spec import Resources, Task
@@ -84,7 +84,7 @@ def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause:
     """
     if item.avoided is None or not has_failed_on_suspect(task, item, attempt, cause, state.now_ms):
         return False
-    if progress_at_ms(item, attempt, state.policy, state.now_ms):
+    if nodes_proven_at_ms(item, attempt, state.policy, state.now_ms):
         return False
     return can_run_without(state, task, (item.avoided.suspect,))
 

@@ -34,6 +34,7 @@ AVOIDED_MS: Final = 86_400_000
 SUSPECT_WAIT_MS: Final = 300_000  # how long a gang waits for a node to replace its suspect
 MAX_AVOIDED_COUNT: Final = 64  # per item; the oldest entries are dropped
 MAX_AWAITED_COUNT: Final = 4  # likewise
+QUICK_FAILURES_COUNT: Final = 3  # a gang without progress keeps its nodes after this many failures
 BLAMING_CAUSES: Final = frozenset({"error", "gpu-error", "launch"})
 NONE_AVOIDED: Final = AvoidedNodes()
 
@@ -91,6 +92,9 @@ def has_failed_on_suspect(task: Task, item: Item, attempt: Attempt, cause: Cause
             return True
     # A gang that has never made progress waits only when it has no hold, so that a broken program fails quickly.
     failures_count = item.user_failures + item.infra_failures
+    has_done_values = item.worker is not None and item.worker.is_durable and item.worker.done_count > 0
+    if has_done_values and failures_count > QUICK_FAILURES_COUNT:  # Each value has reset the counts below.
+        return True
     failures_count -= item.user_failures_at_progress + item.infra_failures_at_progress
     return failures_count > item.recoveries_count
 

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from ffd.core._policy import Policy
 from ffd.core._row_parts.item_progress import Progress
-from ffd.core._workflow.retry_rules import PROGRESS_MS, has_made_progress
+from ffd.core._workflow.retry_rules import PROGRESS_MS, has_worked_long
 from ffd.core.model import REQUEUED_CAUSES, Attempt, Cause, Item
 from ffd.core.spec import Task
 
@@ -37,11 +37,22 @@ def progress_at_ms(item: Item, attempt: Attempt, policy: Policy, now_ms: int) ->
     saves, earlier = attempt.saves, item.last_progress or NO_PROGRESS
     if attempt.value_done_at_ms:
         return max(attempt.value_done_at_ms, saves.last_at_ms if saves else 0)
+    if earlier.has_done_values and not (saves and saves.last_at_ms):
+        return 0
+    return nodes_proven_at_ms(item, attempt, policy, now_ms)
+
+
+def nodes_proven_at_ms(item: Item, attempt: Attempt, policy: Policy, now_ms: int) -> int:
+    """Return the time of the last progress that clears an attempt's nodes of suspicion, or 0.
+
+    A done value does not, because a faulty node can do a few values before each crash.
+    """
+    saves, earlier = attempt.saves, item.last_progress or NO_PROGRESS
     if saves is not None and saves.last_at_ms:
         # A program that hangs during each save outlives the files that it has begun to write.
         hung_in_save = not attempt.saved_at_ms and 0 < attempt.hung_at_ms < saves.first_at_ms + policy.progress_ms
         return 0 if hung_in_save and earlier.has_saved else saves.last_at_ms
-    if earlier.opens_window or not has_made_progress(item, attempt, now_ms):
+    if earlier.has_saved or not has_worked_long(item, attempt, now_ms):
         return 0
     return attempt.hung_at_ms or now_ms
 

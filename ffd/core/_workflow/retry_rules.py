@@ -36,8 +36,10 @@ FINAL_CAUSES: Final = frozenset({"item-cancelled", "queue-timeout", "input", "ou
 
 
 def has_made_progress(item: Item, attempt: Attempt, now_ms: int) -> bool:
-    if attempt.value_done_at_ms:
-        return True
+    return attempt.value_done_at_ms > 0 or has_worked_long(item, attempt, now_ms)
+
+
+def has_worked_long(item: Item, attempt: Attempt, now_ms: int) -> bool:
     has_run_long = 0 < attempt.running_at_ms <= (attempt.hung_at_ms or now_ms) - PROGRESS_MS
     return has_run_long and (item.checkpoint is None or attempt.saved_at_ms > 0)
 
