@@ -61,6 +61,15 @@ def test_the_first_examples_print_no_warning(page: str, tmp_path: Path) -> None:
     assert runner.warnings == []
 
 
+def test_installation_commands_choose_a_supported_python() -> None:
+    """`requires-python` has no upper bound, which Poetry projects could reject, so the installer cannot choose."""
+    [minor] = re.findall(r"^NEWEST=3\.(\d+)$", (ROOT / "dev").read_text(), re.MULTILINE)
+    options = {"uv tool": f"--python '>=3.11,<3.{int(minor) + 1}'", "pipx": f"--python 3.{minor}"}
+    commands = [found for page in PAGES for found in re.findall(r"(uv tool|pipx) install (.*)", page.read_text())]
+    assert commands
+    assert [arguments for installer, arguments in commands if options[installer] not in arguments] == []
+
+
 def test_wrong_output_or_exit_code_is_detected(tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)
     assert runner.run("```console\n$ ffd version\nffd 0...\n```\n") == 1

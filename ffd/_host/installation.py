@@ -21,6 +21,11 @@ def has_own_environment() -> bool:
     )
 
 
+def extra_hint(extra: str) -> str:
+    """Say how to add an extra. A command with the package's name would search PyPI, where ffd is not published."""
+    return f"install ffd again with the extra {extra}; see `ffd docs install#extras`"
+
+
 def is_core_compiled() -> bool:
     """Return whether the core was compiled with mypyc, without importing it."""
     return any(os.path.exists(f"{_PACKAGE_DIR}/core/_step{suffix}") for suffix in EXTENSION_SUFFIXES)

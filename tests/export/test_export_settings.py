@@ -69,4 +69,4 @@ def test_an_unknown_kind_and_a_missing_extra_are_explained(monkeypatch):
     monkeypatch.setitem(sys.modules, "redis.asyncio", None)
     with pytest.raises(WrongSettings) as raised:
         load_sink_types(load(REDIS))
-    assert "flowforge-daemon[redis]" in raised.value.hint
+    assert raised.value.hint == "install ffd again with the extra redis; see `ffd docs install#extras`"

@@ -20,6 +20,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
+from support.doc_pages import write_readme_files
 from support.installed_artifacts import check_sdk_task, check_shell_tasks
 from support.servers.certificates import write_certificate
 from support.servers.lifecycle import from_conda_forge, installed
@@ -168,10 +169,11 @@ def test_daemons_start_in_the_background(bare: Machine) -> None:
     assert "succeeded" in bare("get", "night")
 
 
-def test_the_readme_example(bare: Machine) -> None:
-    example = (ROOT / "README.md").read_text().split("```yaml file=train.yaml\n")[1].split("```")[0]
-    (bare.directory / "train.yaml").write_text(example)
-    bare("run", "train.yaml", "--pretend", "2x8:H100")
+def test_a_gang_reads_an_output(bare: Machine) -> None:
+    data = {"run": 'echo "rows=1000" >> "$FFD_OUTPUT"', "outputs": {"rows": "int"}}
+    script = 'echo "rank $FFD_RANK of 2, ${{ tasks.data.outputs.rows }} rows"'
+    train = {"gang": 2, "resources": {"gpus": 8}, "run": script}
+    bare("run", bare.write("llm", {"data": data, "train": train}), "--pretend", "2x8:H100")
     assert "rank 1 of 2, 1000 rows" in bare("logs", "llm.1")
 
 
@@ -364,3 +366,9 @@ def test_tasks_survive_the_daemons_death_and_the_replacement_of_the_file(host: M
         assert f"finished 1 {host.directory}/venv\n" in host("logs", "long/task")
         assert f"{host.directory}/venv" in host("describe", "long/task", "-o", "json")
         host("run", host.write("later", {"task": {"run": "true"}}))
+
+
+def test_the_readme_example(host: Machine) -> None:
+    write_readme_files(host.directory / "job")
+    host("run", "job/train.yaml", "--pretend", "2x8:H100")
+    assert {"train#1:1 | step 100 loss 0.01", "report#1 | final loss 0.01"} <= set(host("logs", "llm.1").splitlines())

@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from support.doc_pages import write_readme_files
 from support.installed_artifacts import check_shell_tasks
 
 from tools.binary.toolchain import build_toolchain
@@ -43,8 +44,7 @@ def test_a_new_environment_runs_the_example(tmp_path: Path, source: str) -> None
     assert "ffd docs logs" in ffd("docs", "--grep", "task logs")
     ffd("run", ROOT / "config/examples/pipeline.yaml")
     assert "succeeded" in ffd("get", "pipeline")
-    example = (ROOT / "README.md").read_text().split("```yaml file=train.yaml\n")[1].split("```")[0]
-    (tmp_path / "train.yaml").write_text(example)
-    ffd("run", "train.yaml", "--pretend", "2x8:H100")
-    assert "rank 1 of 2, 1000 rows" in ffd("logs", "llm.1")
+    write_readme_files(tmp_path / "job")
+    ffd("run", "job/train.yaml", "--pretend", "2x8:H100")
+    assert {"train#1:1 | step 100 loss 0.01", "report#1 | final loss 0.01"} <= set(ffd("logs", "llm.1").splitlines())
     check_shell_tasks(ffd, tmp_path)

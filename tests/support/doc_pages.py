@@ -138,6 +138,14 @@ class PageRunner:
             self.daemon = None
 
 
+def write_readme_files(directory: Path) -> None:
+    """Create a directory with the files that the README tells its reader to save."""
+    directory.mkdir()
+    for _, info, body in FENCE.findall((ROOT / "README.md").read_text()):
+        if info.startswith(" file="):
+            (directory / info.removeprefix(" file=")).write_text(body)
+
+
 def first_missing(expected: list[str], lines: list[str]) -> str | None:
     """Return the first expected line that is missing from `lines` or out of order, or None if all match."""
     rest = iter(lines)

@@ -260,7 +260,7 @@ def _conflicting_packages() -> list[Finding]:
     except metadata.PackageNotFoundError:
         return []
     detail = f"ffd {old} and {DISTRIBUTION} {current} are both installed and share files"
-    hint = f"run `pip uninstall ffd`, then install {DISTRIBUTION} again with `pip install --force-reinstall`"
+    hint = "run `pip uninstall ffd`, then `pip install --force-reinstall .` in ffd's source directory"
     return [Finding("packages", WARN, detail, hint)]
 
 

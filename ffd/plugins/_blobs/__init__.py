@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from ffd._host.installation import extra_hint
 from ffd.errors import WrongSettings
 from ffd.plugins._blobs.directory import DirectoryBlobStore
 from ffd.plugins._blobs.settings import BlobSettings
@@ -29,7 +30,5 @@ def open_blob_store(settings: BlobSettings, state_dir: Path, *, retry_s: float =
     try:
         from ffd.plugins._blobs.s3 import S3BlobStore  # imported lazily because obstore is optional
     except ImportError:
-        raise WrongSettings(
-            "a bucket needs the obstore package", field="blobs.url", hint="install ffd with the extra s3"
-        ) from None
+        raise WrongSettings("a bucket needs the obstore package", field="blobs.url", hint=extra_hint("s3")) from None
     return S3BlobStore(settings, retry_s)

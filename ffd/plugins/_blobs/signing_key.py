@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 import anyio.to_thread
 
+from ffd._host.installation import extra_hint
 from ffd.errors import Unavailable
 from ffd.plugins._blobs.settings import BlobSettings
 
@@ -39,7 +40,7 @@ class KeySource:
         try:
             return await anyio.to_thread.run_sync(self._role_key, abandon_on_cancel=True)
         except ImportError:
-            raise Unavailable("signing with a role needs the botocore package; install ffd with the extra s3") from None
+            raise Unavailable(f"signing with a role needs the botocore package; {extra_hint('s3')}") from None
         except Exception as error:  # noqa: BLE001 - botocore's providers raise many unrelated types.
             raise Unavailable(f"the daemon cannot get its role's temporary key: {error}") from None
 

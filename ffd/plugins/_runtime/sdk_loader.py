@@ -28,7 +28,7 @@ if __name__ in ("ffd", "__main__"):
         import runpy
 
         if importlib.util.find_spec("ffd.__main__") is None:
-            sys.exit("error: this Python cannot run `python -m ffd`\nhint: run `ffd`, or install flowforge-daemon")
+            sys.exit("error: this Python cannot run `python -m ffd`\nhint: run `ffd`, or see `ffd docs install`")
         runpy.run_module("ffd", run_name="__main__", alter_sys=True)
 
     def __getattr__(name: str) -> object:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ffd._config import extensions
+from ffd._host.installation import extra_hint
 from ffd.core._text import did_you_mean
 from ffd.errors import WrongSettings
 from ffd.plugins._support.export_settings import KINDS, ExportSettings
@@ -21,6 +22,6 @@ def load_sink_types(settings: ExportSettings) -> dict[str, SinkType]:
         try:
             sink_types[kind] = extensions.load(targets[kind])
         except (ImportError, AttributeError) as error:
-            hint = f"install the extra: pip install 'flowforge-daemon[{kind}]'" if kind in KINDS else ""
+            hint = extra_hint(kind) if kind in KINDS else ""
             raise WrongSettings(f"the sink {sink.name} cannot be loaded: {error}", hint=hint, field=field) from error
     return sink_types

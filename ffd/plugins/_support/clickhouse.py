@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
+from ffd._host.installation import extra_hint
 from ffd.errors import Unavailable, WrongSettings
 from ffd.plugins._support.server_url import ServerUrl, parse_url, without_secrets
 
@@ -35,8 +36,7 @@ def require_driver() -> Any:
     try:
         import clickhouse_connect
     except ImportError:
-        hint = "install it with: pip install 'flowforge-daemon[clickhouse]'"
-        raise WrongSettings("ClickHouse needs the `clickhouse` extra", hint=hint) from None
+        raise WrongSettings("ClickHouse needs the `clickhouse` extra", hint=extra_hint("clickhouse")) from None
     return clickhouse_connect
 
 

@@ -21,10 +21,12 @@ from typing import Any, Self, TypeVar
 import msgspec
 from msgspec.structs import astuple
 
+from ffd._host.installation import extra_hint
+
 try:
     import asyncpg
 except ImportError as error:
-    raise ImportError("asyncpg is missing: pip install 'flowforge-daemon[postgres]'") from error
+    raise ImportError(f"asyncpg is missing: {extra_hint('postgres')}") from error
 
 from typing import TYPE_CHECKING
 

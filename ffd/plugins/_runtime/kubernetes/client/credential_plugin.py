@@ -13,6 +13,7 @@ from typing import Any
 import aiohttp
 import msgspec
 
+from ffd._host.installation import extra_hint
 from ffd.errors import PluginError
 from ffd.plugins._runtime.kubernetes.client.kubeconfig_file import Exec, InvalidKubeconfig, Selection
 
@@ -105,7 +106,7 @@ async def load_auth_provider(provider: dict[str, Any], server: str) -> Any:
     except ImportError:
         raise PluginError(
             "a kubeconfig with an auth-provider requires the kubernetes-asyncio package",
-            hint="pip install 'flowforge-daemon[kubernetes]'",
+            hint=extra_hint("kubernetes"),
         ) from None
     document = {
         "current-context": "ffd",
