@@ -34,7 +34,7 @@ from ffd.sdk.http1 import Answer, BadAnswer, Event, Http
 from ffd.sdk.lines import notice
 from ffd.sdk.retry import delays_s, within
 from ffd.sdk.target import Target
-from ffd.sdk.thread import LoopThread
+from ffd.sdk.thread import LoopThread, _wait_for_result
 
 T = TypeVar("T")
 
@@ -279,12 +279,7 @@ def _is_standalone() -> bool:
 
 def wait(work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in the background thread, and block until it returns. Ctrl-C cancels the coroutine."""
-    future = _loop_thread().submit(work)
-    try:
-        return future.result()
-    except BaseException:
-        future.cancel()
-        raise
+    return _wait_for_result(_loop_thread().submit(work))
 
 
 async def join(work: Coroutine[Any, Any, T]) -> T:

@@ -65,7 +65,7 @@ from ffd.sdk.link import TRY_TIMEOUT_S, Link, Wire
 from ffd.sdk.retry import RESPONSE_S, Clock, SystemClock, delays_s, within
 from ffd.sdk.session import Inputs
 from ffd.sdk.stop import StopNotice
-from ffd.sdk.thread import LoopThread
+from ffd.sdk.thread import LoopThread, _wait_for_result
 from ffd.sdk.values import Progress
 
 T = TypeVar("T")
@@ -125,12 +125,7 @@ class Live:
     # ---------------------------------------------------------------------------------------------- caller's thread
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
-        future = self._submit(work)
-        try:
-            return future.result()
-        except BaseException:
-            future.cancel()  # stops the coroutine after Ctrl-C; has no effect if it has already finished
-            raise
+        return _wait_for_result(self._submit(work))
 
     async def join(self, work: Coroutine[Any, Any, T]) -> T:
         return await asyncio.wrap_future(self._submit(work))

@@ -7,15 +7,32 @@ It is created with `daemon=True` and never prevents the process from exiting.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import socket
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 STOP_S = 1.0
+# A signal does not wake the main thread if it comes just before that thread blocks, or if another thread takes it.
+# Python then runs the handler only after the wait, so an unlimited wait must wake up this often to notice Ctrl-C.
+_SIGNAL_CHECK_S = 0.25
+
+
+def _wait_for_result(future: Future[T]) -> T:
+    """Block until a coroutine's future is done, and return its result. Ctrl-C cancels the coroutine."""
+    try:
+        while not future.done():
+            with suppress(concurrent.futures.TimeoutError):
+                future.exception(_SIGNAL_CHECK_S)
+        return future.result()
+    except BaseException:
+        future.cancel()
+        raise
 
 
 class _Loop(asyncio.SelectorEventLoop):

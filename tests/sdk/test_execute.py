@@ -10,12 +10,13 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 from support.forked_cli import run_ffd
-from support.waiting import eventually
+from support.waiting import TIMEOUT_S, eventually
 
 import ffd
 from ffd._host.sdk_files import sdk_files
@@ -55,6 +56,35 @@ try:
 except KeyboardInterrupt:
     print("interrupted", ffd.run("long").state)
 """
+# As `sitecustomize`, this holds the process that follows the run until it gets SIGINT, just before it changes handlers.
+SLOW_RECEIVER = """
+import pathlib, signal, sys, time
+if "ffd._cli.for_python.execute" in sys.orig_argv:
+    import anyio
+
+    def open_late(*numbers, open_now=anyio.open_signal_receiver):
+        handle, handled = signal.getsignal(signal.SIGINT), []
+        signal.signal(signal.SIGINT, lambda *arguments: handled.append(handle(*arguments)))
+        pathlib.Path("opening").touch()
+        while not handled:
+            time.sleep(0.01)
+        return open_now(*numbers)
+
+    anyio.open_signal_receiver = open_late
+"""
+# A signal that another thread takes interrupts no system call of the main thread, like one just before that call.
+UNWOKEN_SCRIPT = """
+import asyncio, signal, subprocess, threading
+from ffd.sdk import calls
+from ffd.sdk._installed import foreground_run
+signal.signal(signal.SIGINT, signal.default_int_handler)
+with subprocess.Popen(["head", "-n1"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as child:
+    try:
+        threading.Timer(0.3, signal.raise_signal, [signal.SIGINT]).start()
+        %s
+    except KeyboardInterrupt:
+        print("interrupted")
+"""
 ECHO_COLOR = {"run": 'echo "c=${COLOR-}" >> "$FFD_OUTPUT"', "outputs": {"c": "string"}, "inherit_env": True}
 QUICK = {"name": "quick", "tasks": {"a": ECHO_COLOR}}
 
@@ -82,10 +112,15 @@ def flow(state: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     del sys.modules["executed_flow"]
 
 
-def start_waiting_script(**options: Any) -> subprocess.Popen[str]:
-    script = subprocess.Popen([sys.executable, "-c", WAITING_SCRIPT], stdout=subprocess.PIPE, text=True, **options)
-    eventually(Path("started").exists)
-    return script
+@contextmanager
+def start_waiting_script(**options: Any) -> Iterator[subprocess.Popen[str]]:
+    command = [sys.executable, "-c", WAITING_SCRIPT]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options) as script:
+        try:
+            eventually(Path("started").exists)
+            yield script
+        finally:
+            script.kill()  # After a failure, `Popen` would wait for it forever.
 
 
 @pytest.mark.full
@@ -155,11 +190,27 @@ def test_an_interrupt_cancels_the_run_and_a_second_one_ends_the_wait(state: Path
         eventually(Path("cleaning").exists)
         if interrupts == 2:
             os.killpg(script.pid, signal.SIGINT)
-            assert script.communicate()[0] == "interrupted running\n"
+            assert script.communicate(timeout=TIMEOUT_S)[0] == "interrupted running\n"
         Path("hold").unlink()
         if interrupts == 1:
-            assert script.communicate()[0] == "interrupted cancelled\n"
+            assert script.communicate(timeout=TIMEOUT_S)[0] == "interrupted cancelled\n"
     assert ffd.run("long").wait().state == "cancelled"
+
+
+@pytest.mark.safety
+def test_an_interrupt_just_before_the_run_is_followed_cancels_it(state: Path) -> None:
+    Path("sitecustomize.py").write_text(SLOW_RECEIVER)
+    with start_waiting_script(env={**os.environ, "PYTHONPATH": os.getcwd()}, stderr=subprocess.PIPE) as script:
+        eventually(Path("opening").exists)
+        script.send_signal(signal.SIGINT)
+        output, progress = script.communicate(timeout=TIMEOUT_S)
+    assert output == "interrupted cancelled\n"
+    assert progress.count("cancelling long.1") == 1
+
+
+@pytest.mark.parametrize("wait", ["calls.wait(asyncio.sleep(3600))", "foreground_run._follow(child)"])
+def test_a_wait_notices_an_interrupt_that_does_not_wake_it(wait: str) -> None:
+    assert subprocess.check_output([sys.executable, "-c", UNWOKEN_SCRIPT % wait], timeout=TIMEOUT_S) == b"interrupted\n"
 
 
 @pytest.mark.safety
@@ -181,7 +232,7 @@ def test_a_run_outlives_its_program_and_shares_its_daemon(state: Path, monkeypat
 def test_waiting_for_an_unfinished_run_needs_a_daemon(state: Path) -> None:
     with start_waiting_script(stderr=subprocess.PIPE) as script:
         assert run_ffd("daemon", "stop").returncode == 0
-        assert "the temporary daemon was stopped" in script.communicate()[1]
+        assert "the temporary daemon was stopped" in script.communicate(timeout=TIMEOUT_S)[1]
     long = ffd.run("long")
     try:
         assert long.state == "running"

@@ -59,14 +59,16 @@ class Interrupts:
         To detach (leave the workflow running), or after a second signal, cancel `scope` to end the display.
         """
         async with anyio.create_task_group() as group:
-            if self.wants_cancel:  # The last daemon went away before the workflow had ended.
-                group.start_soon(self._cancel, client, follower)
-            elif self.pressed:
-                group.start_soon(self._ask, client, follower, scope)
             with ExitStack() as stack:
                 for number in (signal.SIGINT, signal.SIGTERM):  # The receiver would leave the default handlers.
                     stack.callback(signal.signal, number, signal.getsignal(number))
                 signals = stack.enter_context(anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM))
+                # Continue after a signal that came earlier, or whose daemon went away. This must follow the opening of
+                # the receiver, because the previous handler can set `wants_cancel` until then.
+                if self.wants_cancel:
+                    group.start_soon(self._cancel, client, follower)
+                elif self.pressed:
+                    group.start_soon(self._ask, client, follower, scope)
                 async for signum in signals:
                     if signum == signal.SIGTERM:
                         await anyio.sleep(HANGUP_WAIT_S)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 import os
+import selectors
 import shutil
 import subprocess
 import sys
@@ -17,6 +19,9 @@ from ffd._portable.contexts import Config, Value
 from ffd.sdk._installed import child_process
 from ffd.sdk.calls import Calls
 from ffd.sdk.run_calls import Source, _file_fields
+from ffd.sdk.thread import _SIGNAL_CHECK_S
+
+READ_BYTES = 1 << 16
 
 
 def run_to_end(
@@ -78,8 +83,15 @@ def _follow(child: subprocess.Popen[bytes]) -> None:
 def _show_output(child: subprocess.Popen[bytes]) -> None:
     """Copy the output to `sys.stderr`, which a notebook or pytest has replaced, and wait for the child's exit."""
     assert child.stdout is not None
-    for line in child.stdout:
-        with suppress(OSError, ValueError, AttributeError):  # A closed stderr must not cancel the run.
-            sys.stderr.write(line.decode(errors="replace"))
-            sys.stderr.flush()
+    decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
+    with selectors.DefaultSelector() as selector:
+        selector.register(child.stdout, selectors.EVENT_READ)
+        while True:
+            if not selector.select(_SIGNAL_CHECK_S):
+                continue
+            if not (data := child.stdout.read(READ_BYTES)):
+                break
+            with suppress(OSError, ValueError, AttributeError):  # A closed stderr must not cancel the run.
+                sys.stderr.write(decoder.decode(data))
+                sys.stderr.flush()
     child.wait()
