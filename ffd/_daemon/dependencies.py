@@ -55,6 +55,7 @@ class Dependencies(msgspec.Struct, frozen=True):
         first_commands: Returns the commands that a new leader applies before it starts any task.
         lasting_variables: The basic variables, such as PATH, of each run that a lasting daemon left to a temporary one.
         lasting_differences: The names of the other variables in which the two daemons differ.
+        lasting_visible_gpus: The variables that select that daemon's GPUs, if this one has others.
         has_lasting_gpus: Whether this temporary daemon has taken over that daemon's selection of GPUs.
     """
 
@@ -83,4 +84,5 @@ class Dependencies(msgspec.Struct, frozen=True):
     first_commands: Callable[[State], list[AnyCommand]] | None = None
     lasting_variables: Mapping[int, Mapping[str, str]] = {}
     lasting_differences: frozenset[str] = frozenset()
+    lasting_visible_gpus: Mapping[str, str] = {}
     has_lasting_gpus: bool = False

@@ -85,6 +85,39 @@ def test_a_command_with_other_gpus_gets_them_and_the_queue_waits(machine, succes
 
 
 @pytest.mark.full
+@pytest.mark.parametrize(("hides", "seen"), [("false", "[3]"), ("true", "[]")])
+def test_a_run_that_requests_no_more_gpus_continues_beside_a_command_with_others(machine, hides, seen):
+    show = f"echo sees [${GPUS}]"
+    tasks = {
+        "train": {"run": "true", "resources": {"gpus": 1}},
+        "wait": {"needs": ["train"], "run": "touch began; until [ -e $HOME/go ]; do sleep 0.1; done"},
+        "report": {"needs": ["wait"], "run": show},
+    }
+    (machine.work / "a.json").write_text(json.dumps({"tasks": tasks}))
+    (machine.work / "ffd.toml").write_text(f"local.hide_unrequested_gpus = {hides}")
+    machine.env[GPUS] = "3"
+    machine.ffd("daemon", "start", "--config", "ffd.toml")
+    machine.ffd("submit", "a.json")
+    eventually((machine.work / "began").exists)
+    machine.ffd("daemon", "stop")
+
+    machine.env[GPUS] = "1"
+    (machine.work / "b.json").write_text(json.dumps({"tasks": {"t": {"run": show}}}))
+    result = machine.ffd("run", "b.json")
+    assert "sees [1]" in result.stdout and "suspended" not in result.stderr
+    (machine.home / "go").touch()
+    machine.wait_until_nothing_is_left()
+    assert f"sees {seen}" in machine.ffd("logs", "a.1/report").stdout
+
+
+@pytest.mark.full
+def test_containers_do_not_suspend_runs_without_an_image(machine):
+    leave_runs(machine)
+    assert "suspended" not in machine.ffd("run", "--containers", "--", "true").stderr
+    assert "got GPU-3" in finish(machine)
+
+
+@pytest.mark.full
 def test_the_settings_apply_without_listeners_or_deletion(machine):
     (machine.home / "blobs").mkdir()
     (machine.work / "keys/hub").mkdir(parents=True, mode=0o700)
@@ -132,7 +165,7 @@ def test_simulated_gpus_do_not_run_the_queue(machine):
 
 @pytest.mark.full
 def test_containers_suspend_the_queue_and_a_wait_says_so(machine):
-    leave_runs(machine)
+    leave_runs(machine, image="local.sif")
     said = machine.ffd("run", "--containers", "--", "true").stderr
     assert "differs from it in --containers" in said and "continues a.1" not in said
     assert "waiting for suspended" in machine.ffd("wait", "a.2", "--timeout", "1s", code=8).stderr

@@ -1,7 +1,7 @@
 """Keep the runs that a lasting daemon left unfinished on its settings and GPUs.
 
     CUDA_VISIBLE_DEVICES=3 ffd daemon start    records its settings, and is stopped while a.2 is queued
-    CUDA_VISIBLE_DEVICES=1 ffd run b.yaml      runs b.1 on GPU 1, so it suspends a.2
+    CUDA_VISIBLE_DEVICES=1 ffd run b.yaml      runs b.1 on GPU 1, so it suspends a.2 if that requests GPUs
     ffd submit c.yaml                          resumes a.2, and runs it and c.1 on GPU 3
     ffd run d.yaml                             finds no unfinished run, and deletes the record
 
@@ -27,16 +27,22 @@ from ffd._daemon.execution.variable_checksums import Checksums
 from ffd._host.atomic_file import replace_file
 from ffd._host.variables import BASIC_VARIABLES, GPU_LIST, inheritable
 from ffd._portable.buckets import BUCKET_SCHEMES
+from ffd.core._packed_env import program_variables
+from ffd.core._roles import all_role_tasks
 from ffd.core._text import some
 from ffd.core.commands import AnyCommand, Resume, Suspend
+from ffd.core.model import TERMINAL
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
     from ffd._daemon.dependencies import Dependencies
     from ffd.core._state.apply import State
+    from ffd.core._workflow.live import LiveWorkflow
+    from ffd.core.spec import Task
 
 RECORD_FILE = "lasting.json"
 GPU_ORDER = "CUDA_DEVICE_ORDER"
+DEFAULT_ORDER = "FASTEST_FIRST"
 TASK_TABLES = ("limits", "scheduling", "local", "idle_gpus")
 KEY_FILES = ("token_keys_file", "secret_keys_file")
 ACTOR = "ffd"  # who suspends and resumes the runs
@@ -99,7 +105,9 @@ class Handover:
         self._path = Path(own.daemon.state_dir, RECORD_FILE)
         self._record = Record()
         self._runs: dict[int, str] = {}  # their handles by ID
-        self._conflict = ""  # why this daemon must not continue them
+        self._obstacle = ""  # why this daemon can continue none of them
+        self._options: list[str] = []  # the command's conflicting options, which suspend only the runs that they affect
+        self._visible_gpus: dict[str, str] = {}  # the variables for their tasks that omit `gpus`, if not this daemon's
         self._has_lasting_gpus = False
 
     async def prepare(self) -> None:
@@ -118,21 +126,29 @@ class Handover:
         try:
             saved = _usable_settings(record)
         except Refusal as refusal:
-            self._conflict = refusal.message
+            self._obstacle = refusal.message
             return
         # Tasks that are still running need the keys and the blob store even if their runs are suspended.
         daemon = replace(own.daemon, **{name: getattr(saved.daemon, name) for name in KEY_FILES})
         self.settings = replace(own, daemon=daemon, plugins=saved.plugins)
-        if option := _conflicting_option(own, saved, record.gpu_variables):
-            self._conflict = f"this command differs from it in {option}"
+        if own.daemon.pretend != saved.daemon.pretend:  # Simulated CPUs and memory would start a whole queue at once.
+            self._obstacle = "this command differs from it in --pretend"
             return
+        if own.local.containers and not saved.local.containers:
+            self._options.append("--containers")
+            saved = replace(saved, local=replace(saved.local, containers=own.local.containers))
+        if variable := _conflicting_variable(saved, record.gpu_variables):
+            self._options.append(variable)
+            hidden = {GPU_LIST: ""} if saved.local.hide_unrequested_gpus else {}
+            self._visible_gpus = {GPU_ORDER: DEFAULT_ORDER} | record.gpu_variables | hidden
+            saved = replace(saved, local=replace(saved.local, hide_unrequested_gpus=False))
 
         # A lower limit could refuse the new command, or evict cached results.
         limits = {name: max(value, getattr(own.limits, name)) for name, value in asdict(saved.limits).items()}
         saved = replace(saved, limits=replace(saved.limits, **limits))
         self.settings = replace(self.settings, **{name: getattr(saved, name) for name in TASK_TABLES})
         adopted = ["settings"] if self.settings != own else []
-        if GPU_LIST in record.gpu_variables and GPU_LIST not in os.environ:
+        if GPU_LIST in record.gpu_variables and GPU_LIST not in os.environ and not variable:
             os.environ.update(record.gpu_variables)
             self._has_lasting_gpus = True
             adopted.append(f"{GPU_LIST}={os.environ[GPU_LIST]}")
@@ -149,6 +165,7 @@ class Handover:
             first_commands=self._first_commands,
             lasting_variables=variables,
             lasting_differences=frozenset(name for names in differences for name in names),
+            lasting_visible_gpus=self._visible_gpus,
             has_lasting_gpus=self._has_lasting_gpus,
         )
 
@@ -157,29 +174,44 @@ class Handover:
             _write(self._path, None)
             return []
         suspended = _still_suspended(self._record, state)
-        if not self._conflict:
-            return [Resume(by=ACTOR, workflow=workflow) for workflow in suspended]
+        conflicts = {each: self._conflict_of(live) for each, live in state.workflows.items() if each in self._runs}
+        resumes: list[AnyCommand] = [Resume(by=ACTOR, workflow=each) for each in suspended if not conflicts.get(each)]
+        if not self._obstacle and not self._options:
+            return resumes
 
-        rows = [live.row for live in state.workflows.values() if live.row.id in self._runs]
+        rows = [state.workflows[each].row for each, conflict in conflicts.items() if conflict]
         active = [row for row in rows if row.state != "suspended"]
         suspended |= {row.id: len(row.suspensions) + 1 for row in active}
         _write(self._path, replace(self._record, workflows=list(self._runs), suspended=suspended))
-        if suspended:
-            self.suspended = tuple(row.handle for row in rows if row.id in suspended)
+        if waiting := [row for row in rows if row.id in suspended]:
+            self.suspended = tuple(row.handle for row in waiting)
+            conflict = conflicts[waiting[0].id]
             listed = some(self.suspended, RUNS_SHOWN)
-            self.notice = (
-                f"warning: suspended {listed}, which your last daemon left unfinished, because {self._conflict}; "
+            warning = (
+                f"warning: suspended {listed}, which your last daemon left unfinished, because {conflict}; "
                 "to continue, start that daemon again"
             )
-        return [Suspend(by=ACTOR, workflow=row.id) for row in active]
+            self.notice = f"{warning}; {self.notice}" if self.notice else warning
+        return [*resumes, *(Suspend(by=ACTOR, workflow=row.id) for row in active)]
+
+    def _conflict_of(self, live: LiveWorkflow) -> str:
+        """Return why this daemon must not continue a run, or ""."""
+        ended = {name for name, task in live.tasks.items() if task.row.state in TERMINAL}
+        spec = live.dag.with_templates().spec
+        tasks = all_role_tasks(task for task in (*spec.tasks, *spec.finally_tasks) if task.name not in ended)
+        for option in self._options:
+            if any(task.image if option == "--containers" else _asks_for_gpus(task) for task in tasks):
+                return f"this command differs from it in {option}"
+        return self._obstacle
 
 
-def _conflicting_option(own: Settings, saved: Settings, gpu_variables: dict[str, str]) -> str:
-    """Name what the new command sets that the lasting daemon's runs must not get, or return ""."""
-    if own.daemon.pretend != saved.daemon.pretend:
-        return "--pretend"
-    if own.local.containers and not saved.local.containers:
-        return "--containers"
+def _asks_for_gpus(task: Task) -> bool:
+    """Return whether a task requests or selects GPUs, or computes a request that may have some."""
+    return task.resources.has_gpus or bool(task.request_fields) or GPU_LIST in program_variables(task.env)
+
+
+def _conflicting_variable(saved: Settings, gpu_variables: dict[str, str]) -> str:
+    """Name the variable with which the command selects GPUs that the lasting daemon's runs must not get, if any."""
     wanted, allowed = os.environ.get(GPU_LIST), gpu_variables.get(GPU_LIST)
     if wanted is not None and wanted != allowed:
         is_subset = bool(wanted) and (allowed is None or set(wanted.split(",")) <= set(allowed.split(",")))

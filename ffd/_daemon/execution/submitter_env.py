@@ -28,7 +28,7 @@ from ffd._daemon.execution import variable_warnings
 from ffd._daemon.execution.launch_secrets import SecretValues
 from ffd._daemon.execution.variable_checksums import VariableChecksums
 from ffd._host.atomic_file import replace_file
-from ffd._host.variables import BASIC_VARIABLES, inheritable, slurm_settings
+from ffd._host.variables import BASIC_VARIABLES, GPU_LIST, inheritable, slurm_settings
 from ffd.core._packed_env import inherits_env
 from ffd.core._state.apply import State
 from ffd.core._workflow.doubts import new_doubt
@@ -216,6 +216,13 @@ class SubmitterEnvs:
 
     def add_to(self, launch: Launch) -> Launch:
         """Return `launch` with its run's variables, if it has any. Raise Unavailable while they are unreadable."""
+        launch = self._with_run_variables(launch)
+        gpus = self._deps.lasting_visible_gpus
+        if GPU_LIST in gpus and launch.attempt.workflow in self._deps.lasting_variables:
+            return replace(launch, submitter_env=SecretValues({**launch.submitter_env, **gpus}))
+        return launch
+
+    def _with_run_variables(self, launch: Launch) -> Launch:
         workflow = launch.attempt.workflow
         path = self._file_for(launch)
         if launch.report_only:

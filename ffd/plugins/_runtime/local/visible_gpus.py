@@ -102,6 +102,8 @@ class GpuVisibility:
         """Update the variables of a replica. `env` already names the GPUs that were assigned to it."""
         if not launch.resources.has_gpus and (launch.resources.is_cpu_only or self._hides_unrequested):
             env[VARIABLE] = ""
+        elif VARIABLE in launch.submitter_env and VARIABLE not in env:  # It keeps the GPUs of an earlier daemon.
+            env |= {name: value for name, value in launch.submitter_env.items() if name in (VARIABLE, ORDER)}
         elif self._allowed is None:
             return
         elif not launch.resources.has_gpus:

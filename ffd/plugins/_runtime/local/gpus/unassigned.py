@@ -55,6 +55,7 @@ class AssignmentCheck:
         values = {variable_of(pid, f"{VARIABLE}=".encode()): pid for pid in pids}
         if not launch.resources.has_gpus and not launch.resources.is_cpu_only:
             values.pop(os.environ.get(VARIABLE, ""), None)  # ffd itself passes on the daemon's value.
+            values.pop(launch.submitter_env.get(VARIABLE, ""), None)
         for value, pid in values.items():
             # A restarted daemon can have other devices, so prefer the UUIDs that the replica started with.
             uuids = variable_of(pid, f"{UUIDS}=".encode())
