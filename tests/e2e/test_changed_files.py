@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import sys
@@ -227,6 +228,23 @@ def test_an_edit_while_a_later_task_runs_still_counts(daemon, path):
     write({path: "2", "go": ""})
     run.wait(WAIT_S, check=True)
     assert changed_files(succeed(daemon, tasks)) == {"t": "data"}
+
+
+def test_an_undeclared_output_that_hides_an_input_gets_a_warning(daemon):
+    names = ("hidden", "named", "declared", "read")
+    write({f"{name}/w.bin": "1" for name in names} | {"eval.sh": 'mkdir -p $1; echo 1 >"$1/scores$FFD_ITEM"'})
+    write({"read.py": "open('read/w.bin').read()"})
+    succeed(daemon, {"t": {"run": "sleep 0.1"}})  # The inputs are now clearly older than the run.
+    tasks = {
+        "hidden": {"run": "sh eval.sh hidden"},
+        "named": {"run": "sh eval.sh named named/w.bin"},
+        "declared": {"run": "FFD_ITEM= sh eval.sh declared", "artifacts": {"scores": {"path": "declared/scores"}}},
+        "read": {"run": f"{PYTHON} read.py; sh eval.sh read"},
+        "outputs": {"run": "sh eval.sh out", "foreach": [0, 1], "max_parallel": 1},
+    }
+    run = succeed(daemon, {name: task | {"cache": True} for name, task in tasks.items()})
+    events = cli(daemon, "events", run.handle, "-o", "jsonl").stdout
+    assert set(re.findall('Not recorded: (.*?)"', events)) == {"hidden/w.bin"} and not run.doubts
 
 
 def test_an_input_counts_in_a_directory_with_a_declared_output(daemon):

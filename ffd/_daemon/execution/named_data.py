@@ -125,7 +125,7 @@ class NamedData:
         is_hung = False
         exits = [each for each in reports if isinstance(each, ReplicaExited) and self._needs_versions(each)]
         for attempt in dict.fromkeys(each.attempt for each in exits):
-            found[attempt] = [Found({}, [], ["the files that the command names"], runs_python=False)]
+            found[attempt] = [Found({}, [], ["the files that the command names"], {}, runs_python=False)]
             if not is_hung:
                 with anyio.move_on_after(TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
                     found[attempt] = await self._search(attempt, searches)
@@ -199,6 +199,13 @@ class NamedData:
         if names := [name for each in found for name in each.incomplete]:
             warnings["unrecorded paths"] = (
                 f"ffd could not record all of {some(names)}, so a cache hit can miss an edit there; {_ADVICE}"
+            )
+        run_started_ns = live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS
+        older = {path for each in found for path, changed_ns in each.untouched.items() if changed_ns < run_started_ns}
+        if names := sorted(older.difference(versions, report.reads or ())):
+            warnings["written directory"] = (
+                "a directory that the command names changed while it ran, so a cache hit can miss an edit of an input "
+                f"there; declare the outputs as artifacts, or name the inputs. Not recorded: {some(names)}"
             )
         runs_python = task.vertex.spec.function or (found and found[0].runs_python)
         if report.reads is None and report.rank == 0 and runs_python:

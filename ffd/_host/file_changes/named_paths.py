@@ -73,6 +73,7 @@ class Found(NamedTuple):
     versions: NamedVersions
     written: list[str]  # the paths that changed while the command ran
     incomplete: list[str]  # the paths that exceed a limit or cannot be read
+    untouched: dict[str, int]  # the change times of the other files in directories that changed while the command ran
     runs_python: bool
 
 
@@ -126,7 +127,7 @@ class Search:
         names = list(dict.fromkeys(self._names(command)))
         has_interpreter = any(os.path.basename(name).rstrip("0123456789.") == "python" for name in names)
         programs = [word.text for word in parse_command(command.script[:COMMAND_CHARS]) if word.role == "program"]
-        found = Found({}, [], [], runs_python=has_interpreter or any(name.endswith(".py") for name in programs))
+        found = Found({}, [], [], {}, runs_python=has_interpreter or any(name.endswith(".py") for name in programs))
         trees_count = 0
         for name in names:
             source = Disk("/") if os.path.isabs(name) else self._project
@@ -173,6 +174,8 @@ class Search:
         is_from_this_run = 0 < command.run_started_ns <= changed_ns and not name.endswith(CODE_SUFFIXES)
         if changed_ns >= command.started_ns or (is_from_this_run and has_name(command.other_commands, name)):
             found.written.append(name)
+            if tree and changed_ns >= command.started_ns:
+                self._add_untouched(found, command, tree_root(name), tree)
             return
         hashed_bytes = sum(each.size for each in found.versions.values() if type(each) is FileVersion and each.crc32)
         limit = recorder.HASHED_FILE_BYTES if hashed_bytes < recorder.HASHED_TOTAL_BYTES else recorder.SMALL_FILE_BYTES
@@ -181,6 +184,14 @@ class Search:
             found.incomplete.append(name)
         if version is not None:
             found.versions[name] = replace(version, is_optional=is_from_this_run)
+
+    def _add_untouched(self, found: Found, command: Command, root: str, tree: Tree) -> None:
+        """Note the oldest files of a directory that cannot be recorded, because they may be inputs."""
+        times = self._tree_times(tree)
+        for relative in sorted(times, key=times.__getitem__)[:PATHS_COUNT]:
+            path = join_path(root, relative)
+            if times[relative] < command.started_ns and not self._is_excluded(path, command):
+                found.untouched[path] = times[relative]
 
     def _tree_rules(self, name: str, command: Command) -> TreeVersion:
         prefix = f"{tree_root(name)}/".removeprefix("./")
