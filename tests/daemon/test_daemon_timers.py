@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import anyio
 from support.daemon.world import SimClock, World, lasting, pages, run, submit
 
-from ffd._daemon.execution.timers import Timers
+from ffd._daemon.execution.timers import LATE_EXIT_MS, Timers
 from ffd._daemon.failpoints import Failpoints
 from ffd._daemon.write_path.inbox import Inbox
 from ffd.core._cluster.node_health import quarantine_timer
@@ -23,7 +23,8 @@ class Harness:
         self.clock = SimClock()
         self.inbox = Inbox(100_000, Failpoints())
         self.active_at_ms = 0
-        self.timers = Timers(self.clock, self.inbox, self.last_activity)
+        self.unreported: set[AttemptId] = set()
+        self.timers = Timers(self.clock, self.inbox, self.last_activity, None, self.unreported.__contains__)
 
     async def last_activity(self, attempt: AttemptId) -> int:
         return self.active_at_ms
@@ -58,6 +59,23 @@ async def test_timers_fire_in_deadline_order() -> None:
         start_ms = harness.clock.monotonic_ms()
         assert [report.timer.attempt.task for report in await harness.fired(4)] == ["past", "a", "b", "c"]
         assert harness.clock.monotonic_ms() - start_ms == 3_000
+        assert len(harness.timers) == 0
+
+
+@run
+async def test_run_timeout_waits_for_the_report_of_a_success() -> None:
+    async with running_timers() as harness:
+        start_ms = harness.clock.monotonic_ms()
+        ended, partly_ended, stuck = (harness.set(name, 1_000) for name in ("ended", "partly ended", "stuck"))
+        harness.unreported |= {ended, partly_ended, stuck}
+        running = harness.set("running", 120_500)
+        assert (await harness.fired(1))[0].timer.attempt == running
+
+        harness.unreported -= {ended, partly_ended}
+        harness.timers.clear(ClearTimers(ended))
+        for attempt, after_ms in ((partly_ended, 122_000), (stuck, 1_000 + LATE_EXIT_MS)):
+            assert (await harness.fired(1))[0].timer.attempt == attempt
+            assert round(harness.clock.monotonic_ms() - start_ms) == after_ms
         assert len(harness.timers) == 0
 
 

@@ -119,6 +119,10 @@ class Activity:
         contact = self._contacts.get(attempt)
         return contact is not None and self._is_cut_off(attempt, contact)
 
+    def has_unreported_success(self, attempt: AttemptId) -> bool:
+        runtime = self._runtime
+        return optional.supports(runtime, optional.SupportsLateExits) and runtime.has_unreported_success(attempt)
+
     def note_keepalive(self, attempt: AttemptId) -> None:
         self.reporters.note_message(attempt, 0)
         contact = self._contact(attempt)

@@ -70,7 +70,13 @@ class Executor:
         self._submitted_files = submitted_files
         self._lease_guard = lease_guard
         self.activity = Activity(deps, runtime, state, ephemeral)
-        self.timers = Timers(deps.clock, inbox, self.activity.last_activity_ms, self.activity.last_step_ms)
+        self.timers = Timers(
+            deps.clock,
+            inbox,
+            self.activity.last_activity_ms,
+            self.activity.last_step_ms,
+            self.activity.has_unreported_success,
+        )
         self.launcher = Launcher(deps, runtime, lease_guard, metrics, address)
         self.launcher.secrets = secrets
         self.launcher.submitter_envs = submitter_envs

@@ -25,6 +25,8 @@ from ffd.core.reports import TimerFired
 
 CLOCK_JUMP_MS = 1_000  # a larger shift between the wall clock and the monotonic clock counts as a clock jump
 HEAP_REBUILD_THRESHOLD = 1_000  # rebuild the heap once cancelled timers outnumber active ones by this many
+LATE_EXIT_MS = 150_000  # a run timeout waits this long for the report of a replica that has already succeeded
+LATE_EXIT_CHECK_MS = 1_000
 _DUE_MS: Final = 0  # indexes into a heap entry: (due_ms, sequence, scheduled timer)
 _TIMER: Final = 2
 
@@ -37,11 +39,15 @@ class ScheduledTimer(msgspec.Struct, eq=False):
     Attributes:
         wall_offset_ms: Wall-clock time minus monotonic time when the timer was set, used to detect clock jumps.
         is_set: False once the timer has fired or has been cancelled or rescheduled.
+        postponed_ms: How long a run timeout has waited for the report of a success.
+        is_held: Whether that report was outstanding at the last check.
     """
 
     timer: Timer
     wall_offset_ms: float
     is_set: bool = True
+    postponed_ms: int = 0
+    is_held: bool = False
 
 
 class Timers:
@@ -52,10 +58,16 @@ class Timers:
     """
 
     def __init__(
-        self, clock: Clock, inbox: Inbox, last_sign: LastActivity, last_step: LastActivity | None = None
+        self,
+        clock: Clock,
+        inbox: Inbox,
+        last_sign: LastActivity,
+        last_step: LastActivity | None = None,
+        has_unreported_success: Callable[[AttemptId], bool] = lambda _: False,
     ) -> None:
         self._clock = clock
         self._inbox = inbox
+        self._has_unreported_success = has_unreported_success
         self._lookups = {"idle": last_sign, "step": last_step or last_sign}
         self._heap: list[tuple[float, int, ScheduledTimer]] = []
         self._active: dict[int, dict[AttemptId, dict[str, ScheduledTimer]]] = {}  # by workflow, attempt and kind
@@ -135,7 +147,7 @@ class Timers:
         now_ms, fired = self._clock.monotonic_ms(), []
         while self._heap and (self._heap[0][_DUE_MS] <= now_ms or not self._heap[0][_TIMER].is_set):
             scheduled = heappop(self._heap)[_TIMER]
-            if not scheduled.is_set:
+            if not scheduled.is_set or self._postpone(scheduled, now_ms):
                 continue
             self._drop(scheduled)
             if scheduled.timer.kind in self._lookups:
@@ -144,6 +156,19 @@ class Timers:
             else:
                 fired.append(TimerFired(scheduled.timer))
         return fired
+
+    def _postpone(self, scheduled: ScheduledTimer, now_ms: float) -> bool:
+        """Postpone an expired run timeout if the attempt may have succeeded in time, and return whether it may."""
+        if scheduled.timer.kind != "run" or scheduled.postponed_ms >= LATE_EXIT_MS:
+            return False
+        was_held = scheduled.is_held  # The report may then be on its way to the inbox.
+        scheduled.is_held = self._has_unreported_success(scheduled.timer.attempt)
+        if not scheduled.is_held and not was_held:
+            return False
+        scheduled.postponed_ms += LATE_EXIT_CHECK_MS
+        self._sequence += 1
+        heappush(self._heap, (now_ms + LATE_EXIT_CHECK_MS, self._sequence, scheduled))
+        return True
 
     def _drop(self, scheduled: ScheduledTimer) -> None:
         attempt = scheduled.timer.attempt

@@ -119,6 +119,13 @@ class SupportsLogObstacles(Protocol):
         """Return why a running replica's output does not reach its log yet, or ""."""
 
 
+class SupportsLateExits(Protocol):
+    """A runtime that reports a replica's exit only once it has collected the log."""
+
+    def has_unreported_success(self, attempt: AttemptId) -> bool:
+        """Return whether a replica of the attempt has exited with 0, and its report is still to come."""
+
+
 class SupportsUnobserved(Protocol):
     """A runtime that can lose sight of an attempt's activity during an outage."""
 

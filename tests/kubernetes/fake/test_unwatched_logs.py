@@ -126,10 +126,10 @@ def test_a_success_waits_for_a_silent_kubelet_without_counting_as_idle(
             await world.finish(*await launched_waiting(watched, world, A))
             if is_awaited:
                 await asyncio.sleep(0.5)
-                assert watched.runtime.is_unobserved(A)
+                assert watched.runtime.is_unobserved(A) and watched.runtime.has_unreported_success(A)
                 is_back.set()
             await watched.exits(A)
-            assert not watched.runtime.is_unobserved(A)
+            assert not watched.runtime.is_unobserved(A) and not watched.runtime.has_unreported_success(A)
             log = await log_of(world)
             assert log == b"result\n" if is_awaited else GAP in log
 

@@ -520,6 +520,10 @@ class KubernetesRuntime(PodStreams):
     def degradations(self) -> Sequence[Degradation]:
         return self._retries.health.problems()
 
+    def has_unreported_success(self, attempt: AttemptId) -> bool:
+        replicas = self._attempts.get(attempt, {}).values()
+        return any(one.is_over and one.final_report is None and one.outcome.exit_code == 0 for one in replicas)
+
     def is_unobserved(self, attempt: AttemptId) -> bool:
         replicas = self._attempts.get(attempt, {}).values()
         if any(replica.is_over and replica.final_report is None for replica in replicas):
@@ -623,4 +627,5 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _supports_ownership: type[ports.SupportsOwnership] = KubernetesRuntime
     _supports_project_checks: type[ports.SupportsProjectChecks] = KubernetesRuntime
     _supports_project_stop: type[ports.SupportsProjectStop] = KubernetesRuntime
+    _supports_late_exits: type[optional.SupportsLateExits] = KubernetesRuntime
     _supports_unobserved: type[optional.SupportsUnobserved] = KubernetesRuntime
