@@ -193,16 +193,18 @@ class ProgramProcesses:
         if code in (-signal.SIGTERM, 128 + signal.SIGTERM) and not self._stopping:
             self.note_sigterm()
 
-    def terminate_rest(self) -> None:
+    def terminate_rest(self) -> bool:
         """If the task is being stopped, send SIGTERM to the program's remaining processes, except `tee`.
 
         Use this when SIGTERM went only to the main process, such as a shell, which exited and left its children
-        running.
+        running. Return whether there was any process to signal.
         """
-        if os.path.exists(self._stop_file):
-            for process in self._stopping:
-                if not process.is_tee():
-                    process.send(signal.SIGTERM)
+        if not os.path.exists(self._stop_file):
+            return False
+        targets = [process for process in self._stopping if not process.is_tee()]
+        for process in targets:
+            process.send(signal.SIGTERM)
+        return bool(targets)
 
     def is_stopping(self) -> bool:
         """Return whether to keep waiting for the processes that were running when SIGTERM arrived.

@@ -137,6 +137,15 @@ def _raise_stopped(number: int, frame: object) -> None:
     raise Stopped
 
 
+def _raise_if_stopped(handler: object) -> None:
+    """Raise `Stopped` again if `handler`, the action for SIGTERM, shows that it has been raised before.
+
+    Python discards an exception in a finalizer or a weak reference's callback, and every import runs such a callback.
+    """
+    if handler == signal.SIG_IGN:
+        raise Stopped
+
+
 def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore) -> int:
     """Run the setup steps and the program, then pass on its outputs and store its artifacts.
 
@@ -146,6 +155,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     output = setup.env["FFD_OUTPUT"]
     for step in STEPS:
         step(setup)
+        _raise_if_stopped(signal.getsignal(signal.SIGTERM))
     artifacts = _artifacts_to_store(setup)
     _redirect_limited_output(setup)
     program = _find_program(command[0], setup.env)
@@ -387,13 +397,13 @@ def _run(
     stopped program that outlasts its grace period.
     """
     signals = _SignalHandler(failure_store, forwards_signals=setup.plan.get("forwards_stop", False))
-    for number in GROUP_SIGNALS:
-        signal.signal(number, signals.handle)
+    previous_handlers = {number: signal.signal(number, signals.handle) for number in GROUP_SIGNALS}
+    _raise_if_stopped(previous_handlers[signal.SIGTERM])
     started_s = time.time()
     pid = signals.pid = _spawn(program, command, setup.env, redirections)
     processes = signals.processes = ProgramProcesses(pid)
     if signals.was_stopped:  # SIGTERM may have arrived before the program existed.
-        os.kill(pid, signal.SIGTERM)
+        _terminate_new_program(pid, processes, signals)
     setup.dump_watch = signals.dump_watch = _watch_dumps(setup, processes, started_s)
 
     with failure_store.watching(processes, artifacts):
@@ -408,6 +418,13 @@ def _run(
     if failure_store.has_killed:  # Report an ordinary stop instead of the wrapper's own SIGKILL.
         code = -signal.SIGTERM
     return code, signals.was_stopped
+
+
+def _terminate_new_program(pid: int, processes: ProgramProcesses, signals: _SignalHandler) -> None:
+    """Repeat a SIGTERM for the program. A script may already have started a command, to which it passes no signal."""
+    processes.note_sigterm()
+    if signals.forwards_signals or not processes.terminate_rest():
+        os.kill(pid, signal.SIGTERM)
 
 
 def _watch_dumps(setup: Setup, processes: ProgramProcesses, started_s: float) -> DumpWatch | None:

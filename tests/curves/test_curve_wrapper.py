@@ -19,6 +19,7 @@ from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId, Place
 from ffd.plugins._runtime.exit_report import read_outputs
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins._runtime.launch import SHELL_WAITS
 from ffd.plugins._runtime.staging import wrap
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
@@ -138,3 +139,31 @@ def test_a_second_sigterm_does_not_interrupt_the_steps_after_a_stopped_program(p
     script = """trap 'trap "" TERM; echo loss 2; exit 3' TERM; kill -TERM 0"""
     code, log, messages, _ = run(pod, tmp_path, script, prelude=SECOND_SIGTERM)
     assert (code, log) == (3, b"loss 2\n") and "the daemon rejected some points" in messages
+
+
+SIGTERM_IN_FINALIZER = """import os, signal, weakref, ffd._runner.wrapper as w
+stop = lambda *_, **__: weakref.finalize(set(), signal.raise_signal, 15)
+"""
+SIGTERM_BEFORE_SPAWN = """import os, signal, time, ffd._runner.wrapper as w
+os.environ["FFD_STOP_FILE"] = "stop"
+def spawn_slowly(*arguments, spawn=w._spawn):
+    open("stop", "w").close()
+    signal.raise_signal(15)
+    pid = spawn(*arguments)
+    while not os.path.exists("started"):
+        time.sleep(0.01)
+    return pid
+w._spawn = spawn_slowly
+"""
+
+
+@pytest.mark.parametrize("moment", ["w.STEPS = (stop, lambda _: os._exit(3))", "w._verify_checkpoint = stop"])
+def test_a_sigterm_in_a_finalizer_still_ends_the_setup(pod, tmp_path: Path, moment: str) -> None:
+    code, log, _, _ = run(pod, tmp_path, "echo started", prelude=f"{SIGTERM_IN_FINALIZER}{moment}\n")
+    assert (code, log) == (-15, b"")
+
+
+def test_a_sigterm_just_before_the_program_starts_reaches_its_first_command(pod, tmp_path: Path) -> None:
+    script = f"{SHELL_WAITS}sh -c 'sleep 20 & : >started; wait; echo missed'"
+    code, log, _, _ = run(pod, tmp_path, script, prelude=SIGTERM_BEFORE_SPAWN)
+    assert (code, log.count(b"missed")) == (-15, 0)

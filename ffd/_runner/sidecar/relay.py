@@ -20,7 +20,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from ffd._portable.process_tree import ProgramProcesses
+from ffd._portable.process_tree import POD_STOP_FILE, ProgramProcesses
 from ffd._portable.report_lines import Failure
 from ffd._runner.sidecar.directory_check import warn_if_unwritable
 from ffd._runner.sidecar.environment import restore_environment
@@ -60,6 +60,8 @@ def _start(command: list[str], output: int, mask: set[int | signal.Signals]) -> 
     """Replace the forked process with the program, or exit after explaining why that is impossible."""
     try:
         os.setsid()
+        if os.path.exists(os.environ.get("FFD_STOP_FILE", POD_STOP_FILE)):  # The stop hook may have missed this group.
+            os._exit(KILLED + signal.SIGTERM)
         os.dup2(output, 1)
         os.dup2(output, 2)
         warn_if_unwritable()

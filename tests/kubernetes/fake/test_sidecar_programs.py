@@ -102,6 +102,12 @@ def test_a_stopped_relay_does_not_wait_for_its_own_gpu_sampler(tmp_path: Path) -
             relay.kill()
 
 
+def test_the_relay_starts_no_program_after_the_stop_hook(tmp_path: Path) -> None:
+    (tmp_path / "stop").touch()
+    with start_relay(tmp_path, "echo", "started", FFD_STOP_FILE=str(tmp_path / "stop")) as relay:
+        assert relay.communicate()[0] == b"" and relay.returncode == 128 + signal.SIGTERM
+
+
 def test_a_background_process_does_not_keep_the_relay_running(tmp_path: Path) -> None:
     with start_relay(tmp_path, "sh", "-c", "exec 3<&0; cat <&3 & echo done") as relay:
         assert relay.wait() == 0 and spooled(tmp_path / "spool") == (0, b"done\n")

@@ -33,7 +33,6 @@ NAME_CHARS = 60
 EXEC_WAIT_S = 2.0  # An exec takes about a millisecond, unless the machine is overloaded.
 EXITING_FLAG = 0x4  # PF_EXITING, which a zombie has too
 FORKED_FLAG = 0x40  # PF_FORKNOEXEC: the process has not called exec since it was forked
-SHELLS = (b"bash", b"sh", b"dash", b"zsh")
 # These match the program's name and its first arguments, without their directories.
 HELPER = re.compile(
     r"""^(sleep|tail|tee|cat|grep|sed|awk|top|git|ssh|ray|raylet|orted|prted|Xvfb|socat|vmstat|iostat)\b
@@ -98,7 +97,7 @@ def _without_directories(words: list[str]) -> str:
 
 
 def _is_working(process: process_tree.ProcessStat) -> bool:
-    if process.flags & FORKED_FLAG and process.name not in SHELLS:  # a program's own worker, such as a data loader
+    if process.flags & FORKED_FLAG and process.name not in stops.SHELLS:  # a program's worker, such as a data loader
         return False
     with open(f"/proc/{process.pid}/status", "rb") as file:
         is_being_killed = any(int(mask, 16) & _ENDING_SIGNALS for mask in _PENDING_SIGNALS.findall(file.read()))
@@ -107,7 +106,7 @@ def _is_working(process: process_tree.ProcessStat) -> bool:
         return False
 
     ticks_per_s = os.sysconf("SC_CLK_TCK")
-    age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - process.start_ticks / ticks_per_s
+    age_s = stops.age_s(process)
     descendants = process_tree.read_processes(stops.descendants(process.pid))
     cpu_s = sum(each.cpu_ticks for each in (process, *descendants)) / ticks_per_s
     return age_s < RECENT_S or cpu_s > BUSY_CPUS * age_s

@@ -6,6 +6,8 @@ SIGTERM ends `bash` at once, while `python` is still saving. The replica therefo
 got the signal has exited, or when the daemon sends SIGKILL. A `tee` gets no signal, and ends with its input.
 Data loader workers get none either (see `process_tree.without_data_loaders`).
 
+SIGTERM is delayed for a moment while a shell is starting a command, which would miss it (see `_is_starting_command`).
+
 Apptainer unmounts the image as soon as the container's first process exits. Its parent process is paused meanwhile.
 
 This module may import only the standard library and `process_tree`.
@@ -31,6 +33,9 @@ else:
 
 # Slurm sends SIGCONT to all processes and then SIGTERM, which can end a script before it reaches the supervisor.
 SIGTERM_WAIT_S = 1.0
+COMMAND_START_S = 0.5  # the longest delay of SIGTERM for a shell that is starting a command
+RETRY_S = 0.01  # the shortest time between two looks at such a shell
+SHELLS = (b"bash", b"sh", b"dash", b"zsh")
 APPTAINER_PARENT = (b"Apptainer runtime parent", b"Singularity runtime parent")
 MOUNT_HELPERS = (b"squashfuse", b"squashfuse_ll", b"fuse-overlayfs", b"fuse2fs")
 
@@ -80,6 +85,8 @@ class Stops:
 
     def __init__(self, children: Callable[[], list[int]]) -> None:
         self.paused: dict[int, list[process_tree.ProcessStat]] = {}  # by Apptainer's PID, its container's processes
+        self.delayed: dict[int, float] = {}  # by main PID, the monotonic time by which SIGTERM must be sent
+        self._retry_at_s = 0.0
         self._children = children
         self._stop_files: dict[int, str] = {}  # for every replica, by its main PID
         self._stops: dict[int, Stop] = {}  # only for the replicas that have got SIGTERM
@@ -89,6 +96,7 @@ class Stops:
         self._stop_files[main_pid] = stop_file
 
     def remove(self, main_pid: int) -> None:
+        self.delayed.pop(main_pid, None)
         self._stop_files.pop(main_pid, None)
         self._stops.pop(main_pid, None)
 
@@ -103,6 +111,7 @@ class Stops:
             return pids
         _signal_group(main_pid, pids, signum)
         if signum == signal.SIGKILL:
+            self.delayed.pop(main_pid, None)
             self._stops.pop(main_pid, None)
         return pids
 
@@ -116,6 +125,11 @@ class Stops:
         apptainer_pids = (*apptainer_parents, *mount_helpers)
         program_pids = [pid for pid in pids if pid not in apptainer_pids and not process_tree.is_spared(pid)]
         stop = Stop(program_pids, until_s=math.inf)  # no deadline, because the daemon sends SIGKILL
+        send_by_s = self.delayed.pop(main_pid, time.monotonic() + COMMAND_START_S)
+        shells = [process.pid for process in reversed(stop.processes) if process.name in SHELLS]  # children first
+        if time.monotonic() < send_by_s and any(_is_starting_command(shell, pids) for shell in shells):
+            self.delayed[main_pid] = send_by_s
+            return
         self._stops[main_pid] = stop
 
         target_pids = [process.pid for process in stop.processes if not process.is_tee()]
@@ -125,6 +139,13 @@ class Stops:
             _signal_each(target_pids, signal.SIGTERM)
         else:
             _signal_group(main_pid, program_pids, signal.SIGTERM)
+
+    def send_delayed(self) -> None:
+        """Try again to send each SIGTERM that waits for a shell."""
+        if self.delayed and self._retry_at_s <= time.monotonic():
+            self._retry_at_s = time.monotonic() + RETRY_S
+            for main_pid in list(self.delayed):
+                self.send(main_pid, signal.SIGTERM)
 
     def _pause_apptainer(self, parents: list[int], program_pids: list[int]) -> None:
         """Pause Apptainer's parent processes, so that the image stays mounted while the program shuts down.
@@ -213,6 +234,47 @@ class Stops:
             pids.append(root)
             pids.extend(descendants(root))
         return list(dict.fromkeys(pids))  # without duplicates
+
+
+def _is_starting_command(shell_pid: int, known_pids: list[int]) -> bool:
+    """Return whether a shell is about to start a command that would miss a SIGTERM sent to `known_pids` now.
+
+        python train.py --workers $(nproc)
+
+    A shell with a trap, as every `run` script has, acts on a signal only between commands. If SIGTERM comes after it
+    has begun this line but before `python` exists, `python` still starts, and runs for the whole grace period. The
+    signal is safe once the shell is asleep, and not waiting for the output of `nproc`.
+
+    A shell with an older child causes no delay. That child may be the program, which could see the stop file and exit,
+    so that the script would go on.
+    """
+    children = process_tree.read_processes(children_of(shell_pid))
+    if any(age_s(child) > COMMAND_START_S for child in children):
+        return False
+    is_substituting = any(_is_substitution(child) for child in children)
+
+    try:
+        shell = process_tree.ProcessStat(shell_pid)  # Read this last, because a child's exit wakes the shell.
+    except OSError:
+        return False
+    may_have_trap = shell.catches(signal.SIGTERM) or age_s(shell) < COMMAND_START_S
+    has_forked = not set(children_of(shell_pid)).issubset(known_pids)
+    return may_have_trap and (shell.state in (b"R", b"D") or is_substituting or has_forked)
+
+
+def _is_substitution(child: process_tree.ProcessStat) -> bool:
+    """Return whether a shell's child prints to a pipe that only serves to capture its output, or may have done so."""
+    descriptors = f"/proc/{child.parent}/fd"
+    try:
+        output = os.readlink(f"/proc/{child.pid}/fd/1")
+        shared = [int(fd) for fd in os.listdir(descriptors) if os.readlink(f"{descriptors}/{fd}") == output]
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)  # A program closes its output just before it exits.
+    return output.startswith("pipe:") and min(shared, default=0) > 2
+
+
+def age_s(process: process_tree.ProcessStat) -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - process.start_ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _signal_group(group: int, pids: list[int], signum: int) -> None:
