@@ -12,6 +12,34 @@ from ffd.plugins._runtime.local import background_jobs
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
+# Two GPU tasks each leave a job. The second exits just before the supervisor kills what the first has left.
+TWO_EXITS = """
+import os, socket
+from ffd.plugins._runtime.local.supervisor import Connection, Supervisor
+os.mkdir("live")
+listener, link = socket.socketpair()
+supervisor = Supervisor(listener)
+
+def run(name):
+    script = f"exec >/dev/null 2>&1; mkfifo {name}; setsid sort {name} &"
+    env = {"PATH": os.defpath, "FFD_STOP_FILE": f"{name}.stop"}
+    request = dict(name=name, boot_id="", log=f"{name}.log", cwd=".", env=env, adopts=True)
+    supervisor.do_start(Connection(link), dict(request, program="/bin/sh", argv=["sh", "-c", script]))
+    os.waitid(os.P_PID, supervisor.pids[name], os.WEXITED | os.WNOWAIT)
+
+def kill_orphans_late():
+    del supervisor.kill_orphans
+    run("b")
+    supervisor.kill_orphans()
+
+supervisor.kill_orphans = kill_orphans_late
+run("a")
+supervisor.reap_children()
+supervisor.reap_children()
+while supervisor.children():
+    os.wait()
+"""
+
 
 def count_doubts(directory, command, times):
     env = {"PATH": os.defpath, "PADDING": "x" * 50_000, "FFD_STOP_FILE": f"{directory}/t.stop"}
@@ -25,6 +53,11 @@ def count_doubts(directory, command, times):
 
 def test_a_job_in_its_own_session_is_found_while_it_calls_exec(tmp_path):
     assert count_doubts(tmp_path, ["env", "env", "env", "sort"], 200) == 200
+
+
+def test_the_exit_of_another_task_does_not_kill_a_job_before_it_is_found(tmp_path):
+    subprocess.run([sys.executable, "-c", TWO_EXITS], cwd=tmp_path, check=True, timeout=120)
+    assert [path.read_text().count("stopped 1 process") for path in tmp_path.glob("*.output")] == [1, 1]
 
 
 def test_a_fork_server_is_a_helper_although_its_script_has_paths(tmp_path):

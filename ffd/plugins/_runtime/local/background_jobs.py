@@ -17,6 +17,7 @@ import os
 import re
 import signal
 import time
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
@@ -57,7 +58,7 @@ def report(main_pid: int, log: str, orphans: set[int]) -> None:
     for process in process_tree.read_processes(sorted(orphans - {main_pid})):
         with contextlib.suppress(OSError):  # The process has exited.
             name, variables = _read_program(process.pid, until_s)
-            is_own = process.session == main_pid or f"FFD_STOP_FILE={prefix}.stop" in variables
+            is_own = process.session == main_pid or _marker(log) in variables
             is_helper = HELPER.search(_SCRIPT_ARGUMENTS.sub("", name))
             if is_own and name and not is_helper and _is_working(process):
                 names.append(name[:NAME_CHARS])
@@ -70,6 +71,20 @@ def report(main_pid: int, log: str, orphans: set[int]) -> None:
     )
     with contextlib.suppress(OSError), open(f"{prefix}.output", "a", encoding="utf-8") as file:
         file.write(f"\n{report_lines.Doubt('background', text).line()}\n")
+
+
+def is_job_of(pid: int, logs: Iterable[str]) -> bool:
+    """Return whether a process belongs to one of the replicas with these log paths."""
+    try:
+        _, variables = _read_program(pid, time.monotonic() + EXEC_WAIT_S)
+    except OSError:
+        return False
+    return not set(variables).isdisjoint(map(_marker, logs))
+
+
+def _marker(log: str) -> str:
+    """Return the variable that the processes of the replica with this log path inherit."""
+    return f"FFD_STOP_FILE={log.removesuffix('.log')}.stop"
 
 
 def _read_program(pid: int, until_s: float) -> tuple[str, list[str]]:

@@ -605,6 +605,9 @@ class Supervisor:
             return False
         if self._stops.owns(pid):  # Its replica is in the grace period of a stop.
             return False
+        has_unhandled_exit = postponed_groups or log_pipes.next_exit()
+        if has_unhandled_exit and background_jobs.is_job_of(pid, (self._logs[name] for name in self.pids)):
+            return False  # `ended` has yet to report it as background work.
         if not self.marks:  # Every running replica is a subreaper, which keeps its own orphans.
             return True
 
