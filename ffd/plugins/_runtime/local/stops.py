@@ -246,7 +246,7 @@ def _is_starting_command(shell_pid: int, known_pids: list[int]) -> bool:
     signal is safe once the shell is asleep, and not waiting for the output of `nproc`.
 
     A shell with an older child causes no delay. That child may be the program, which could see the stop file and exit,
-    so that the script would go on.
+    so that the script would continue.
     """
     children = process_tree.read_processes(children_of(shell_pid))
     if any(age_s(child) > COMMAND_START_S for child in children):
