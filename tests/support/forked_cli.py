@@ -15,6 +15,7 @@ import gc
 import importlib
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -23,7 +24,7 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-TIMEOUT_S = 120
+TIMEOUT_S = 120  # in addition to the command's own --timeout
 PRELOADED = (
     "anyio._backends._asyncio", "anyio._core._sockets", "ffd._cli.lifecycle.temporary", "ffd._cli.main",
     "ffd._cli.running.one_line.results", "ffd._cli.running.run", "ffd._daemon.app", "ffd._daemon.bootstrap",
@@ -102,7 +103,8 @@ def become_command(directory: Path) -> None:
     tempfile.tempdir = None
     faulthandler.enable(2)  # A command that crashes or hangs shows where.
     faulthandler.register(signal.SIGALRM, 2, chain=True)
-    signal.alarm(TIMEOUT_S)
+    own_timeout = re.search(r" --timeout (\d+)s\b", " ".join(sys.argv))
+    signal.alarm(TIMEOUT_S + (int(own_timeout[1]) if own_timeout else 0))
     sys.modules["ffd._cli.main"].main()
 
 
