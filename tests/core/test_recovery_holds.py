@@ -587,7 +587,8 @@ def test_the_map_and_the_gpu_counts_show_the_idle_gpus_that_a_hold_keeps():
 
 def test_a_recovering_gang_is_not_advised_to_submit_again():
     cluster, _ = waiting_gang()
-    assert [action.partition(" (")[0] for action in cluster.why(1).answer.actions[:-1]] == ["add nodes"]
+    actions = [action.partition(" (")[0].partition(",")[0] for action in cluster.why(1).answer.actions[:-1]]
+    assert actions == ["add nodes", "ask an operator for a quota"]
 
 
 # -------------------------------------------------------------------------------------- several replicas on each node

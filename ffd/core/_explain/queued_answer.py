@@ -16,6 +16,7 @@ from typing import NamedTuple
 from ffd.core._explain import admission_checks
 from ffd.core._explain.checks import CheckResults
 from ffd.core._explain.findings import Findings
+from ffd.core._explain.quota_advice import quota_advice
 from ffd.core._explain.recovery import hold_of, preemption_advice, stall_notes
 from ffd.core._explain.sentences import sentence
 from ffd.core._explain.shortfall import gang_text
@@ -257,6 +258,8 @@ def queued_answer(
     if results.reason == "space":
         advice = preemption_advice(state, hold_of(state, it.live, it.name, it.number), now_ms)
         actions.extend(filter(None, (advice, results.findings.quarantine_advice)))
+    if is_suggested and (advice := quota_advice(state, it, results, now_ms)):
+        actions.append(advice)
     return AnswerPage(
         task=it.name,
         item=it.number,

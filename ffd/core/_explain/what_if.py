@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -33,6 +33,7 @@ from ffd.core._cluster.capacity import could_host, mismatch_reason
 from ffd.core._document.gpu_names import matches_any, request_name
 from ffd.core._explain.checks import CheckResults, examine
 from ffd.core._explain.gang_roles import Part, parts_of_task, with_role
+from ffd.core._queue.groups import Lane
 from ffd.core._quota.admission import allowed_models, check_gang
 from ffd.core._quota.tenant_rules import max_priority
 from ffd.core._quota.tenant_tree import Tenant
@@ -120,6 +121,23 @@ def try_changes(state: State, it: PendingItem, changes: Changes, sight: Visibili
     )
 
 
+def next_proposal(state: State, it: PendingItem, lanes: list[Lane], now_ms: int) -> Proposal | None:
+    """Return the start or preemption that the scheduler would propose for `it` after a change to its quotas.
+
+    `lanes` are the queues that gain from the change. Return None if there is no proposal, or it is too costly to find.
+    """
+    queue = state.ready_queue
+    with DryRun(state) as dry_run, ExitStack() as undo, suppress(_WorkLimitError):
+        undo.callback(setattr, state, "policy", state.policy)
+        state.policy = replace(state.policy, patience_ms=0)  # An optimistic forecast only postpones a preemption.
+        for lane in queue.blocked_lanes:
+            queue.journal.save_attribute(lane, "blocked_at")
+        queue.unblock()
+        queue.preemption_checks.update(dict.fromkeys(lanes))
+        return _simulate(dry_run, it, now_ms, undo)
+    return None
+
+
 def _start(dry_run: DryRun, subject: PendingItem, changes: Changes, now_ms: int) -> WhatIfPage | None:
     """Simulate scheduling, and return an API response with the nodes on which the pending item `subject` would start.
 
@@ -171,11 +189,11 @@ def _raise_quotas(state: State, level: Tenant, increases: dict[str, int]) -> Non
         state.tenancy.override_row(level, replace(level.row, quotas=quotas))
 
 
-def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | None:
+def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, stops: ExitStack | None = None) -> Proposal | None:
     """Run the scheduler in a dry run until it proposes to start the pending item `subject` or to preempt work for it.
 
     Return that proposal, or None if the scheduler finishes without making one. Gangs that the scheduler picks first get
-    their resources within the dry run.
+    their resources within the dry run. With `stops`, their victims count as stopping until that stack is closed.
     """
     state, admitted_count = dry_run.state, 0
     exempt: set[AttemptId] = set()
@@ -193,6 +211,8 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
                 del state.recovering[ended.workflow, order, ended.item]
             if proposal.reservation is not None:
                 register_preemption(state, proposal.reservation)
+                if stops is not None:
+                    _mark_stopping(state, proposal.victims, stops)
                 continue
             admitted_count += 1
             if admitted_count > MAX_ADMISSIONS:
@@ -206,6 +226,16 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
         if proposal is None and cycle.is_done:
             return None
     raise _WorkLimitError("there is too much work ahead of it to simulate")
+
+
+def _mark_stopping(state: State, victims: Sequence[AttemptId], undo: ExitStack) -> None:
+    """Keep later preemptions from counting on these victims, or on the quota of the gang that stops them."""
+    for victim in victims:
+        item = state.workflows[victim.workflow].tasks[victim.task].items[victim.item]
+        undo.callback(setattr, item, "state", item.state)
+        item.state = "stopping"
+        state.allocations.stopping[victim] = None
+        undo.callback(state.allocations.stopping.pop, victim)
 
 
 def _check_max_parallel(state: State, attempt: AttemptId, exempt: set[AttemptId]) -> None:
@@ -428,7 +458,7 @@ def _candidates(state: State, subject: PendingItem, results: CheckResults) -> It
         dict.fromkeys((0, 1, before // 2, before)) if increases else ()
     ):  # gangs ahead of the item use quota first
         yield tuple(
-            f"quota.{resource}=+{_amount(resource, amount + gangs * per_gang)}"
+            f"quota.{resource}=+{amount_argument(resource, amount + gangs * per_gang)}"
             for resource, (amount, per_gang) in increases.items()
         )
     short = results.findings.short_part
@@ -479,20 +509,23 @@ def _min_quota_increase(state: State, subject: PendingItem) -> dict[str, tuple[i
             if block.budget is not None:
                 return {}  # No quota makes up for a spent budget.
             shortfall = block.used + block.ask + block.kept - block.bound
-            if block.resource in COUNTS:
-                unit = 1
-            elif block.resource in BYTES:
-                unit = 1 << 20
-            else:
-                unit = 1_000
-            step, per_gang = -(-shortfall // unit) * unit, -(-block.ask // unit) * unit
+            step, per_gang = rounded_up(block.resource, shortfall), rounded_up(block.resource, block.ask)
             increases[block.resource] = increases.get(block.resource, (0, 0))[0] + step, per_gang
             for level in subject.live.tenant.chain():
                 _raise_quotas(state, level, {block.resource: step})
     return {}
 
 
-def _amount(resource: str, amount: int) -> str:
+def rounded_up(resource: str, amount: int) -> int:
+    """Round an amount up to whole GPUs, CPUs or MiB."""
+    if resource in COUNTS:
+        return amount
+    unit = 1 << 20 if resource in BYTES else 1_000
+    return -(-amount // unit) * unit
+
+
+def amount_argument(resource: str, amount: int) -> str:
+    """Format a result of `rounded_up` for the command line."""
     if resource in BYTES:
         return f"{amount >> 20}Mi"
     return str(amount if resource in COUNTS else amount // 1_000)
