@@ -18,12 +18,15 @@ another project always has one-node jobs pending. The program, the incidents and
 An incident that falls due while the gang is not training is dropped. The other jobs begin at random ages, so that they
 do not end in waves.
 
+`report_outage` makes one storage outage the only incident, and measures the time from its end to the next step.
+
 The model assumes that:
 
 * An unplanned incident happens every 7.9 hours. Half of the GPU errors persist, a repair takes 12 hours, and a storage
-  outage lasts 30 minutes.
+  outage lasts 30 minutes. It does not affect the other jobs.
 * The program takes 5 minutes to start, and saves every 30 minutes and when it is stopped. Saves cost 0.5% of its time.
-* After an hour without a step, the engineer drains the broken nodes or runs `ffd restart`.
+* After an hour without a step, the engineer drains the broken nodes or runs `ffd restart`, and starts a failed run
+  again from its checkpoint.
 * Health checks, which ffd does not supply, cordon 70% of the broken nodes at once.
 * The check at each start takes a minute, and finds 90% of the broken nodes.
 * The other jobs take a median of 3 hours and at most a day, and long jobs a median of 24 hours and at most eight days.
@@ -63,7 +66,7 @@ MIXES: dict[str, dict[str, float]] = {
                    "slow": 0.8, "nan": 0.3, "change": 17.3},
     "Llama 3": {"lost": 48, "gpu": 128, "link": 42, "crash": 182, "stall": 7, "slow": 6, "nan": 6, "drain": 47},
 }  # fmt: skip
-SEEDS = range(101, 107)
+FIRST_SEED = 101
 RETRY = Retry(window_ms=6 * HOUR_MS)
 UNPLANNED_EVERY_MS = 7.9 * HOUR_MS
 START_MS = 5 * MINUTE_MS  # from a launch to the first step
@@ -100,24 +103,42 @@ class Setup(NamedTuple):
     gang_nodes: int = 128
     job_median_hours: int = 3  # of the other jobs, whose durations are lognormal
     job_max_hours: int = 24
+    has_quota: bool = False  # only the gang's project has a nominal quota
+    seed_count: int = 6
+    worst_target: float = 0  # percent, for the worst seed
+
+
+class Outage(NamedTuple):
+    name: str
+    start_ms: int
+    duration_ms: int
 
 
 OPERATED = Setup("a quota and health checks", 93, is_operated=True, recovery_preemption="quota")
 LONG_JOBS = Setup("no operator settings, beside long jobs", 0, job_median_hours=24, job_max_hours=8 * 24)
 PREEMPTING = LONG_JOBS._replace(name="recovery_preemption=all, beside long jobs", target=91, recovery_preemption="all")
+CHECKED = PREEMPTING._replace(
+    name="the same, with a check at each start and a checkpoint every five minutes",
+    target=95,
+    has_start_check=True,
+    save_ms=5 * MINUTE_MS,
+)
+GUIDE = CHECKED._replace(name="all four steps of the long-runs guide", has_quota=True, seed_count=20, worst_target=94)
 SETUPS = (
     Setup("no operator settings", 91),
     OPERATED,
     OPERATED._replace(name="the same, with a checkpoint every five minutes", target=96, save_ms=5 * MINUTE_MS),
     LONG_JOBS,
     PREEMPTING,
-    PREEMPTING._replace(
-        name="the same, with a check at each start and a checkpoint every five minutes",
-        target=95,
-        has_start_check=True,
-        save_ms=5 * MINUTE_MS,
-    ),
+    CHECKED,
+    GUIDE,
 )
+OUTAGES = (
+    Outage("30 minutes, from minute 23", 23 * MINUTE_MS, OUTAGE_MS),  # longer than the gang has trained
+    Outage("8 hours, after two days", 2 * DAY_MS, 8 * HOUR_MS),  # longer than `retry.window`
+)
+OUTAGE_SEED_COUNT = 3
+MAX_WAIT_MS = 30 * DAY_MS  # A longer wait after an outage counts as infinite.
 
 
 class Result(NamedTuple):
@@ -146,8 +167,10 @@ class Cluster:
         self._durations: dict[int, float] = {}
         self._order, self._rng, self._on_gang = count(), Random(-seed), on_gang
         self.report_nodes()
-        shares = {"llm": setup.gang_nodes, "others": (setup.node_count - setup.gang_nodes) // 2}
-        for tenant, nodes in shares.items() if setup.is_operated else ():
+        shares = {"llm": setup.gang_nodes} if setup.has_quota or setup.is_operated else {}
+        if setup.is_operated:
+            shares["others"] = (setup.node_count - setup.gang_nodes) // 2
+        for tenant, nodes in shares.items():
             self.send(SetQuota(tenant=tenant, changes={"gpus": {"nominal": nodes * 8_000, "borrow_max": None}}))
 
     def send(self, *inputs: Any) -> None:
@@ -238,6 +261,7 @@ class Training:
         self._activity = WAITING
         self._activity_since_ms = 0
         self._submit()
+        self.cluster.after(1, self.cluster.send, *[self.cluster.job] * setup.node_count)
 
     def _begin(self, activity: str) -> None:
         """Charge the time since the last call to the current activity, and begin another."""
@@ -253,7 +277,6 @@ class Training:
 
     def run(self, end_ms: int) -> Result:
         cluster = self.cluster
-        cluster.after(1, cluster.send, *[cluster.job] * self.setup.node_count)
         cluster.run(end_ms)
         self._halt(saves=True)
         months = end_ms / (30 * DAY_MS)
@@ -332,7 +355,7 @@ class Training:
             self.training_since_ms, self._silent_from_ms = 0, self.cluster.now_ms
             self.cluster.after(CALL_AFTER_MS, self._call_engineer, self._resumed_count)
 
-    def incident(self, kind: str, rank: int, is_detected: bool) -> None:
+    def incident(self, kind: str, rank: int, is_detected: bool, outage_ms: int = OUTAGE_MS) -> None:
         cluster, attempt = self.cluster, self.attempt
         if attempt is None or not self.training_since_ms:
             return
@@ -347,7 +370,7 @@ class Training:
             self._halt(saves=False)
         match kind:
             case "gpu" | "crash" | "outage":
-                self.outage_until_ms = cluster.now_ms + OUTAGE_MS * (kind == "outage")
+                self.outage_until_ms = cluster.now_ms + outage_ms * (kind == "outage")
                 cluster.exit(attempt, 1, rank)
             case "link" | "stall":
                 cluster.after(TIMEOUT_MS, cluster.exit, attempt, 1, self._any_rank())
@@ -389,12 +412,40 @@ def simulate(setup: Setup, mix: dict[str, float], seed: int, end_ms: int) -> Res
     return training.run(end_ms)
 
 
+def simulate_outage(setup: Setup, outage: Outage, seed: int) -> tuple[float, int]:
+    """Return the minutes from the end of an outage to the gang's next step, and the number of preemptions."""
+    training = Training(setup, seed)
+    cluster = training.cluster
+    end_ms = outage.start_ms + outage.duration_ms
+    cluster.after(outage.start_ms, training.incident, "outage", 0, False, outage.duration_ms)
+    cluster.run(end_ms)
+    while not training.training_since_ms:
+        if cluster.now_ms > end_ms + MAX_WAIT_MS:
+            return math.inf, cluster.preempted_count
+        cluster.run(cluster.now_ms + HOUR_MS)
+    return (training.training_since_ms - end_ms) / MINUTE_MS, cluster.preempted_count
+
+
+def report_outage(number: int, outage: Outage) -> None:
+    print(f"{number}. The guide's set-up in a storage outage of {outage.name}; {OUTAGE_SEED_COUNT} seeds")
+    seeds = range(FIRST_SEED, FIRST_SEED + OUTAGE_SEED_COUNT)
+    rows = []
+    for name, setup in (("without the quota", CHECKED), ("with the quota", GUIDE)):
+        waits, preemptions = zip(*(simulate_outage(setup, outage, seed) for seed in seeds), strict=True)
+        for label, values in (("minutes from its end to the next step", waits), ("preemptions", preemptions)):
+            rows.append((f"   {name}: {label}", f"{fmean(values):.0f}", f"{min(values):.0f} to {max(values):.0f}"))
+    show(rows)
+
+
 def report(number: int, setup: Setup, mix: str, days: float) -> None:
-    results = [simulate(setup, MIXES[mix], seed, round(days * DAY_MS)) for seed in SEEDS]
+    seeds = range(FIRST_SEED, FIRST_SEED + setup.seed_count)
+    results = [simulate(setup, MIXES[mix], seed, round(days * DAY_MS)) for seed in seeds]
     shares = [result.effective for result in results]
     outcome = verdict(fmean(shares), setup.target) if setup.target else "no target"
-    print(f"{number}. {setup.gang_nodes} of {setup.node_count} nodes, {mix} mix, {setup.name}; {len(SEEDS)} seeds")
+    print(f"{number}. {setup.gang_nodes} of {setup.node_count} nodes, {mix} mix, {setup.name}; {len(seeds)} seeds")
     rows = [("   effective time, %", f"{fmean(shares):.2f}", f"{min(shares):.1f} to {max(shares):.1f}  {outcome}")]
+    if setup.worst_target:
+        rows.append(("   the worst seed, %", f"{min(shares):.2f}", verdict(min(shares), setup.worst_target)))
     for cause in LOSSES:
         rows.append((f"   lost to {cause}, %", f"{fmean(result.lost[cause] for result in results):.2f}", ""))
 

@@ -5,7 +5,8 @@ cluster and never finishes. Another project always has one-node jobs pending. No
 gives the gang a mean time to failure of 7.9 hours, and are repaired after 4 hours. Each row is also run without
 recovery holds (`recovery_ms = 0`), with the same failures, as the baseline.
 
-Rows 15 to 26 measure the training that is kept under published mixes of incidents (see `effective_time`).
+Rows 15 to 28 measure the training that is kept under published mixes of incidents, and rows 29 and 30 the cost of one
+storage outage (see `effective_time`).
 
 `goodput 3` simulates 3 days instead of 14, and `goodput 14 2 5` runs only rows 2 and 5.
 
@@ -218,6 +219,10 @@ def main(days: str = "14", *rows: str) -> None:
                 for label, value, baseline, outcome in zip(labels, held, plain, verdicts, strict=True)
             ]
         )
-    for number, (setup, mix) in enumerate(product(effective_time.SETUPS, effective_time.MIXES), len(CASES) + 1):
+    models = list(product(effective_time.SETUPS, effective_time.MIXES))
+    for number, (setup, mix) in enumerate(models, len(CASES) + 1):
         if not rows or str(number) in rows:
             effective_time.report(number, setup, mix, float(days))
+    for number, outage in enumerate(effective_time.OUTAGES, len(CASES) + len(models) + 1):
+        if not rows or str(number) in rows:
+            effective_time.report_outage(number, outage)
