@@ -18,7 +18,7 @@ from ffd.core._views.why import explain
 from ffd.core.commands import SetQuota, SetTenant, TenantSet
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import Poke, ReplicaExited
-from ffd.core.spec import Gang, Retry
+from ffd.core.spec import Gang, Retry, Timeouts
 from ffd.testing._builders import gpus, spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster
 
@@ -106,13 +106,19 @@ def test_an_optimistic_forecast_does_not_hide_the_advice() -> None:
     world.fill(2)
     world.crash(GANG)
     world.run(MINUTE)
-    assert world.why(GANG).answer.when == "It should start in 4m." and not advice(world)
-    world.run(5 * MINUTE)
-    world.send(Poke())
-    assert world.why(GANG).answer.when.endswith("at the earliest.")
+    assert world.why(GANG).answer.when == "It should start in 4m."
     follow(world, advice(world))
     world.run(world.policy.patience_ms)
     assert world.item(GANG).state == "running"
+
+
+def test_no_advice_if_timeouts_soon_free_the_nodes() -> None:
+    world = Busy(2, recovery_ms=0)
+    world.train(2)
+    world.fill(2, timeouts=Timeouts(run_ms=5 * MINUTE))
+    world.crash(GANG)
+    world.run(MINUTE)
+    assert world.item(GANG).state == "ready" and not advice(world)
 
 
 def test_no_advice_if_the_other_jobs_are_protected() -> None:

@@ -45,7 +45,8 @@ def quota_advice(state: State, it: PendingItem, results: CheckResults, now_ms: i
     has_run_before = it.live.tasks[it.name].items[it.number].number > 0
     if not has_run_before or it.task.gang.replicas < 2 or results.reason not in CURABLE_REASONS:
         return ""
-    starts_soon = not results.is_lower_bound and 0 < results.start_at_ms <= now_ms + state.policy.patience_ms
+    is_certain = not results.is_lower_bound and all(each.basis in ("declared", "stopping") for each in results.holders)
+    starts_soon = is_certain and 0 < results.start_at_ms <= now_ms + state.policy.patience_ms
     if starts_soon or results.findings.preempts or len(state.allocations) > MAX_ACTIVE_ATTEMPTS:
         return ""
     priorities = (-level for lane in _lanes_below(state, it.live.tenant) for level in lane.levels)

@@ -38,7 +38,7 @@ from ffd.core._quota.admission import allowed_models, check_gang
 from ffd.core._quota.tenant_rules import max_priority
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import BYTES, COUNTS, RESOURCES, parse_amount
-from ffd.core._scheduler.backfill import affinity_domains, fulfil, register_preemption
+from ffd.core._scheduler.backfill import Reservation, affinity_domains, fulfil, register_preemption, reserved_usage
 from ffd.core._scheduler.cycle import Cycle
 from ffd.core._scheduler.fit.fit_index import fit_index_of
 from ffd.core._scheduler.fit.packing import ANY
@@ -134,7 +134,7 @@ def next_proposal(state: State, it: PendingItem, lanes: list[Lane], now_ms: int)
             queue.journal.save_attribute(lane, "blocked_at")
         queue.unblock()
         queue.preemption_checks.update(dict.fromkeys(lanes))
-        return _simulate(dry_run, it, now_ms, undo)
+        return _simulate(dry_run, it, now_ms, may_preempt=True)
     return None
 
 
@@ -189,11 +189,11 @@ def _raise_quotas(state: State, level: Tenant, increases: dict[str, int]) -> Non
         state.tenancy.override_row(level, replace(level.row, quotas=quotas))
 
 
-def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, stops: ExitStack | None = None) -> Proposal | None:
+def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, *, may_preempt: bool = False) -> Proposal | None:
     """Run the scheduler in a dry run until it proposes to start the pending item `subject` or to preempt work for it.
 
     Return that proposal, or None if the scheduler finishes without making one. Gangs that the scheduler picks first get
-    their resources within the dry run. With `stops`, their victims count as stopping until that stack is closed.
+    their resources within the dry run. If the caller accepts a preemption (`may_preempt`), so do those that preempt.
     """
     state, admitted_count = dry_run.state, 0
     exempt: set[AttemptId] = set()
@@ -211,8 +211,8 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, stops: ExitSta
                 del state.recovering[ended.workflow, order, ended.item]
             if proposal.reservation is not None:
                 register_preemption(state, proposal.reservation)
-                if stops is not None:
-                    _mark_stopping(state, proposal.victims, stops)
+                if may_preempt:
+                    _set_aside(state, proposal.reservation)
                 continue
             admitted_count += 1
             if admitted_count > MAX_ADMISSIONS:
@@ -228,14 +228,11 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, stops: ExitSta
     raise _WorkLimitError("there is too much work ahead of it to simulate")
 
 
-def _mark_stopping(state: State, victims: Sequence[AttemptId], undo: ExitStack) -> None:
-    """Keep later preemptions from counting on these victims, or on the quota of the gang that stops them."""
-    for victim in victims:
-        item = state.workflows[victim.workflow].tasks[victim.task].items[victim.item]
-        undo.callback(setattr, item, "state", item.state)
-        item.state = "stopping"
-        state.allocations.stopping[victim] = None
-        undo.callback(state.allocations.stopping.pop, victim)
+def _set_aside(state: State, preemption: Reservation) -> None:
+    """Keep later gangs from counting on the quota and nodes of a preemption, whose victims never stop in a dry run."""
+    state.tenancy.charge(*reserved_usage(state, preemption))
+    for place in preemption.places:
+        state.capacity.close(place.node, "reserved")
 
 
 def _check_max_parallel(state: State, attempt: AttemptId, exempt: set[AttemptId]) -> None:
