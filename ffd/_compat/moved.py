@@ -2012,7 +2012,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "SDK_DIR": "ffd.plugins._runtime.kubernetes.manifest.pod_command:SDK_DIR",
         "SHELL": "ffd.plugins._runtime.kubernetes.manifest.pod_command:SHELL",
         "SHELLS": "ffd.plugins._runtime.kubernetes.manifest.pod_command:SHELLS",
-        "SHELL_WAITS": "ffd.plugins._runtime.kubernetes.manifest.pod_command:SHELL_WAITS",
+        "SHELL_WAITS": "ffd.plugins._runtime.launch:SHELL_WAITS",
         "SIGNAL_TASK": "ffd.plugins._runtime.kubernetes.manifest.stop_hook:SIGNAL_TASK",
         "SHM": "ffd.plugins._runtime.kubernetes.manifest.pod_layout:SHM",
         "TASK_AUDIENCE": "ffd.plugins._runtime.kubernetes.manifest.pod_volumes:TASK_AUDIENCE",

@@ -44,7 +44,7 @@ from ffd.core.spec import WHOLE_MILLIS
 from ffd.errors import Refusal
 from ffd.plugins import checksums
 from ffd.plugins._runtime.gang_roles import HEAD_LAUNCHERS, port_count, replica_ranks
-from ffd.plugins._runtime.launch import SHELL_WAITS, Unstartable, grace_env
+from ffd.plugins._runtime.launch import Unstartable, grace_env, with_stop_traps
 from ffd.plugins._runtime.launcher_command import under_launcher
 from ffd.plugins._runtime.local import container, directories, gang_env, mask_secrets, visible_gpus
 from ffd.plugins._runtime.local.container import IMAGE_VALUE, Container
@@ -520,8 +520,7 @@ def _write_script(launch: Launch, prefix: str) -> str:
     script = launch.script
     if launch.launcher == "torchrun":
         script = f"torchrun {script.lstrip()}"
-    # `SHELL_WAITS` is a trap that makes the shell wait for its foreground command after SIGTERM.
-    write_atomically(path, (SHELL_WAITS + script).encode())
+    write_atomically(path, with_stop_traps(script).encode())
     return path
 
 

@@ -7,6 +7,7 @@ got the signal has exited, or when the daemon sends SIGKILL. A `tee` gets no sig
 Data loader workers get none either (see `process_tree.without_data_loaders`).
 
 SIGTERM is delayed for a moment while a shell is starting a command, which would miss it (see `_is_starting_command`).
+If the shell then still waits for a `$(...)`, it never starts the command (see `Substitutions`).
 
 Apptainer unmounts the image as soon as the container's first process exits. Its parent process is paused meanwhile.
 
@@ -22,8 +23,9 @@ import contextlib
 import math
 import os
 import signal
+import stat
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
@@ -35,6 +37,7 @@ else:
 SIGTERM_WAIT_S = 1.0
 COMMAND_START_S = 0.5  # the longest delay of SIGTERM for a shell that is starting a command
 RETRY_S = 0.01  # the shortest time between two looks at such a shell
+DRAIN_BYTES = 1 << 20  # the largest usual capacity of a pipe
 SHELLS = (b"bash", b"sh", b"dash", b"zsh")
 APPTAINER_PARENT = (b"Apptainer runtime parent", b"Singularity runtime parent")
 MOUNT_HELPERS = (b"squashfuse", b"squashfuse_ll", b"fuse-overlayfs", b"fuse2fs")
@@ -76,6 +79,49 @@ class Ending:
         self.rest: set[int] = set()
 
 
+class Substitutions:
+    """Ends the scripts whose command substitution is cut off by a stop.
+
+        rm -r out/$(slow)
+
+    SIGTERM ends `slow`, but the shell would run `rm -r out/` before its trap. It therefore also gets SIGALRM, for which
+    it has no trap. `slow` may need its grace period, so the shell stays paused until the substitution's output ends.
+
+    This applies only to the shells that `launch.with_stop_traps` has marked. The stop hook does the same in pods.
+    """
+
+    def __init__(self) -> None:
+        self.shells: dict[int, process_tree.ProcessStat] = {}  # the paused shells, by our descriptor for their pipe
+
+    @contextlib.contextmanager
+    def guard(self, processes: list[process_tree.ProcessStat]) -> Iterator[None]:
+        """Pause the marked shells while the caller sends SIGTERM, so that none begins a substitution unnoticed."""
+        marked = [process for process in processes if process.name in SHELLS and process.catches(signal.SIGURG)]
+        others = []
+        for shell in marked:
+            if any(shell.pid == paused.pid for paused in self.shells.values()):
+                continue
+            _pause_between_forks(shell)
+            pipe = _open_substitution(shell.pid)
+            if pipe is None:
+                others.append(shell)
+            else:
+                self.shells[pipe] = shell
+                shell.send(signal.SIGALRM)
+        yield
+        for shell in others:
+            shell.send(signal.SIGCONT)
+
+    def drain(self) -> None:
+        """Discard the substitutions' output, and let each shell exit once that has ended."""
+        for pipe, shell in list(self.shells.items()):
+            with contextlib.suppress(BlockingIOError):
+                if not shell.is_running() or not os.read(pipe, DRAIN_BYTES):
+                    del self.shells[pipe]
+                    os.close(pipe)
+                    shell.send(signal.SIGCONT)
+
+
 class Stops:
     """Sends signals to replicas and tracks which ones are stopping. A replica is identified by its main PID.
 
@@ -86,6 +132,7 @@ class Stops:
     def __init__(self, children: Callable[[], list[int]]) -> None:
         self.paused: dict[int, list[process_tree.ProcessStat]] = {}  # by Apptainer's PID, its container's processes
         self.delayed: dict[int, float] = {}  # by main PID, the monotonic time by which SIGTERM must be sent
+        self.substitutions = Substitutions()
         self._retry_at_s = 0.0
         self._children = children
         self._stop_files: dict[int, str] = {}  # for every replica, by its main PID
@@ -133,12 +180,17 @@ class Stops:
         self._stops[main_pid] = stop
 
         target_pids = [process.pid for process in stop.processes if not process.is_tee()]
-        if apptainer_parents or stop.has_data_loaders or len(target_pids) < len(stop.processes):
-            # A signal to the whole group would also reach Apptainer, a data loader or a `tee`.
-            self._pause_apptainer(apptainer_parents, [process.pid for process in stop.processes])
-            _signal_each(target_pids, signal.SIGTERM)
-        else:
-            _signal_group(main_pid, program_pids, signal.SIGTERM)
+        self._pause_apptainer(apptainer_parents, [process.pid for process in stop.processes])
+        with self.substitutions.guard(stop.processes):
+            if apptainer_parents or stop.has_data_loaders or len(target_pids) < len(stop.processes):
+                # A signal to the whole group would also reach Apptainer, a data loader or a `tee`.
+                _signal_each(target_pids, signal.SIGTERM)
+            else:
+                _signal_group(main_pid, program_pids, signal.SIGTERM)
+
+    def needs_polling(self) -> bool:
+        """Return whether a process must be resumed later, or a SIGTERM must still be sent."""
+        return bool(self.paused or self.substitutions.shells or self.delayed)
 
     def send_delayed(self) -> None:
         """Try again to send each SIGTERM that waits for a shell."""
@@ -271,6 +323,46 @@ def _is_substitution(child: process_tree.ProcessStat) -> bool:
     except OSError as error:
         return isinstance(error, FileNotFoundError)  # A program closes its output just before it exits.
     return output.startswith("pipe:") and min(shared, default=0) > 2
+
+
+def _pause_between_forks(shell: process_tree.ProcessStat) -> None:
+    """Pause a shell, if possible not while it holds both ends of a new pipe, whose output would then never end."""
+    until_s = time.monotonic() + process_tree.PAUSE_WAIT_S
+    shell.pause()
+    while time.monotonic() < until_s:
+        written = set(_pipes_of(shell.pid, stat.S_IWUSR).values())
+        if written.isdisjoint(_pipes_of(shell.pid, stat.S_IRUSR).values()):
+            return
+        shell.send(signal.SIGCONT)
+        time.sleep(RETRY_S)
+        shell.pause()
+
+
+def _open_substitution(shell_pid: int) -> int | None:
+    """Open the pipe from which a paused shell reads the output of its youngest child, if there is one.
+
+    An older child may feed a loop, as in `done 3< <(ls)`, while the youngest is an ordinary command.
+    """
+    children = children_of(shell_pid)
+    written = _pipes_of(children[-1], stat.S_IWUSR).values() if children else ()
+    for fd, pipe in _pipes_of(shell_pid, stat.S_IRUSR).items():
+        if fd > 2 and pipe in written:
+            with contextlib.suppress(OSError):
+                return os.open(f"/proc/{shell_pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK)
+    return None
+
+
+def _pipes_of(pid: int, mode: int) -> dict[int, str]:
+    """Return the names of the pipes that a process only reads (S_IRUSR) or only writes (S_IWUSR), by descriptor."""
+    pipes = {}
+    with contextlib.suppress(OSError):
+        for fd in os.listdir(f"/proc/{pid}/fd"):
+            path = f"/proc/{pid}/fd/{fd}"
+            with contextlib.suppress(FileNotFoundError):
+                access = os.lstat(path).st_mode & (stat.S_IRUSR | stat.S_IWUSR)
+                if access == mode and (name := os.readlink(path)).startswith("pipe:"):
+                    pipes[int(fd)] = name
+    return pipes
 
 
 def age_s(process: process_tree.ProcessStat) -> float:

@@ -226,6 +226,7 @@ class Supervisor:
                     self.serve(self.connections[fd])
 
             self._stops.send_delayed()
+            self._stops.substitutions.drain()
             self._finish_postponed_exits()
             self.send_all()
 
@@ -259,7 +260,7 @@ class Supervisor:
                 due_s = connection.due_s
         for _exit, _log, check_at_s, _deadline_s in self._postponed_exits.waiting.values():
             due_s = min(due_s, check_at_s)
-        if self._stops.paused or self._stops.delayed:  # Apptainer must be resumed later, or SIGTERM must be sent.
+        if self._stops.needs_polling():
             due_s = min(due_s, time.monotonic() + log_pipes.RECHECK_S)
 
         if due_s == math.inf:

@@ -31,7 +31,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import SESSION_FILE, STAY_AS_PARENT
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._runtime.launch import NO_BASH, SHELL_WAITS, Unstartable
+from ffd.plugins._runtime.launch import NO_BASH, Unstartable, with_stop_traps
 from ffd.plugins._runtime.launcher_command import under_launcher
 from ffd.plugins._runtime.shell_wrapper.artifacts import (
     RECORDS_DIR,
@@ -68,7 +68,7 @@ def container_command(
     torchrun = ("torchrun",) if launch.launcher == "torchrun" else ()
     if launch.script:
         script = " ".join((*torchrun, launch.script.lstrip())) if torchrun else launch.script
-        argv: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", SHELL_WAITS + script)
+        argv: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", with_stop_traps(script))
     elif launch.function:
         argv = (*(torchrun or ("python3",)), "-m", "ffd.sdk.call", launch.function)
     else:

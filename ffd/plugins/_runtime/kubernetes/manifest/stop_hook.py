@@ -38,7 +38,9 @@ _FIND = load_shell(
 _EXIT_IF_HANDLED = load_shell(__file__, "stop_hook_exit_if_handled.sh")
 _SIGNAL = load_shell(__file__, "stop_hook_signal.sh")
 _PAUSE_SIGNAL_AND_WAIT = load_shell(__file__, "stop_hook_wait.sh", SIGNAL=_SIGNAL.strip())
-SIGNAL_TASK = f"{_FIND}{_SIGNAL}exit 0"
+_SIGNAL_SCRIPT = load_shell(__file__, "stop_hook_substitutions.sh", SIGNAL=_SIGNAL.strip())
+_PAUSE_SIGNAL_SCRIPT_AND_WAIT = load_shell(__file__, "stop_hook_wait.sh", SIGNAL=_SIGNAL_SCRIPT.strip())
+SIGNAL_TASK = f"{_FIND}{_SIGNAL_SCRIPT}exit 0"
 
 
 def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool) -> list[str]:
@@ -53,7 +55,7 @@ def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool) -> li
     if is_script and is_wrapped:
         script = SIGNAL_TASK
     elif is_script:
-        script = _FIND + _PAUSE_SIGNAL_AND_WAIT
+        script = _FIND + _PAUSE_SIGNAL_SCRIPT_AND_WAIT
     elif is_wrapped or uses_entrypoint:
         script = ""
     else:

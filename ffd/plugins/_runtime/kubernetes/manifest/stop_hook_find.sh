@@ -23,6 +23,13 @@ spare_loader() {
 
 is_spared() { case "$spared " in *" $1 "*) ;; *) false ;; esac; }
 
+is_in() {
+  read -r stat <"/proc/$1/stat" && case ${stat##*) } in $2*) ;; *) false ;; esac
+}
+
+# SIGTERM would be delivered before a SIGSTOP that is still pending, so the hook waits until the process has stopped.
+pause() { while kill -STOP "$1" && is_in "$1" '[RS]'; do :; done; }
+
 session=; [ ! -e __SESSION_FILE__ ] || read -r session <__SESSION_FILE__
 cgroup() { found=; while read -r line; do found=$found$line; done <"$1/cgroup"; }
 cgroup /proc/self; own=$found; groups=' '; pids=; spared=; awaited=; oldest=

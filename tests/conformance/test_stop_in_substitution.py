@@ -1,0 +1,131 @@
+"""After a stop by the supervisor or a pod's hook, no command starts with a cut-off `$(...)`."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from support.waiting import TIMEOUT_S, eventually
+
+from ffd._portable.process_tree import POD_STOP_FILE
+from ffd.plugins._runtime.kubernetes.manifest.stop_hook import STAY_AS_PARENT, stop_hook
+from ffd.plugins._runtime.launch import SHELL_WAITS, with_stop_traps
+from ffd.plugins._runtime.local import stops
+
+pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+
+# While it saves, this program prints more than a pipe holds.
+TRAIN = """
+trap 'sleep 0.05; printf "%70000s" . && echo saved >>events; exit' TERM
+echo >&2
+while :; do sleep 0.05; done
+"""
+Stopper = Callable[[str], tuple[int, list[str]]]
+
+
+@pytest.fixture(params=["bash", "sh"])
+def shell(request: pytest.FixtureRequest) -> str:
+    return shutil.which(request.param)
+
+
+@pytest.fixture(params=["supervisor", "hook", "wrapped-hook"])
+def stop(request: pytest.FixtureRequest, shell: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Stopper:
+    """Return a function that runs and stops a script, and returns its status, as a shell reports it, and its events."""
+    monkeypatch.setattr(stops, "COMMAND_START_S", 0)
+    monkeypatch.chdir(tmp_path)
+    Path("train").write_text(TRAIN)
+
+    def send(pid: int) -> None:
+        if request.param == "supervisor":
+            sender = stops.Stops(list)
+            sender.send(pid, signal.SIGTERM)
+            eventually(sender.substitutions.drain, lambda _: not sender.needs_polling())
+            return
+        hook = stop_hook(is_script=True, is_wrapped=request.param == "wrapped-hook", uses_entrypoint=False)[-1]
+        before, after = hook.replace(POD_STOP_FILE, "stopping").split("/proc/[0-9]*")  # It must see no other process.
+        container = " ".join(f"/proc/{member}" for member in (pid, *stops.descendants(pid)))
+        subprocess.run([shell, "-c", before + container + after], timeout=TIMEOUT_S, check=True)
+
+    def run(script: str) -> tuple[int, list[str]]:
+        command = ["sh", "-c", STAY_AS_PARENT, "sh", shell, "-euc", with_stop_traps(script)]
+        with subprocess.Popen(
+            command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, start_new_session=True
+        ) as main:
+            try:
+                main.stderr.readline()
+                send(main.pid)
+                return main.wait(TIMEOUT_S), Path("events").read_text().split()
+            finally:
+                with suppress(ProcessLookupError):
+                    os.killpg(main.pid, signal.SIGKILL)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'rm -r out/ "$(sh train)"',
+        'sleep 600 & clean() { rm -r "out/`sh train; echo old`"; }; clean',
+        "x=$(sh train); rm -r out",
+    ],
+)
+def test_the_substitution_saves_and_its_command_never_starts(stop: Stopper, shell: str, script: str) -> None:
+    Path("out").mkdir()
+    status, events = stop(script)
+    assert Path("out").exists() and events == ["saved"]
+    assert status == 128 + (signal.SIGTERM if Path(shell).resolve().name == "bash" else signal.SIGALRM)
+
+
+def test_a_finished_substitution_changes_no_stop(stop: Stopper) -> None:
+    assert stop("exec 3>&2; sh train $(echo 1); echo next >>events") == (128 + signal.SIGTERM, ["saved"])
+
+
+def test_a_script_with_its_own_trap_continues(stop: Stopper) -> None:
+    script = "trap 'echo trap >>events' TERM; x=$(exec sh train) || :; echo ${#x} >>events; exit 3"
+    assert stop(script) == (3, ["saved", "trap", "70000"])
+
+
+@pytest.mark.parametrize("shell", ["bash"])
+@pytest.mark.parametrize(
+    ("script", "events"),
+    [
+        ("while read -r _ <&3; do sh train $(echo 1); done 3< <(echo; sleep 600)", ["saved"]),
+        ("""name=TERM; trap 'echo trap >>events' "$name"; x=$(sh train)""", ["saved", "trap"]),
+    ],
+)
+def test_bash_acts_only_after_the_save(stop: Stopper, script: str, events: list[str]) -> None:
+    assert stop(script)[1] == events
+
+
+@pytest.mark.parametrize(
+    ("line", "is_own"),
+    [
+        ("trap save EXIT INT SIGTERM", True),
+        ("trap -- 'a\nb' 2 15", True),
+        (r'trap "echo \"a\"" term', True),
+        ("trap 'kill -TERM 0' EXIT\nsleep 15", False),
+        ("a | (trap '' TERM; b)", False),
+        ("sh -c 'trap save TERM; a'  # trap save TERM", False),
+        ("cat <<E\nit's\nE\ncd 'a'; trap 'save' TERM", True),
+    ],
+)
+def test_only_a_trap_for_the_stop_turns_the_guard_off(line: str, is_own: bool) -> None:
+    script = f"{line}\necho $(date)"
+    assert (with_stop_traps(script) == SHELL_WAITS + script) == is_own
+
+
+@pytest.mark.parametrize("ending", ["true", "exit 3", "false", "echo $unset", "if", "./missing", "kill -USR1 $$"])
+def test_the_guard_changes_no_status_or_line_number(shell: str, ending: str) -> None:
+    script = f"x=$(echo)\n{ending}"
+    plain, guarded = (
+        subprocess.run([shell, "-euc", text], capture_output=True) for text in (script, with_stop_traps(script))
+    )
+    assert (guarded.returncode, guarded.stderr) == (plain.returncode, plain.stderr)
