@@ -243,10 +243,21 @@ def interrupt(_: object) -> None:
     os.kill(os.getpid(), signal.SIGINT)
 
 
-def test_ctrl_c_without_a_terminal_cancels_and_waits(ffd: Ffd, workflow_file: Path, event_log: EventLog) -> None:
+@pytest.mark.parametrize("is_following", [True, False])
+def test_ctrl_c_without_a_terminal_cancels_and_waits(
+    ffd: Ffd, workflow_file: Path, event_log: EventLog, is_following: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     network = event_log.network
     network.hold = anyio.Event()
-    network.on["hold"] = interrupt
+
+    async def interrupt_review(*arguments: object) -> bool:
+        interrupt(arguments)
+        return True
+
+    if is_following:
+        network.on["hold"] = interrupt
+    else:
+        monkeypatch.setattr("ffd._cli.running.run._review_submission", interrupt_review)
 
     def cancelled(_: object) -> None:
         end(event_log, "cancelled")

@@ -224,6 +224,7 @@ class Run:
             if daemon is not None:
                 await self._wait_for_daemon(daemon, stack)
             client = await stack.enter_async_context(self.session.client())
+            stack.callback(self.interrupts.end_deferral)
             code = await self._follow(client, stop)
         has_reported = daemon is not None and daemon.outcome is not None
         if self.follower is not None and self.interrupts.exit_reason and not has_reported:

@@ -52,6 +52,20 @@ class Interrupts:
         self.pressed = False
         self.wants_cancel = False
         self._is_from_person = not no_input and _is_from_person()
+        self._deferral = ExitStack()
+
+    def defer(self) -> None:
+        """Keep one ctrl+c for `listen`, because an exit would abandon the workflow that has just been submitted."""
+
+        def remember(number: int, frame: object) -> None:
+            self.pressed = True
+            self.wants_cancel = not self.may_ask
+            self.end_deferral()
+
+        self._deferral.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, remember))
+
+    def end_deferral(self) -> None:
+        self._deferral.close()
 
     async def listen(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
         """Handle SIGINT and SIGTERM while `follower` displays a workflow's progress.
@@ -60,6 +74,7 @@ class Interrupts:
         """
         async with anyio.create_task_group() as group:
             with ExitStack() as stack:
+                stack.callback(self.end_deferral)
                 for number in (signal.SIGINT, signal.SIGTERM):  # The receiver would leave the default handlers.
                     stack.callback(signal.signal, number, signal.getsignal(number))
                 signals = stack.enter_context(anyio.open_signal_receiver(signal.SIGINT, signal.SIGTERM))

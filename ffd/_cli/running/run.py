@@ -122,6 +122,8 @@ def run(
             result = await request.send(client, session, is_quiet=progress == "quiet")
         except Refusal as refusal:
             return report_rejection(refusal, request.source)
+        if not detach:
+            runner.interrupts.defer()
         if not await _review_submission(client, result, workflow, progress):
             return exit_codes.REFUSED
         if detach:
