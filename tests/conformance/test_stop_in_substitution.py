@@ -48,7 +48,8 @@ def stop(request: pytest.FixtureRequest, shell: str, tmp_path: Path, monkeypatch
             sender.send(pid, signal.SIGTERM)
             eventually(sender.substitutions.drain, lambda _: not sender.needs_polling())
             return
-        hook = stop_hook(is_script=True, is_wrapped=request.param == "wrapped-hook", uses_entrypoint=False)[-1]
+        is_wrapped = request.param == "wrapped-hook"
+        hook = stop_hook(is_script=True, is_wrapped=is_wrapped, uses_entrypoint=False, has_substitution=True)[-1]
         before, after = hook.replace(POD_STOP_FILE, "stopping").split("/proc/[0-9]*")  # It must see no other process.
         container = " ".join(f"/proc/{member}" for member in (pid, *stops.descendants(pid)))
         subprocess.run([shell, "-c", before + container + after], timeout=TIMEOUT_S, check=True)

@@ -35,10 +35,13 @@ class Unstartable(Exception):
     """Raised when a task cannot start as defined in its workflow file. The message explains what to change."""
 
 
+def has_substitution(script: str) -> bool:
+    return "$(" in script or "`" in script
+
+
 def with_stop_traps(script: str) -> str:
     """Prepend the traps for a stop to a script. A script with its own TERM trap decides itself whether to continue."""
-    has_substitution = "$(" in script or "`" in script
-    if has_substitution and not any(match["signal"] for match in _OWN_TRAP.finditer(script)):
+    if has_substitution(script) and not any(match["signal"] for match in _OWN_TRAP.finditer(script)):
         return SHELL_WAITS + _ALLOWS_ALARM + script
     return SHELL_WAITS + script
 

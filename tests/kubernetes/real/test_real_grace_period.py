@@ -55,6 +55,7 @@ def main(directory: Path) -> None:
     forms = FORMS | {"workers": {"command": ["python3", "-c", WORKERS, "workers"]}}
     forms["tee"] = {"command": ["sh", "-c", "python3 train.py tee | tee /dev/null; echo went on"]}
     forms["piped"] = {"run": "sh job.sh piped | tee /dev/null"}
+    forms["substitution"] = {"run": "echo went on $(python3 train.py substitution 3>&1 >&2)"}
     small = {"resources": {"cpus": 0.05}}
     with real_cluster(directory, 1) as plane:
         daemon = configure_daemon(plane, directory, settings)

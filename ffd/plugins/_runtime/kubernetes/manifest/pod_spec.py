@@ -44,7 +44,7 @@ from ffd.plugins._runtime.kubernetes.manifest.stop_hook import stop_hook
 from ffd.plugins._runtime.kubernetes.pod_overlay import with_overlay
 from ffd.plugins._runtime.kubernetes.pod_status import CONTAINER, NEEDS_PYTHON, TOMBSTONE
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
-from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins._runtime.launch import Unstartable, has_substitution
 from ffd.plugins._support import tenant_policy
 from ffd.plugins._support.python_envs import PythonSettings
 
@@ -144,7 +144,12 @@ def pod_of(
     if order.workdir and not starts_in_private_dir(order):
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
     has_wrapper = is_wrapped(settings, order, credentials)
-    hook = stop_hook(is_script=runs_in_shell(order), is_wrapped=has_wrapper, uses_entrypoint=use_entrypoint)
+    hook = stop_hook(
+        is_script=runs_in_shell(order),
+        is_wrapped=has_wrapper,
+        uses_entrypoint=use_entrypoint,
+        has_substitution=has_substitution(order.script),
+    )
     container["lifecycle"] = {"preStop": {"exec": {"command": hook}}}
     pod["spec"] = {
         "restartPolicy": "Never",

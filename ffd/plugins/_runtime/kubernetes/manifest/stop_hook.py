@@ -40,10 +40,10 @@ _SIGNAL = load_shell(__file__, "stop_hook_signal.sh")
 _PAUSE_SIGNAL_AND_WAIT = load_shell(__file__, "stop_hook_wait.sh", SIGNAL=_SIGNAL.strip())
 _SIGNAL_SCRIPT = load_shell(__file__, "stop_hook_substitutions.sh", SIGNAL=_SIGNAL.strip())
 _PAUSE_SIGNAL_SCRIPT_AND_WAIT = load_shell(__file__, "stop_hook_wait.sh", SIGNAL=_SIGNAL_SCRIPT.strip())
-SIGNAL_TASK = f"{_FIND}{_SIGNAL_SCRIPT}exit 0"
+SIGNAL_TASK = f"{_FIND}{_SIGNAL}exit 0"
 
 
-def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool) -> list[str]:
+def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool, has_substitution: bool = False) -> list[str]:
     """Return the hook's command.
 
     Args:
@@ -51,11 +51,16 @@ def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool) -> li
         is_wrapped: Whether it runs under the task wrapper or the relay.
         uses_entrypoint: Whether the image's entrypoint starts the program. The main process may then be an init such
             as tini, so the hook cannot tell whether the program itself handles SIGTERM.
+        has_substitution: Whether the script has a `$(...)`. Protecting it adds 1 KB to each write of the pod.
     """
-    if is_script and is_wrapped:
+    if has_substitution and is_wrapped:
+        script = f"{_FIND}{_SIGNAL_SCRIPT}exit 0"
+    elif has_substitution:
+        script = _FIND + _PAUSE_SIGNAL_SCRIPT_AND_WAIT
+    elif is_script and is_wrapped:
         script = SIGNAL_TASK
     elif is_script:
-        script = _FIND + _PAUSE_SIGNAL_SCRIPT_AND_WAIT
+        script = _FIND + _PAUSE_SIGNAL_AND_WAIT
     elif is_wrapped or uses_entrypoint:
         script = ""
     else:
