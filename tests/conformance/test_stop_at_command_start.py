@@ -60,3 +60,24 @@ def test_a_program_whose_output_is_captured_is_stopped_at_once() -> None:
     with ready_script("sh", f"result=$(sleep {stops.COMMAND_START_S + 0.1}; echo >&2; exec sleep 600)") as script:
         stops.Stops(list).send(script.pid, signal.SIGTERM)
         assert script.wait(TIMEOUT_S) == -signal.SIGTERM
+
+
+@pytest.mark.safety
+def test_a_program_gets_its_grace_period_if_its_shell_dies_during_the_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Slurm signals the shell and the supervisor together."""
+    adopted: list[int] = []
+    descendants = stops.descendants
+
+    def kill_shell_and_search(pid: int) -> list[int]:
+        if not adopted:
+            adopted.extend(stops.children_of(script.pid))
+            script.kill()
+            script.wait(TIMEOUT_S)
+        return descendants(pid)
+
+    monkeypatch.setattr(stops, "descendants", kill_shell_and_search)
+    sender = stops.Stops(adopted.copy)
+    with ready_script("sh", "sleep 600 & echo >&2; wait") as script:
+        sender.add(script.pid, "")
+        sender.note_sigterm(until_s=float("inf"))
+        assert sender.is_stopping(script.pid)

@@ -204,7 +204,8 @@ def test_a_stopped_program_keeps_its_image_during_the_grace_period(user, runtime
         user.cluster.run("apptainer", "build", image, user.home / "python", env=user.env)
     (user.home / f"{runtime}.log").unlink(missing_ok=True)
     with daemon(user, runtime):
-        file = write_workflow(user.home / f"grace-{runtime}", FORMS, defaults={"image": str(image)})
+        small = {"resources": {"cpus": 0.05}} if runtime == "local" else {}  # All forms must run at once.
+        file = write_workflow(user.home / f"grace-{runtime}", FORMS, defaults={"image": str(image), **small})
         check_all_save(lambda *arguments: user.ffd(*arguments, check=False), file)
 
 

@@ -37,6 +37,7 @@ else:
 SIGTERM_WAIT_S = 1.0
 COMMAND_START_S = 0.5  # the longest delay of SIGTERM for a shell that is starting a command
 RETRY_S = 0.01  # the shortest time between two looks at such a shell
+MAX_SEARCH_PASSES = 16  # for the processes of a replica, which may keep creating orphans
 DRAIN_BYTES = 1 << 20  # the largest usual capacity of a pipe
 SHELLS = (b"bash", b"sh", b"dash", b"zsh")
 APPTAINER_PARENT = (b"Apptainer runtime parent", b"Singularity runtime parent")
@@ -274,17 +275,22 @@ class Stops:
 
         Orphans no longer descend from the main process. The search therefore also starts from the orphans in the
         replica's session, whose ID is `main_pid`, and from the processes that were found earlier for SIGTERM.
+
+        A process whose parent dies during the search moves to the orphans, so they are read again after each pass.
         """
-        all_main_pids = self._stop_files.keys()
-        orphans = process_tree.read_processes(pid for pid in self._children() if pid not in all_main_pids)
-        roots = [main_pid, *(orphan.pid for orphan in orphans if orphan.session == main_pid)]
+        roots = [main_pid]
         if stop := self._stops.get(main_pid):
             roots += [process.pid for process in stop.processes if process.is_running()]
 
-        pids = []
-        for root in roots:
-            pids.append(root)
-            pids.extend(descendants(root))
+        pids: list[int] = []
+        for _ in range(MAX_SEARCH_PASSES):
+            for root in roots:
+                pids += [root, *descendants(root)]
+            known = {*pids, *self._stop_files}
+            orphans = process_tree.read_processes(pid for pid in self._children() if pid not in known)
+            roots = [orphan.pid for orphan in orphans if orphan.session == main_pid]
+            if not roots:
+                break
         return list(dict.fromkeys(pids))  # without duplicates
 
 
