@@ -91,7 +91,11 @@ class Server:
         self.start()
         return self
 
-    def __exit__(self, *exc):
+    def __exit__(self, kind, error, traceback):
+        if error is not None and self._process is not None:
+            with suppress(OSError):
+                log = (self.directory / "server.log").read_text(errors="replace")
+                error.add_note(f"{self.command[0]} has exit code {self._process.poll()}, and logged:\n{log[-4000:]}")
         self.kill()
 
     def start(self):
