@@ -21,6 +21,7 @@ from ffd.core._role_request import ask_of
 from ffd.core._state.apply import State
 from ffd.core._workflow.computed_copies import run_dag
 from ffd.core._workflow.dag import Dag, dag_of
+from ffd.core._workflow.work_queue.owners import NO_VALUE
 from ffd.core.effects import Launch, Stop
 from ffd.core.model import INFRASTRUCTURE_CAUSES, REQUEUED_CAUSES, AttemptId, Rows
 from ffd.core.spec import Need, Spec, Task
@@ -70,6 +71,7 @@ class Ledger:
         self._launched: dict[AttemptId, Launch] = {}
         self._approved: dict[tuple[int, str], bool] = {}  # False once approval is requested, True once it is given
         self._results: dict[AttemptId, Any] = {}  # the (project, outputs) of each cached result
+        self._with_done_values: set[AttemptId] = set()  # the attempts that did a value of a durable work queue
 
     # ----------------------------------------------------------------------------------------------------- recording
 
@@ -467,10 +469,18 @@ class Ledger:
         else:
             counts.failed -= 1
 
+    def _value_taken(self, e: ev.ValueTaken) -> Iterator[str]:
+        """Record that the attempt did its previous value. That remains progress even if the queue starts over."""
+        a = e.attempt
+        worker = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item].worker
+        if worker is not None and worker.is_durable and worker.current != NO_VALUE:
+            self._with_done_values.add(a)
+        yield from ()
+
     def _progress_made(self, e: ev.ProgressMade) -> Iterator[str]:
         a = e.attempt
         item = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item]
-        has_done_values = item.worker is not None and item.worker.is_durable and item.worker.done_count > 0
+        has_done_values = a in self._with_done_values
         if item.ran_ms < 600_000 and not has_done_values and not self._tasks(a.workflow)[a.task].retry.window_ms:
             yield f"S26 {a.label()} counts as progress, but it ran for only {item.ran_ms} ms"
         if self._tasks(a.workflow)[a.task].checkpoint is not None:
@@ -534,6 +544,7 @@ _CHECKS: dict[type, Callable[[Ledger, Any], Iterator[str]]] = {
     ev.TaskEnded: Ledger._task_ended,
     ev.ItemAdmitted: Ledger._admitted,
     ev.AttemptEnded: Ledger._attempt_ended,
+    ev.ValueTaken: Ledger._value_taken,
     ev.ProgressMade: Ledger._progress_made,
     ev.ItemBackedOff: Ledger._backed_off,
     ev.ItemEnded: Ledger._item_ended,

@@ -206,7 +206,7 @@ def test_writes_for_a_value_do_not_grow_with_the_queue():
     assert min(sizes) > 0 and max(sizes) <= max(sizes[:200]) + 8  # Larger counts take a few more bytes.
 
 
-@effort.each_seed(range(8), fresh=100)
+@effort.each_seed([*range(8), 30311814, 30311820, 30311855, 30311886, 30311894], fresh=100)
 def test_task_that_succeeds_has_every_result_from_the_current_model(seed):
     random = Random(seed)
     count = random.choice([1, 7, 20, 140])
