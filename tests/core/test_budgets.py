@@ -252,7 +252,23 @@ def test_replacing_the_quotas_keeps_a_budget():
     assert [page.nominal for page in budgets(cluster)] == [5]
 
 
-@effort.each_seed(range(8), fresh=60)
+def partly_started_gpu_hours(cluster, gpu_counts, since_ms):
+    """Sum the time from each attempt's first replica start until it runs or ends, which usage counts as starting.
+
+    `gpu_counts` has the GPUs per replica of the workflows to include. A gang that is stopped as it launches never runs.
+    """
+    sizes = {event.attempt: len(event.places) for event in cluster.of(ev.ItemAdmitted)}
+    gpu_ms, ends_ms = 0, {}
+    for at_ms, event in reversed(cluster.event_log):
+        if isinstance(event, ev.AttemptRunning | ev.AttemptEnded):
+            ends_ms[event.attempt] = at_ms
+        elif isinstance(event, ev.FirstReplicaStarted):
+            span_ms = max(0, ends_ms.get(event.attempt, cluster.now_ms) - max(at_ms, since_ms))
+            gpu_ms += span_ms * sizes[event.attempt] * gpu_counts.get(event.attempt.workflow, 0)
+    return gpu_ms / HOUR
+
+
+@effort.each_seed([*range(8), 30311845], fresh=60)
 def test_random_work_is_counted_like_usage_and_ends_once_the_budgets_are_removed(seed):
     random = Random(seed)
     cluster = Busy(4, starvation_ms=10 * MINUTE, overtakes_count=0, **(random.choice(POLICIES) if seed % 2 else {}))
@@ -260,17 +276,21 @@ def test_random_work_is_counted_like_usage_and_ends_once_the_budgets_are_removed
     tenants, projects = ("", "t", "t/a"), ("t/a", "t/b", "u")
     if seed % 3 == 0:
         cluster.quota("t", 2)
+    gpu_counts = {tenant: {} for tenant in tenants}
     for _ in range(25):
-        size = random.randint(1, 3)
-        cluster.start(
+        size, project = random.randint(1, 3), random.choice(projects)
+        run_ms, gpu_count = random.randrange(HOUR), random.choice((0, 4, 8))
+        workflow = cluster.start(
             size,
-            random.choice(projects),
-            random.randrange(HOUR),
-            gpu_count=random.choice((0, 4, 8)),
+            project,
+            run_ms,
+            gpu_count=gpu_count,
             priority=random.choice((100, 900)),
             checkpoint=random.choice((None, Checkpoint())),
             gang=random.choice((Gang(size), Gang(size + 1, min_replicas=1, wait_ms=MINUTE))),
         )
+        for tenant in filter(project.startswith, tenants):
+            gpu_counts[tenant][workflow] = gpu_count
         action = random.randrange(6)
         if action < 2:
             resource = random.choice((WEEKLY, MONTHLY))
@@ -281,9 +301,11 @@ def test_random_work_is_counted_like_usage_and_ends_once_the_budgets_are_removed
             cluster.crash(random.choice(running))
         cluster.run(random.randrange(30 * MINUTE))
         for page in budgets(cluster):
-            rows = usage_report(cluster.state, period_of(page.resource, cluster.now_ms)[0], cluster.now_ms).rows
+            since_ms, _ = period_of(page.resource, cluster.now_ms)
+            rows = usage_report(cluster.state, since_ms, cluster.now_ms).rows
             rows = [row for row in rows if row.project.startswith(page.tenant.strip("/"))]
-            hours = sum(row.gpu_hours - row.starting_gpu_hours for row in rows)  # These replicas start together.
+            hours = sum(row.gpu_hours - row.starting_gpu_hours for row in rows)
+            hours += partly_started_gpu_hours(cluster, gpu_counts[page.tenant.strip("/")], since_ms)
             assert page.used == pytest.approx(hours, abs=0.0011)
             if hours > page.nominal + 32 / 60:  # a minute of the whole cluster
                 assert cluster.state.tenancy.nodes[page.tenant.strip("/")].spent_budget
