@@ -39,7 +39,7 @@ def random_lab(rng: Random) -> SharedCluster:
     return cluster
 
 
-@effort.each_seed([*range(12), 87315195], fresh=200)
+@effort.each_seed([*range(12), 87315195, 30311837], fresh=200)
 def test_announced_preemption_comes_true(seed: int) -> None:
     """If `ffd why` says that a gang will preempt, then within two minutes it has done so or the answer has changed."""
     cluster = random_lab(Random(seed))
@@ -65,15 +65,16 @@ def test_urgent_job_that_arrives_during_a_preemption_starts_within_minutes(quota
     assert urgent.starts
 
 
-def test_short_job_preempts_although_a_long_one_with_the_same_request_may_not() -> None:
+@pytest.mark.parametrize("min_runtime_ms", [0, 10 * MINUTE])
+def test_short_job_preempts_although_a_long_one_with_the_same_request_may_not(min_runtime_ms: int) -> None:
     """Only the long job would delay the reservation of the two-node gang."""
-    cluster = SharedCluster(pool(2), {})
+    cluster = SharedCluster(pool(2), {}, Policy(min_runtime_ms=min_runtime_ms))
     for priority in (1_000, 100):
         cluster.submit(0, Job("a", 8, run_ms=3 * HOUR, declared_ms=3 * HOUR + 1, priority=priority))
     cluster.submit(MINUTE, Job("a", 8, replicas=2, priority=900))
     long = cluster.submit(2 * MINUTE, Job("a", 8, declared_ms=DAY))
     short = cluster.submit(3 * MINUTE, Job("a", 8, declared_ms=HOUR))
-    cluster.run(5 * MINUTE)
+    cluster.run(min_runtime_ms + 5 * MINUTE)
     assert short.starts and not long.starts
 
 

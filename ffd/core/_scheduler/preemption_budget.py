@@ -79,6 +79,7 @@ class VictimSearchBudget:
             self.failed.add(live.tenant, shape, live.row.priority)
             return False
         if self._is_searched_or_deferred(shape, live, now_ms):
+            self._join_deferred_search(lane, live, now_ms)
             return False
         if not may_preempt(self._state, shape, live):
             self._record_not_entitled(lane, live)
@@ -99,6 +100,18 @@ class VictimSearchBudget:
         if self._is_dry_run:
             return False
         return shape.is_search_deferred((live.tenant.path, priority), self._change_counters(), now_ms)
+
+    def _join_deferred_search(self, lane: Lane, live: LiveWorkflow, now_ms: int) -> None:
+        """Request a check of a skipped lane for when the deferred search that it shares with other lanes is due.
+
+        The lane that deferred the search may then have to yield to a reservation that a shorter gang would not delay.
+        """
+        shape = lane.kind.shape
+        key = live.tenant.path, live.row.priority
+        if not self._is_dry_run and shape.is_search_deferred(key, self._change_counters(), now_ms):
+            until_ms = shape.deferred_searches[key][0]
+            deferred = self._state.ready_queue.preemption_deferred
+            deferred[lane] = min(until_ms, deferred.get(lane, until_ms))
 
     def _record_not_entitled(self, lane: Lane, live: LiveWorkflow) -> None:
         """Record that no rule lets a gang preempt now, which counts as finding no victims.
