@@ -47,7 +47,7 @@ for keys, text in ((b"", b"ffd-task"), (b"echo in-$WHERE\\r", b"in-image")):
 
 @pytest.fixture(scope="module")
 def user():
-    with slurm_user('[local]\ncontainers = "apptainer"\nslot_count = 8\n', ["KillWait=30"]) as user:
+    with slurm_user(f'[local]\ncontainers = "apptainer"\nslot_count = {len(FORMS)}\n', ["KillWait=30"]) as user:
         shared = user.cluster.directory
         user.env |= {
             "PATH": f"{Path(sys.executable).parent}:{SYSTEM_PATH}:{copy_apptainer(shared / 'apptainer')}",
@@ -204,8 +204,7 @@ def test_a_stopped_program_keeps_its_image_during_the_grace_period(user, runtime
         user.cluster.run("apptainer", "build", image, user.home / "python", env=user.env)
     (user.home / f"{runtime}.log").unlink(missing_ok=True)
     with daemon(user, runtime):
-        small = {"resources": {"cpus": 0.05}} if runtime == "local" else {}  # All forms must run at once.
-        file = write_workflow(user.home / f"grace-{runtime}", FORMS, defaults={"image": str(image), **small})
+        file = write_workflow(user.home / f"grace-{runtime}", FORMS, defaults={"image": str(image)})
         check_all_save(lambda *arguments: user.ffd(*arguments, check=False), file)
 
 
