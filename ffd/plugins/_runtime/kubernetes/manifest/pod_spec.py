@@ -144,13 +144,7 @@ def pod_of(
     if order.workdir and not starts_in_private_dir(order):
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
     has_wrapper = is_wrapped(settings, order, credentials)
-    hook = stop_hook(
-        is_script=runs_in_shell(order),
-        is_wrapped=has_wrapper,
-        uses_entrypoint=use_entrypoint,
-        has_substitution=has_substitution(order.script),
-    )
-    container["lifecycle"] = {"preStop": {"exec": {"command": hook}}}
+    container["lifecycle"] = _lifecycle(order, has_wrapper=has_wrapper, use_entrypoint=use_entrypoint)
     pod["spec"] = {
         "restartPolicy": "Never",
         "enableServiceLinks": False,
@@ -178,6 +172,16 @@ def pod_of(
     if order.role:
         _add_role(pod, order)
     return with_overlay(pod, template.pod)
+
+
+def _lifecycle(order: Launch, *, has_wrapper: bool, use_entrypoint: bool) -> dict[str, object]:
+    hook = stop_hook(
+        is_script=runs_in_shell(order),
+        is_wrapped=has_wrapper,
+        uses_entrypoint=use_entrypoint,
+        has_substitution=has_substitution(order.script),
+    )
+    return {"preStop": {"exec": {"command": hook}}}
 
 
 def _optional_fields(settings: KubernetesSettings, template: PodTemplate, project: str) -> dict[str, Any]:
