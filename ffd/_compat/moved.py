@@ -2136,6 +2136,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "Here": "HostContext",
         "PACKAGE_HOME": "ffd._compat.removed:PACKAGE_HOME",
         "SCHEME": "ffd.plugins._runtime.local.directories:SCHEME",
+        "SHELL_WAITS": "ffd.plugins._runtime.launch:SHELL_WAITS",
         "TORCHRUN_GRACE_MS": "ffd.plugins._runtime.launch:TORCHRUN_GRACE_MS",
         "resolve_paths": "ffd.plugins._runtime.local.directories:resolve_paths",
         "write_file": "ffd.plugins._runtime.local.directories:write_file",
