@@ -148,6 +148,18 @@ def test_every_stage_runs_and_only_successful_builds_are_used(tmp_path: Path) ->
     assert "missing: no compiler" in summarize(results, [])
 
 
+def test_stages_take_turns_beside_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    wait_for_other = "timeout 60 sh -c 'until [ -e order ]; do sleep 0.01; done'"
+    stages = [
+        shell("first", f"{wait_for_other}; echo first >>order; exit 1", in_background=True, takes_turns=True),
+        shell("second", "echo second >>order", in_background=True, takes_turns=True),
+        shell("other", "echo other >>order"),
+    ]
+    Runner(tmp_path, tmp_path).run(stages)
+    assert Path("order").read_text().split() == ["other", "first", "second"]
+
+
 @pytest.mark.parametrize(("count", "fails"), [(2, False), (3, True)])
 def test_more_than_three_flaky_tests_fail_the_run(tmp_path: Path, count: int, fails: bool) -> None:
     """One of them is in a nested plan, as `./dev test` is in CI."""

@@ -25,6 +25,11 @@ def pytest(name: str, command: str, tests: Sequence[str] = (), **options: Any) -
     return Stage(name, split(command), tests, **options)
 
 
+def filler(name: str, command: str, tests: Sequence[str] = ()) -> Stage:
+    """Return a pytest stage that uses the CPU while the server tests wait."""
+    return pytest(name, f"nice {command}", tests, in_background=True, takes_turns=True)
+
+
 def without(*paths: str) -> list[str]:
     return [f"--ignore={path}" for path in paths]
 
@@ -99,13 +104,16 @@ def full(paths: Sequence[str]) -> list[Stage]:
     servers = pytest("servers", f"{SERVERS} --effort full -m '(full or scaled) and server'", after=after, **options)
     if paths:
         return [*builds, pytest("full", FULL, after=["packages"], **options), servers]
-    # Fresh seeds find most of their failures in the scheduler, so its tests run first.
-    core = pytest("core", FULL, ["tests/core"])
-    tests = pytest("full", FULL, without("tests/core"), after=["packages"])
-    compiled = pytest("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE + CORE_USERS)
-    floors = pytest("floors", "./dev test-floors", after=["packages"])
-    newest = pytest("newest", "./dev newest pytest -m 'not slow'", in_background=True)
-    return [*builds, core, tests, compiled, floors, servers, newest]
+    return [
+        *builds,
+        # Fresh seeds find most of their failures in the scheduler, so its tests run first.
+        filler("core", FULL, ["tests/core"]),
+        filler("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE + CORE_USERS),
+        filler("newest", "./dev newest pytest -m 'not slow'"),
+        servers,
+        pytest("full", FULL, without("tests/core"), after=["packages"]),
+        pytest("floors", "./dev test-floors", after=["packages"]),
+    ]
 
 
 def select(stages: Sequence[Stage], names: Sequence[str]) -> list[Stage]:

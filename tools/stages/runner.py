@@ -39,6 +39,7 @@ class Stage:
     tests: Sequence[str] | None = None  # If the command runs pytest, the paths to append. A rerun replaces them.
     may_be_empty: bool = False  # whether pytest may select no test
     in_background: bool = False
+    takes_turns: bool = False  # whether it starts only when the earlier stages with this flag have ended
     is_gate: bool = False  # whether a failure keeps all further stages from starting
     always_runs: bool = False  # whether a continued run repeats it even if it has passed
     after: Sequence[str] = ()  # earlier stages that must end first, whatever their result
@@ -55,10 +56,11 @@ class Runner:
 
     def run(self, stages: Sequence[Stage]) -> dict[str, Result]:
         """Run the stages, and return their results by name."""
-        with ThreadPoolExecutor(len(stages) or 1) as threads:
+        with ThreadPoolExecutor(len(stages) or 1) as threads, ThreadPoolExecutor(1) as queue:
             try:
                 for stage in stages:
-                    self._started[stage.name] = threads.submit(self._run_stage, stage)
+                    executor = queue if stage.takes_turns else threads
+                    self._started[stage.name] = executor.submit(self._run_stage, stage)
                     if not stage.in_background:
                         self._started[stage.name].result()
                 return {name: result for future in self._started.values() for name, result in future.result().items()}
