@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -49,6 +50,19 @@ def user(tmp_path_factory: pytest.TempPathFactory) -> Iterator[User]:
     runner = User(tmp_path_factory.mktemp("sweep"))
     yield runner
     runner.close()
+
+
+def test_the_suggested_command_copies_the_files_of_a_cached_best_trial(user: User) -> None:
+    metric = ("--regex", "x (?P<x>.+)", "--minimize", "x")
+    for values in ("1,2", "3,1,2"):
+        printed = user.ffd(
+            "run", "--print", "--sweep", f"x={values}", *metric, "--", "sh", "-c", "echo x {x} | tee out"
+        )
+        user.write("sweep.yaml", printed.replace("  main:\n", "  main:\n    cache: true\n"))
+        user.ffd("run", "sweep.yaml")
+    command = user.ffd("describe", "sh.2").partition("to get its files: ffd ")[2].splitlines()[0]
+    user.ffd(*shlex.split(command))
+    assert (user.home / "sh.2-1/out").read_text() == "x 1\n"
 
 
 def test_the_snapshot_has_the_code_in_a_data_directory(user: User) -> None:

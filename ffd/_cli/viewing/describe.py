@@ -154,7 +154,8 @@ async def _rank_sweep(client: Client, page: WorkflowPage, tasks: list[TaskPage])
     ffd = hints.program()
     lines = ranking.table_lines(ranked, trials, ref, ffd) + ranking.best_trial_lines(ranked, trials, ref, ffd)
     if sweep and sweep.is_private and ranked.trials and not page.archived:
-        lines.append(terminal.cell(results.download_line(sweep, page.handle, ffd, ranked.trials[0])))
+        best = results.best_trial(ranked, trials)
+        lines.append(terminal.cell(results.download_line(sweep, page.handle, ffd, best)))
     return _RankedSweep(ranked, lines)
 
 

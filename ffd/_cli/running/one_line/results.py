@@ -15,6 +15,7 @@ from __future__ import annotations
 import math
 import os
 import shlex
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ffd._cli.disk_usage import fetch_run_files
@@ -22,10 +23,11 @@ from ffd._cli.running.one_line.workflow import ARTIFACT, TASK, Workflow
 from ffd._cli.viewing.ranking import best_trial_lines, fetch_trials, items_command, table_lines
 from ffd._view import terminal
 from ffd._view.run_files import files_text
-from ffd.protocol._ranking.trials import metric_names, rank
+from ffd.protocol._ranking.trials import Ranking, metric_names, rank
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
+    from ffd.core.pages import ItemPage
 
 
 async def print_results(client: Client, workflow: Workflow, ref: str, handle: str, ffd: str = "ffd") -> None:
@@ -61,7 +63,7 @@ async def print_results(client: Client, workflow: Workflow, ref: str, handle: st
         if not any(page.state == "succeeded" or page.failure_artifacts for page in pages):
             terminal.say(f"no files were stored; for details: {ffd} why {handle}")
             return
-    if download := download_line(workflow, handle, ffd, next(iter(ranking.trials), None)):
+    if download := download_line(workflow, handle, ffd, best_trial(ranking, trials)):
         terminal.say(download)
 
 
@@ -82,7 +84,11 @@ async def _print_location(client: Client, ref: str) -> None:
         terminal.say(terminal.cell(f"files of all trials: {location}"))
 
 
-def download_line(workflow: Workflow, handle: str, ffd: str, best: int | None) -> str:
+def best_trial(ranking: Ranking, trials: Sequence[ItemPage]) -> ItemPage | None:
+    return next((page for page in trials if page.item in ranking.trials[:1]), None)
+
+
+def download_line(workflow: Workflow, handle: str, ffd: str, best: ItemPage | None) -> str:
     """Suggest the command that fetches the files of the job or its `best` trial. Return "" if it ran in place."""
     if not workflow.is_private:
         return ""
@@ -91,7 +97,10 @@ def download_line(workflow: Workflow, handle: str, ffd: str, best: int | None) -
     if workflow.job.sweep:
         if best is None:
             what = "the files of trial 0"
-        ref += f"[{best or 0}]"
-        directory += f"-{best or 0}"
+        index = best.item if best else 0
+        ref += f"[{index}]"
+        directory += f"-{index}"
+    if best and best.reused_from and not workflow.is_stored:
+        ref = best.reused_from  # A cached trial has no working directory of its own.
     words = ("artifact", "get", ref, ARTIFACT) if workflow.is_stored else ("cp", f"{ref}:.")
     return f"to get {what}: {ffd} {shlex.join((*words, directory))}"
