@@ -274,6 +274,7 @@ def test_a_script_is_executed_as_a_workflow_only_after_a_warning(user):
         ("--launcher torchrun -- python train.py", "remove `python`"),
         ("--env NOT_SET -- true", "NOT_SET is not set"),
         ("--minimize loss -- true", "nothing reads the metric loss"),
+        ("--minimize los --regex '(?P<loss>.+)' -- true", "did you mean loss?"),
         ("-p a=1 -- true", "need a workflow file"),
         ("-- A=1 true", "write --env A=1"),
         ("-- echo \udcff", "not valid UTF-8"),

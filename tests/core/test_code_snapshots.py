@@ -11,6 +11,7 @@ from ffd._api.submit.local_files import local_files
 from ffd._source import compile_source
 from ffd.core import events as ev
 from ffd.core._state.apply import State
+from ffd.core._views.why import explain
 from ffd.core._views.workflows import retry_preview
 from ffd.core.commands import Approve, Done, Retry
 from ffd.core.model import AttemptId
@@ -131,6 +132,14 @@ def test_retry_asks_before_it_keeps_results_of_an_older_snapshot() -> None:
     assert ran(cluster, Retry(workflow=1, mended=spec, may_lose=True, **snapshot("v2"))) == ["b"]
     assert ran(cluster, Retry(workflow=1, file_digests={".": "v2"})) == ["b"]
     assert State.load(cluster.ledger.rows_of(1)).workflows[1].row.code == "archive of v2"
+
+
+@pytest.mark.parametrize("has_code", [False, True])
+def test_why_says_that_a_retry_runs_the_submitted_code(has_code: bool) -> None:
+    cluster = Cluster(nodes(), {"b": FAILS})
+    ran(cluster, submit(from_yaml(CHAIN), **(snapshot("v1") if has_code else {})))
+    answer = explain(State.load(cluster.ledger.rows_of(1)), 1, "b", 0, cluster.now_ms)
+    assert (", with the submitted code: ffd retry" in str(answer)) == has_code
 
 
 def test_rerunning_the_older_task_makes_results_cacheable_again() -> None:

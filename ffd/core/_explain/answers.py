@@ -180,11 +180,12 @@ def ended_answer(
         state, cause, at_ms = ended.state, ended.cause, ended.since_at_ms
     when = f"It ended {short_duration(now_ms - at_ms)} ago." if at_ms else "It has ended."
     verb, actions = VERBS.get(state, state), list(hints)
+    same_code = ", with the submitted code" if live.row.code else ""
     if state == "failed" and task and can_requeue(live, task):
-        actions.append(f"rerun what has failed: ffd retry {live.handle}/{task}")
+        actions.append(f"rerun what has failed{same_code}: ffd retry {live.handle}/{task}")
     elif state in ("failed", "cancelled"):
         prefix = "" if live.row.state in TERMINAL else "when the workflow has ended, "
-        actions.append(f"{prefix}run the unfinished tasks again: ffd retry {live.row.handle}")
+        actions.append(f"{prefix}run the unfinished tasks again{same_code}: ffd retry {live.row.handle}")
     if cause is not None and state != "succeeded":
         answer = _with_cause(live, task, item, verb, cause, when, actions)
     else:

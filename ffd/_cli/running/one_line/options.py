@@ -20,6 +20,7 @@ from ffd._cli.task_options import given_options, task_fields, task_options
 from ffd._view import terminal
 from ffd.core._doubt_kinds import KINDS
 from ffd.core._metric_names import output_name
+from ffd.core._text import did_you_mean
 
 AFTER_DASHES = "ffd.after_dashes"  # the key in click's `ctx.meta` of the arguments that follow `--`
 WORKFLOW_SUFFIXES = (".yaml", ".yml", ".json")
@@ -343,12 +344,11 @@ def _objective(given: Mapping[str, Any]) -> str:
     if "minimize" in given and "maximize" in given:
         raise click.UsageError("--minimize cannot be combined with --maximize")
     name = output_name(given.get("minimize", given.get("maximize", "")))
-    groups = map(output_name, re.findall(r"\(\?P<(\w+)>", given.get("regex", "")))
+    groups = [output_name(group) for group in re.findall(r"\(\?P<(\w+)>", given.get("regex", ""))]
     metric = re.sub(r"_(min|max)$", "", name)
     if name and not given.get("tensorboard") and {name, metric}.isdisjoint(groups):
-        raise click.UsageError(
-            f"nothing reads the metric {metric}; add --tensorboard DIR, or --regex '{metric} (?P<{metric}>\\S+)'"
-        )
+        advice = did_you_mean(metric, groups) or f"add --tensorboard DIR, or --regex '{metric} (?P<{metric}>\\S+)'"
+        raise click.UsageError(f"nothing reads the metric {metric}; {advice}")
     return name
 
 
