@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-BUILD = '#!/bin/sh\nmkdir -p build; echo "$1" > "build/$1"; echo "build/$1"\n'
+BUILD = '#!/bin/sh\nmkdir -p build; echo "$1" > "build/$1-cp311-linux"; echo "build/$1-cp311-linux"\n'
 FILES = {
     ".gitignore": "build/\ndist/\n",
     "CHANGELOG.md": "## 1.2.0\n\nReleased on 2020-02-03.\n",
     "dev": BUILD,
     "ffd/__init__.py": '__version__ = "1.2.0"\n',
     "tests/flaky.toml": "# No test is listed.\n\n",
+    "tools/binary/toolchain.py": (ROOT / "tools/binary/toolchain.py").read_text(),
     "tools/release.sh": (ROOT / "tools/release.sh").read_text(),
 }
 COMMIT = "git commit --quiet --allow-empty --message change"
@@ -32,7 +33,7 @@ def shell(directory: Path, script: str) -> subprocess.CompletedProcess[str]:
 
 def create_repository(directory: Path, files: dict[str, str]) -> None:
     for name, text in files.items():
-        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(text)
         (directory / name).chmod(0o755)
     identity = "git config user.name test; git config user.email test@example.com"
@@ -45,7 +46,8 @@ def test_a_release_has_three_files_with_checksums_and_a_command_for_its_tag(tmp_
     assert (result.returncode, result.stdout) == (0, "dist/1.2.0\n")
     name = f"ffd-1.2.0-linux-{platform.machine()}"
     checked = shell(tmp_path / "dist/1.2.0", f"sha256sum --check SHA256SUMS; cat {name} {name}-image.tar")
-    assert checked.stdout.splitlines() == ["wheel: OK", f"{name}: OK", f"{name}-image.tar: OK", "binary", "image"]
+    verdicts = ["wheel-cp311-linux: OK", f"{name}: OK", f"{name}-image.tar: OK"]
+    assert checked.stdout.splitlines() == [*verdicts, "binary", "image"]
 
     assert shell(tmp_path, "git tag").stdout == ""
     shell(tmp_path, result.stderr.partition("release: ")[2])
@@ -60,6 +62,7 @@ def test_a_release_has_three_files_with_checksums_and_a_command_for_its_tag(tmp_
         ({"CHANGELOG.md": "## 1.2.0\n\n## 1.1.0\n\nReleased on 2020-01-01.\n"}, "", "no date for 1.2.0"),
         ({"tests/flaky.toml": '"a" = "b"\n'}, "", "lists a test"),
         ({"dev": BUILD + "echo >> CHANGELOG.md"}, "", "changed or untracked"),
+        ({"dev": BUILD.replace("311", "314")}, "", "PYTHON=python3.11 ./dev release"),
         ({"dev": BUILD + COMMIT}, "", "changed during the build"),
         ({"dev": BUILD + '[ "$1" != image ] || { echo no image >&2; exit 69; }'}, "", "no image"),
     ],
