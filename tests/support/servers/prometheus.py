@@ -40,6 +40,7 @@ class Prometheus(Server):
         address = f"127.0.0.1:{free_ports(1)[0]}"
         self._url = f"http://{address}"
         command = [program("prometheus"), "--config.file=config.yaml", f"--web.listen-address={address}"]
+        command.append("--storage.tsdb.path=data")  # Debian's default is under /var/lib, which all tests would share.
         super().__init__(command, directory, lambda: responds(f"{self._url}/-/ready"))
 
     def discover(self, targets):
