@@ -13,7 +13,8 @@ from support.servers.lifecycle import from_conda_forge, installed, run
 
 # conda-forge's build with OpenBLAS is a download of 200 MB. PyPI's build needs several GB of CUDA libraries.
 PACKAGES = ("python=3.11", "pytorch=2.*=cpu_generic*", "numpy")
-TRAINERS = ("transformers==5.27.*", "accelerate", "lightning==2.6.*", "jsonargparse[signatures]", "tensorboardX")
+# The command line of Lightning 2.6 calls a method that jsonargparse 5 has removed.
+TRAINERS = ("transformers==5.27.*", "accelerate", "lightning==2.6.*", "jsonargparse[signatures]<5", "tensorboardX")
 EXTRAS = {
     "trainers": TRAINERS,
     "accelerate": ("accelerate==1.*", "datasets==5.*"),
