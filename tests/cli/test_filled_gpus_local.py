@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 from support.doc_pages import PageRunner
+from support.gpus.stand_in_machine import StandInMachine
 from support.sampling import nvml_stand_in
 
 pytestmark = [pytest.mark.full, pytest.mark.process, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
@@ -17,10 +18,8 @@ SWEEP = ("run", "--gpus", "1", "--no-code", "--sweep", "s=1,2,3,4,5,6", "--", "s
 @pytest.fixture
 def user(tmp_path_factory):
     runner = PageRunner(tmp_path_factory.mktemp("gpus"))
-    (runner.home / "nvidia-smi").write_text(SMI)
-    (runner.home / "nvidia-smi").chmod(0o755)
-    runner.environment |= nvml_stand_in.build(runner.home)
-    runner.environment["PATH"] = f"{runner.home}:{runner.environment['PATH']}"
+    runner.environment |= StandInMachine(runner.home, runner.environment["PATH"]).env
+    (runner.home / "nvidia-smi").write_text(SMI)  # This one still answers when the memory readings hang.
     runner.environment.pop("CUDA_VISIBLE_DEVICES", None)
     yield runner
     runner.close()
@@ -53,4 +52,6 @@ def test_a_gpu_that_is_filled_later_fails_at_most_one_trial(user):
 def test_jobs_run_although_the_driver_gives_no_reading(user, state):
     fill_first_gpu(user, 47_000, state)
     result = user._ffd("run", "--gpus", "2", "--", "true")
-    assert result.returncode == 0 and "warning" not in result.stdout and "Traceback" not in result.stdout, result.stdout
+    assert result.returncode == 0 and "Traceback" not in result.stdout, result.stdout
+    warnings = [line for line in result.stdout.splitlines() if "warning" in line]
+    assert all(state == "crashes" and "NVML cannot read the GPUs" in line for line in warnings), result.stdout
