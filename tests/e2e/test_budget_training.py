@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
+import time
 
 import pytest
 from anyio.from_thread import start_blocking_portal
@@ -85,6 +86,7 @@ def test_the_commands_show_a_spent_budget_and_credit_a_restore(tmp_path):
         site.ffd("cancel", run, project="lab/llm")
         site.ffd("wait", run, project="lab/llm", code=None)
         site.stop()
+        time.sleep(0.5)  # Budgets count thousandths of a GPU-hour, and 8 GPUs need 0.45 seconds for the first.
 
         restored = site.json("restore", tmp_path / "b", "--replace")
         (charge,) = [text for text in restored["warnings"] if "charged 8 GPU-hours for each hour" in text]
