@@ -24,6 +24,7 @@ from support.conformance.runtime_worlds import (
     run,
     supervisor_pid,
 )
+from support.waiting import eventually_async
 
 from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited
@@ -337,18 +338,26 @@ async def stop_and_watch(watched: Watched, pids: list[int], grace_ms: int) -> Re
 @pytest.mark.parametrize("grace_ms", [0, 50])
 @pytest.mark.parametrize("is_adopted", [False, True], ids=["own", "adopted"])
 def test_stop_kills_escaped_processes(tmp_path: Path, grace_ms: int, is_adopted: bool) -> None:
+    async def stop(watched: Watched) -> ReplicaExited:
+        shell, *children = (pid_in(tmp_path / f"{name}.pid") for name in ("shell", "escaped", "behind"))
+        if grace_ms:  # SIGTERM waits for a busy shell, so the short period begins only once that has exited.
+            with open(processes.pidfd_open(shell), "rb") as handle:
+                await watched.runtime.stop(A, 1, NEVER_MS, "cancelled")
+                await eventually_async(lambda: has_ended(handle.fileno()), what="the shell's exit")
+        return await stop_and_watch(watched, children, grace_ms)
+
     async def check(world: LocalWorld) -> None:
-        script = with_child(world, ESCAPED, "escaped") + with_child(world, BACKGROUND, "behind")
+        script = f"echo $$ > {tmp_path}/shell.pid"
+        script += with_child(world, ESCAPED, "escaped") + with_child(world, BACKGROUND, "behind")
         async with opened(world) as watched:
             await watched.launch(waiting_after(world, script))
             await world.ready(A, 0)
-            pids = [pid_in(world.directory / f"{name}.pid") for name in ("escaped", "behind")]
             if not is_adopted:
-                exited = await stop_and_watch(watched, pids, grace_ms)
+                exited = await stop(watched)
         if is_adopted:
             async with opened(world) as watched:
                 await watched.runtime.list()
-                exited = await stop_and_watch(watched, pids, grace_ms)
+                exited = await stop(watched)
         assert exited.signal == (signal.SIGTERM if grace_ms else signal.SIGKILL)
 
     asyncio.run(check(LocalWorld(tmp_path)))
