@@ -45,6 +45,7 @@ from ffd._daemon.token_keys import token_keys
 from ffd._daemon.write_path import restores
 from ffd._host import open_files
 from ffd._portable.buckets import BUCKET_SCHEMES, split_uri
+from ffd.core._state.apply import State
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Refusal, WrongSettings
 from ffd.plugins import _registry
@@ -266,6 +267,14 @@ async def unfinished_workflows(settings: Settings) -> dict[int, str]:
         store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
         listings = await store.list_workflows(ListQuery(states=("accepted", "running", "suspended"), limit=sys.maxsize))
     return {each.workflow: f"{each.name}.{each.number}" for each in reversed(listings)}
+
+
+async def stored_state(settings: Settings) -> State:
+    """Load the state with the unfinished workflows, without taking the leader lease."""
+    name = settings.daemon.store
+    async with _shielded_exit_stack() as stack:
+        store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
+        return State.load((await store.load(None)).rows, settings.limits, settings.scheduling)
 
 
 def _addresses(settings: Settings, daemon: Daemon) -> tuple[str, str]:

@@ -86,7 +86,8 @@ def test_a_command_with_other_gpus_gets_them_and_the_queue_waits(machine, succes
 
 @pytest.mark.full
 @pytest.mark.parametrize(("hides", "seen"), [("false", "[3]"), ("true", "[]")])
-def test_a_run_that_requests_no_more_gpus_continues_beside_a_command_with_others(machine, hides, seen):
+@pytest.mark.parametrize("selects", [True, False])
+def test_a_run_that_requests_no_more_gpus_continues_beside_a_command_with_others(machine, hides, seen, selects):
     show = f"echo sees [${GPUS}]"
     tasks = {
         "train": {"run": "true", "resources": {"gpus": 1}},
@@ -101,10 +102,12 @@ def test_a_run_that_requests_no_more_gpus_continues_beside_a_command_with_others
     eventually((machine.work / "began").exists)
     machine.ffd("daemon", "stop")
 
-    machine.env[GPUS] = "1"
-    (machine.work / "b.json").write_text(json.dumps({"tasks": {"t": {"run": show}}}))
+    del machine.env[GPUS]
+    machine.env |= {GPUS: "1"} if selects else {}
+    task = {"run": show} if selects else {"run": show, "resources": {"gpus": 4}}
+    (machine.work / "b.json").write_text(json.dumps({"tasks": {"t": task}}))
     result = machine.ffd("run", "b.json")
-    assert "sees [1]" in result.stdout and "suspended" not in result.stderr
+    assert f"sees [{'1' if selects else '0,1,2,3'}]" in result.stdout and "suspended" not in result.stderr
     (machine.home / "go").touch()
     machine.wait_until_nothing_is_left()
     assert f"sees {seen}" in machine.ffd("logs", "a.1/report").stdout

@@ -32,7 +32,7 @@ from ffd.core._roles import all_role_tasks
 from ffd.core._text import some
 from ffd.core.commands import AnyCommand, Resume, Suspend
 from ffd.core.model import TERMINAL
-from ffd.errors import Refusal
+from ffd.errors import FfdError, Refusal
 
 if TYPE_CHECKING:
     from ffd._daemon.dependencies import Dependencies
@@ -137,7 +137,11 @@ class Handover:
         if own.local.containers and not saved.local.containers:
             self._options.append("--containers")
             saved = replace(saved, local=replace(saved.local, containers=own.local.containers))
-        if variable := _conflicting_variable(saved, record.gpu_variables):
+        variable = _conflicting_variable(saved, record.gpu_variables)
+        can_adopt_gpus = GPU_LIST in record.gpu_variables and GPU_LIST not in os.environ and not variable
+        if can_adopt_gpus and not await self._need_gpus():  # Nothing is gained by hiding GPUs from the new runs.
+            variable = GPU_LIST
+        if variable:
             self._options.append(variable)
             hidden = {GPU_LIST: ""} if saved.local.hide_unrequested_gpus else {}
             self._visible_gpus = {GPU_ORDER: DEFAULT_ORDER} | record.gpu_variables | hidden
@@ -148,13 +152,22 @@ class Handover:
         saved = replace(saved, limits=replace(saved.limits, **limits))
         self.settings = replace(self.settings, **{name: getattr(saved, name) for name in TASK_TABLES})
         adopted = ["settings"] if self.settings != own else []
-        if GPU_LIST in record.gpu_variables and GPU_LIST not in os.environ and not variable:
+        if can_adopt_gpus and not variable:
             os.environ.update(record.gpu_variables)
             self._has_lasting_gpus = True
             adopted.append(f"{GPU_LIST}={os.environ[GPU_LIST]}")
         if adopted:
             listed = some(self._runs.values(), RUNS_SHOWN)
             self.notice = f"your last daemon left {listed} unfinished, so all runs get its {' and '.join(adopted)}"
+
+    async def _need_gpus(self) -> bool:
+        """Return whether one of the runs has an unfinished task that asks for GPUs."""
+        try:
+            state = await bootstrap.stored_state(self.settings)
+        except (FfdError, KeyError, msgspec.MsgspecError):  # The daemon explains this when it loads the state.
+            return True
+        runs = [live for workflow, live in state.workflows.items() if workflow in self._runs]
+        return any(_asks_for_gpus(task) for live in runs for task in _unfinished_tasks(live))
 
     def attach(self, deps: Dependencies) -> Dependencies:
         variables = dict.fromkeys(self._runs, self._record.basic_variables)
@@ -196,13 +209,17 @@ class Handover:
 
     def _conflict_of(self, live: LiveWorkflow) -> str:
         """Return why this daemon must not continue a run, or ""."""
-        ended = {name for name, task in live.tasks.items() if task.row.state in TERMINAL}
-        spec = live.dag.with_templates().spec
-        tasks = all_role_tasks(task for task in (*spec.tasks, *spec.finally_tasks) if task.name not in ended)
+        tasks = _unfinished_tasks(live)
         for option in self._options:
             if any(task.image if option == "--containers" else _asks_for_gpus(task) for task in tasks):
                 return f"this command differs from it in {option}"
         return self._obstacle
+
+
+def _unfinished_tasks(live: LiveWorkflow) -> list[Task]:
+    ended = {name for name, task in live.tasks.items() if task.row.state in TERMINAL}
+    spec = live.dag.with_templates().spec
+    return all_role_tasks(task for task in (*spec.tasks, *spec.finally_tasks) if task.name not in ended)
 
 
 def _asks_for_gpus(task: Task) -> bool:
