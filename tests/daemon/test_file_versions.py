@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import time
 from unittest.mock import Mock
 
@@ -14,7 +15,7 @@ from support.waiting import eventually
 from ffd._daemon.execution.submitted_files import Record, _files_of
 from ffd._host.file_changes import sources
 from ffd._host.file_changes.named_paths import Command, Search
-from ffd._host.file_changes.sources import Disk, compare, last_device
+from ffd._host.file_changes.sources import Disk, compare, has_only_grown, last_device
 from ffd._host.file_changes.submitted import edited_names, is_unchanged, read_submitted
 from ffd._host.file_changes.versions import decode_version, encode_version
 from ffd.testing.conformance.runtime import attempt_of
@@ -82,6 +83,33 @@ def test_a_huge_or_endless_directory_costs_bounded_work(tmp_path, monkeypatch):
     time.sleep(0.02)  # File times lag behind the clock.
     write(tmp_path / "huge/new", "1")
     assert compare(disk, "huge", found.versions["huge"]) == "changed"
+
+
+@pytest.mark.parametrize(
+    ("name", "script", "is_growth"),
+    [
+        ("out", "true", False),
+        ("out", "mkdir out/sub; touch out/0 out/sub/c", True),
+        ("out", "for n in 1 2 3 4 5 6; do touch out/$n; done", True),  # now too large to examine
+        ("out", "echo >>out/a", False),
+        ("out", "echo 2 >out/a; touch out/c", False),
+        ("out", "rm out/a; touch out/c out/d", False),
+        ("out/a", "echo >>out/a", True),
+        ("out/a", "echo 22 >out/a", False),
+        ("out/a", "printf 2 >out/a", False),
+        ("out/a", "rm out/a", False),
+    ],
+)
+def test_growth_leaves_all_recorded_content_in_place(tmp_path, monkeypatch, name, script, is_growth):
+    monkeypatch.setattr(sources, "ENTRIES_COUNT", 5)
+    (tmp_path / "out").mkdir()
+    for each in "ab":
+        write(tmp_path / "out" / each, "1")
+    disk = Disk(str(tmp_path))
+    recorded = Search(disk).record(Command(f"ls {name}", (), {}, "", time.time_ns())).versions[name]
+    time.sleep(0.02)  # File times lag behind the clock.
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True)
+    assert has_only_grown(disk, name, recorded) == is_growth
 
 
 def test_a_record_of_version_0_6_still_reveals_an_edit(tmp_path):

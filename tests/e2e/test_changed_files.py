@@ -233,13 +233,14 @@ def test_an_edit_while_a_later_task_runs_still_counts(daemon, path):
 def test_an_undeclared_output_that_hides_an_input_gets_a_warning(daemon):
     names = ("hidden", "named", "declared", "read")
     write({f"{name}/w.bin": "1" for name in names} | {"eval.sh": 'mkdir -p $1; echo 1 >"$1/scores$FFD_ITEM"'})
-    write({"read.py": "open('read/w.bin').read()"})
+    write({"read.py": "open('read/w.bin').read()", "wandb/run-1/config.yaml": "1"})
     succeed(daemon, {"t": {"run": "sleep 0.1"}})  # The inputs are now clearly older than the run.
     tasks = {
         "hidden": {"run": "sh eval.sh hidden"},
         "named": {"run": "sh eval.sh named named/w.bin"},
         "declared": {"run": "FFD_ITEM= sh eval.sh declared", "artifacts": {"scores": {"path": "declared/scores"}}},
         "read": {"run": f"{PYTHON} read.py; sh eval.sh read"},
+        "logs": {"run": "sh eval.sh wandb"},
         "outputs": {"run": "sh eval.sh out", "foreach": [0, 1], "max_parallel": 1},
     }
     run = succeed(daemon, {name: task | {"cache": True} for name, task in tasks.items()})
@@ -267,6 +268,39 @@ def test_a_model_is_replaced_while_a_worker_runs(daemon, kind):
     write({"go": ""})
     run.wait(WAIT_S, check=True)
     assert ["two versions of weights;" in doubt for doubt in run.doubts] == [True] * EDITS[kind].is_change
+
+
+SKIPPING_WORKER = """
+import os, time, ffd
+def work(value):
+    if os.path.exists(f"emb/{value}"):
+        return
+    if value == 3 and not os.path.exists("crashed"):
+        print(value, file=open("skipped.txt", "a"), flush=True)
+        os.mkdir("crashed")
+        raise SystemExit(1)
+    open(f"emb/{value}", "w").write("1")
+    while value == 2 and os.path.exists("hold"):
+        time.sleep(0.02)
+ffd.work_queue(range(5), work, durable=True)
+"""
+SKIPPING_FILES = {"embed.py": SKIPPING_WORKER, "emb/0": "1", "emb/1": "1", "skipped.txt": "earlier"}
+SKIPPING_QUEUE = {"run": f"{PYTHON} embed.py emb skipped.txt"}
+
+
+def test_a_worker_that_skips_existing_results_is_retried_without_a_doubt(daemon):
+    write(SKIPPING_FILES)
+    run = succeed(daemon, {"t": SKIPPING_QUEUE | {"retry": 1}})
+    assert Path("crashed").exists() and len(os.listdir("emb")) == 5 and not run.doubts
+
+
+@pytest.mark.full
+def test_a_worker_starts_without_a_doubt_while_another_adds_to_existing_results(daemon):
+    write(SKIPPING_FILES | {"crashed": "", "hold": ""})
+    late = "until [ -e emb/2 ]; do sleep 0.02; done; [ $FFD_ATTEMPT != 1 ]; rm hold"
+    script = f"if [ ${{{{ item }}}} = 1 ]; then {late}; fi; {SKIPPING_QUEUE['run']}"
+    run = succeed(daemon, {"t": {"run": script, "foreach": [0, 1], "retry": 1, "resources": {"cpus": 0.1}}})
+    assert len(os.listdir("emb")) == 5 and not run.doubts
 
 
 def test_a_missing_file_keeps_the_hit_and_the_doubt_names_the_edit_too(daemon):

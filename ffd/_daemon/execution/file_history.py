@@ -28,7 +28,7 @@ class QueueData(msgspec.Struct):
     since_at_ms: int  # identifies the queue, since a task's queue can start over
     versions: NamedVersions = {}  # those that the first done values come from
     written: set[str] = set()  # those that changed while a worker ran, and so may be outputs
-    inputs: set[str] = set()  # those that were unchanged after the first durable result, and so are no outputs
+    inputs: set[str] = set()  # those that were unchanged after the first durable result, and so are likely inputs
 
     def add(self, versions: NamedVersions, written: Iterable[str], inputs: Iterable[str]) -> bool:
         """Add what a search of a worker's paths showed, and return whether any of it is new."""
@@ -42,6 +42,12 @@ class QueueData(msgspec.Struct):
         names = [name for name in self.versions | versions if name not in self.written][:PATHS_COUNT]
         self.versions = {name: self.versions.get(name) or versions[name] for name in names}
         return before != (len(self.versions), len(self.written), len(self.inputs))
+
+    def add_outputs(self, names: list[str]) -> None:
+        """Stop comparing these paths, even if they seemed to be inputs."""
+        self.inputs.difference_update(names)
+        self.written.update(names)
+        self.versions = {name: version for name, version in self.versions.items() if name not in names}
 
 
 class History(msgspec.Struct, omit_defaults=True):

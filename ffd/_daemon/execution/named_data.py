@@ -85,7 +85,8 @@ class NamedData:
     async def record_queue_inputs(self, attempt: AttemptId) -> None:
         """Record the paths that a durable worker has left unchanged up to its first done value.
 
-        It has written a result by then, so these are inputs, even if they change before it exits.
+        It has usually written a result by then, so these are inputs, even if they are replaced before it exits. One
+        that only grows is an output after all (see `SubmittedFiles.find_queue_outputs`).
         """
         if (current := self._state.current(attempt)) is None:
             return
@@ -129,6 +130,9 @@ class NamedData:
             if not is_hung:
                 with anyio.move_on_after(TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
                     found[attempt] = await self._search(attempt, searches)
+                    if current := self._state.current(attempt):
+                        written = [name for each in found[attempt] for name in each.written]
+                        await self._records.find_queue_outputs(current[0], current[1], written)
                 is_hung = scope.cancelled_caught
         with anyio.move_on_after(TIMEOUT_S):
             for report in reports:

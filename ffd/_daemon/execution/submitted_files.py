@@ -36,7 +36,7 @@ from ffd._daemon.execution.file_history import History, QueueData
 from ffd._daemon.execution.named_files import NamedFiles, is_data, script_candidates, use_key, value_words
 from ffd._host.atomic_file import replace_file
 from ffd._host.file_changes.named_paths import NamedVersions
-from ffd._host.file_changes.sources import Disk, compare, last_device
+from ffd._host.file_changes.sources import Disk, compare, has_only_grown, last_device
 from ffd._host.file_changes.submitted import doubt_about_edits, edited_names, find_edits, is_unchanged, version_of
 from ffd._host.file_changes.versions import FileVersion
 from ffd._portable.command_words import Word, join_path, parse_command
@@ -265,6 +265,8 @@ class SubmittedFiles:
         if queue is None or not 0 < done_count(task.items) < queue.count:
             return None
         names = [file.name for file in scripts if len(record.versions(attempt.task, file.path, queue.since_at_ms)) > 1]
+        if any(item.live is not None and item.live.running_at_ms for item in task.items):
+            await self.find_queue_outputs(live, task, record.history.queue_data(attempt.task, queue.since_at_ms))
         if not names and (data := record.history.queue_data(attempt.task, queue.since_at_ms)):
             names = await self._in_thread(lambda: _changed_names(live.row.base_dir, data)) or []
         return mixed_versions_doubt(live, attempt.task, some(names)) if names else None
@@ -286,6 +288,21 @@ class SubmittedFiles:
         if name not in queues or queues[name].since_at_ms != since_at_ms:
             queues[name] = QueueData(since_at_ms)
         if queues[name].add(versions, written, inputs):
+            self._save(row.id)
+
+    async def find_queue_outputs(self, live: LiveWorkflow, task: LiveTask, names: Container[str]) -> None:
+        """Count as outputs those recorded `names` that have only grown. Call this only for a time when a worker ran.
+
+        A worker that skips existing results, or logs only errors, leaves its output unchanged at its first values.
+        """
+        row = live.row
+        data = self._records.get(row.id, Record()).history.queues.get(task.vertex.spec.name)
+        versions = {name: version for name, version in data.versions.items() if name in names} if data else {}
+        if data is None or not versions:
+            return
+        grown = await self._in_thread(lambda: _grown_names(row.base_dir, versions))
+        if grown and row.id in self._records:
+            data.add_outputs(grown)
             self._save(row.id)
 
     async def retry_warnings(self, row: Workflow, spec: Spec, again: Container[str]) -> tuple[str, ...]:
@@ -356,6 +373,15 @@ def _changed_names(base_dir: str, versions: NamedVersions) -> list[str]:
     for name, version in versions.items():
         with suppress(OSError):
             if compare(Disk(base_dir), name, version) == "changed":
+                names.append(name)
+    return names
+
+
+def _grown_names(base_dir: str, versions: NamedVersions) -> list[str]:
+    names = []
+    for name, version in versions.items():
+        with suppress(OSError):
+            if has_only_grown(Disk(base_dir), name, version):
                 names.append(name)
     return names
 

@@ -39,6 +39,7 @@ from ffd._portable.command_words import (
     may_be_path,
     parse_command,
 )
+from ffd._portable.logs_and_caches import is_log_or_cache
 from ffd._portable.program_files import commands_of, has_name, inputs_of, read_file, used_files
 
 WORDS_COUNT = 1_000  # of one command or script
@@ -186,9 +187,10 @@ class Search:
             found.versions[name] = replace(version, is_optional=is_from_this_run)
 
     def _add_untouched(self, found: Found, command: Command, root: str, tree: Tree) -> None:
-        """Note the oldest files of a directory that cannot be recorded, because they may be inputs."""
+        """Note the oldest files of a directory that cannot be recorded, because they may be inputs. Logs are not."""
         times = self._tree_times(tree)
-        for relative in sorted(times, key=times.__getitem__)[:PATHS_COUNT]:
+        others = [each for each in times if not is_log_or_cache(join_path(os.path.basename(root), each))]
+        for relative in sorted(others, key=times.__getitem__)[:PATHS_COUNT]:
             path = join_path(root, relative)
             if times[relative] < command.started_ns and not self._is_excluded(path, command):
                 found.untouched[path] = times[relative]

@@ -193,6 +193,10 @@ class Tree:
                 elif (len(patterns) <= 1 or patterns[0] == "**") and not self._is_ignored_code(entry):
                     self._files.append(path)
 
+    @property
+    def is_truncated(self) -> bool:
+        return bool(self._truncated)
+
     def change_times(self) -> dict[str, int]:
         """Return when each file last changed. A truncated directory counts too, and so does an empty root."""
         times = {}
@@ -218,7 +222,7 @@ class Tree:
             count=len(versions),
             digest=sha256(os.fsencode("\0".join(lines))).hexdigest()[:DIGEST_CHARS],
             is_hashed=is_whole and all(version.is_hashed for version in versions.values()),
-            is_truncated=bool(self._truncated),
+            is_truncated=self.is_truncated,
         )
 
     def _is_ignored_code(self, name: str) -> bool:
@@ -251,3 +255,25 @@ def compare(source: Source, name: str, recorded: Version) -> Verdict:
         return "changed" if file is None or recorded.differs_from(file) else "same"
     except (FileNotFoundError, NotADirectoryError):
         return gone
+
+
+def has_only_grown(disk: Disk, name: str, recorded: FileVersion | TreeVersion) -> bool:
+    """Return whether a file was only appended to, or a tree has only gained files. Raise OSError if it cannot be read.
+
+    Any change of a tree that is too large to examine counts as growth.
+    """
+    if compare(disk, name, recorded) != "changed":
+        return False
+    if isinstance(recorded, FileVersion):
+        path = os.path.join(disk.root, name)
+        if not recorded.is_hashed or os.stat(path).st_size <= recorded.size:
+            return False
+        with open(path, "rb") as file:
+            return not recorded.differs_from(_with_checksums(FileVersion(recorded.size), [file.read(recorded.size)]))
+
+    tree = Tree(disk, name, recorded)
+    if recorded.is_truncated or tree.is_truncated:
+        return True
+    times = tree.change_times()
+    added = sorted(times, key=times.__getitem__)[recorded.count :]
+    return compare(disk, name, replace(recorded, ignored=(*recorded.ignored, *added))) == "same"
