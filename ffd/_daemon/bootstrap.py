@@ -54,7 +54,7 @@ from ffd.plugins._interfaces import optional
 from ffd.plugins._interfaces.store_snapshots import snapshot_of
 from ffd.plugins._secrets.keys import SECRET_KEYS_FILE, KeyFile
 from ffd.plugins._support.local_capabilities import local_capabilities
-from ffd.plugins.ports import Auth, Capabilities, Head, ListQuery, Store
+from ffd.plugins.ports import Auth, Capabilities, Head, Store
 from ffd.protocol._address import default_address, default_state_dir, state_address
 
 if TYPE_CHECKING:
@@ -259,19 +259,10 @@ async def reading(settings: Settings) -> AsyncIterator[DaemonEngine]:
         yield engine
 
 
-async def unfinished_workflows(settings: Settings) -> dict[int, str]:
-    """Return the handles of the unfinished workflows by ID, oldest first, without taking the leader lease."""
-    name = settings.daemon.store
-    refuse_unfinished_restore(_common_plugin_args(settings)["state_dir"])
-    async with _shielded_exit_stack() as stack:
-        store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
-        listings = await store.list_workflows(ListQuery(states=("accepted", "running", "suspended"), limit=sys.maxsize))
-    return {each.workflow: f"{each.name}.{each.number}" for each in reversed(listings)}
-
-
 async def stored_state(settings: Settings) -> State:
     """Load the state with the unfinished workflows, without taking the leader lease."""
     name = settings.daemon.store
+    refuse_unfinished_restore(_common_plugin_args(settings)["state_dir"])
     async with _shielded_exit_stack() as stack:
         store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
         return State.load((await store.load(None)).rows, settings.limits, settings.scheduling)

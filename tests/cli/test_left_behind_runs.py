@@ -114,6 +114,28 @@ def test_a_run_that_requests_no_more_gpus_continues_beside_a_command_with_others
 
 
 @pytest.mark.full
+def test_a_failed_task_of_an_unfinished_run_is_retried_on_its_gpus(machine):
+    tasks = {
+        "train": {"run": "[ $FFD_ATTEMPT != 1 ]; echo got $FFD_GPU_UUIDS", "resources": {"gpus": 1}},
+        "wait": {"run": "until [ -e $HOME/go ]; do sleep 0.1; done"},
+    }
+    (machine.work / "a.json").write_text(json.dumps({"tasks": tasks, "fail_fast": False}))
+    machine.env[GPUS] = "3"
+    machine.ffd("daemon", "start")
+    machine.ffd("submit", "a.json")
+    eventually(lambda: machine.json("get", "a.1/train")["state"] == "failed")
+    machine.ffd("daemon", "stop")
+
+    del machine.env[GPUS]
+    machine.ffd("submit", "--", "true")
+    machine.ffd("retry", "a.1")
+    (machine.home / "go").touch()
+    machine.wait_until_nothing_is_left()
+    assert machine.json("get", "a.1")["state"] == "succeeded"
+    assert "got GPU-3" in machine.ffd("logs", "a.1/train").stdout
+
+
+@pytest.mark.full
 def test_containers_do_not_suspend_runs_without_an_image(machine):
     leave_runs(machine)
     assert "suspended" not in machine.ffd("run", "--containers", "--", "true").stderr

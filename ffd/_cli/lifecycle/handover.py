@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Container
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -32,7 +33,7 @@ from ffd.core._roles import all_role_tasks
 from ffd.core._text import some
 from ffd.core.commands import AnyCommand, Resume, Suspend
 from ffd.core.model import TERMINAL
-from ffd.errors import FfdError, Refusal
+from ffd.errors import Refusal
 
 if TYPE_CHECKING:
     from ffd._daemon.dependencies import Dependencies
@@ -117,9 +118,13 @@ class Handover:
         if record is None or own.daemon.runtime != "local":
             return
         self._record = record
-        self._runs = await bootstrap.unfinished_workflows(own)
-        if record.workflows is not None:
-            self._runs = {each: self._runs[each] for each in record.workflows if each in self._runs}
+        try:
+            state = await bootstrap.stored_state(own)
+        except (KeyError, msgspec.MsgspecError):  # The daemon cannot load the state either, and explains why.
+            return
+        workflows = sorted(state.workflows) if record.workflows is None else record.workflows
+        runs = [state.workflows[each] for each in workflows if each in state.workflows]
+        self._runs = {live.row.id: live.handle for live in runs}
         if not self._runs:
             return
 
@@ -139,8 +144,10 @@ class Handover:
             saved = replace(saved, local=replace(saved.local, containers=own.local.containers))
         variable = _conflicting_variable(saved, record.gpu_variables)
         can_adopt_gpus = GPU_LIST in record.gpu_variables and GPU_LIST not in os.environ and not variable
-        if can_adopt_gpus and not await self._need_gpus():  # Nothing is gained by hiding GPUs from the new runs.
-            variable = GPU_LIST
+        # A task that has not succeeded can still run, if only after a retry.
+        needs_gpus = any(_asks_for_gpus(task) for live in runs for task in _tasks_except(live, ("succeeded",)))
+        if can_adopt_gpus and not needs_gpus:
+            variable = GPU_LIST  # The command keeps all GPUs, as if it had selected them.
         if variable:
             self._options.append(variable)
             hidden = {GPU_LIST: ""} if saved.local.hide_unrequested_gpus else {}
@@ -159,15 +166,6 @@ class Handover:
         if adopted:
             listed = some(self._runs.values(), RUNS_SHOWN)
             self.notice = f"your last daemon left {listed} unfinished, so all runs get its {' and '.join(adopted)}"
-
-    async def _need_gpus(self) -> bool:
-        """Return whether one of the runs has an unfinished task that asks for GPUs."""
-        try:
-            state = await bootstrap.stored_state(self.settings)
-        except (FfdError, KeyError, msgspec.MsgspecError):  # The daemon explains this when it loads the state.
-            return True
-        runs = [live for workflow, live in state.workflows.items() if workflow in self._runs]
-        return any(_asks_for_gpus(task) for live in runs for task in _unfinished_tasks(live))
 
     def attach(self, deps: Dependencies) -> Dependencies:
         variables = dict.fromkeys(self._runs, self._record.basic_variables)
@@ -209,17 +207,18 @@ class Handover:
 
     def _conflict_of(self, live: LiveWorkflow) -> str:
         """Return why this daemon must not continue a run, or ""."""
-        tasks = _unfinished_tasks(live)
+        tasks = _tasks_except(live, TERMINAL)
         for option in self._options:
             if any(task.image if option == "--containers" else _asks_for_gpus(task) for task in tasks):
                 return f"this command differs from it in {option}"
         return self._obstacle
 
 
-def _unfinished_tasks(live: LiveWorkflow) -> list[Task]:
-    ended = {name for name, task in live.tasks.items() if task.row.state in TERMINAL}
+def _tasks_except(live: LiveWorkflow, states: Container[str]) -> list[Task]:
+    """Return the definitions of a run's tasks and gang roles, without the tasks that are in one of `states`."""
+    omitted = {name for name, task in live.tasks.items() if task.row.state in states}
     spec = live.dag.with_templates().spec
-    return all_role_tasks(task for task in (*spec.tasks, *spec.finally_tasks) if task.name not in ended)
+    return all_role_tasks(task for task in (*spec.tasks, *spec.finally_tasks) if task.name not in omitted)
 
 
 def _asks_for_gpus(task: Task) -> bool:
