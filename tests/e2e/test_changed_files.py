@@ -303,6 +303,23 @@ def test_a_worker_starts_without_a_doubt_while_another_adds_to_existing_results(
     assert len(os.listdir("emb")) == 5 and not run.doubts
 
 
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("is_added", [True, False])
+def test_a_checkpoint_that_is_added_while_a_worker_runs_gets_a_warning(daemon, is_added):
+    crash = "touch fixed; until [ -e go ]; do sleep 0.02; done; false"
+    write(QUEUE_FILES)
+    run = submit(daemon, {"t": {"run": f"{QUEUE['run']} || {{ {crash}; }}", "retry": 1}})
+    eventually(Path("fixed").exists)
+    write({"weights/b.bin": "2"} if is_added else {})
+    write({"go": ""})
+    run.wait(WAIT_S, check=True)
+    said = cli(daemon, "get", f"{run.handle}/t").stdout
+    assert ("weights changed while a worker ran" in said) == is_added and not run.doubts, said
+    cli(daemon, "retry", f"{run.handle}/t", "--yes", "--wait")  # as the warning advises
+    assert Path("out/done").read_text().split() == ["0", "1", "2"] * 2
+    assert "while a worker ran" not in cli(daemon, "get", f"{run.handle}/t").stdout
+
+
 def test_a_missing_file_keeps_the_hit_and_the_doubt_names_the_edit_too(daemon):
     write({"raw": "1", "labels": "1"})
     tasks = {"t": {"run": "cat raw labels", "cache": RERUN}}

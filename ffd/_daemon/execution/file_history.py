@@ -29,6 +29,7 @@ class QueueData(msgspec.Struct):
     versions: NamedVersions = {}  # those that the first done values come from
     written: set[str] = set()  # those that changed while a worker ran, and so may be outputs
     inputs: set[str] = set()  # those that were unchanged after the first durable result, and so are likely inputs
+    grown: set[str] = set()  # those that seemed to be inputs, but then only grew while a worker ran
 
     def add(self, versions: NamedVersions, written: Iterable[str], inputs: Iterable[str]) -> bool:
         """Add what a search of a worker's paths showed, and return whether any of it is new."""
@@ -43,8 +44,9 @@ class QueueData(msgspec.Struct):
         self.versions = {name: self.versions.get(name) or versions[name] for name in names}
         return before != (len(self.versions), len(self.written), len(self.inputs))
 
-    def add_outputs(self, names: list[str]) -> None:
-        """Stop comparing these paths, even if they seemed to be inputs."""
+    def add_grown(self, names: list[str]) -> None:
+        """Stop comparing these paths, which are probably outputs."""
+        self.grown.update(names)
         self.inputs.difference_update(names)
         self.written.update(names)
         self.versions = {name: version for name, version in self.versions.items() if name not in names}

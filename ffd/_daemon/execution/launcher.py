@@ -266,6 +266,7 @@ class Launcher:
         if self.submitted_files is not None:
             request, doubt = await self.submitted_files.check(request)
             await self._raise_doubt(request, doubt)
+            await self._warn(self.submitted_files.warning_about(request))
         if self.check_awaited is not None:
             await self._raise_doubt(request, await self.check_awaited(request.attempt))
         if self.find_warning is not None:

@@ -51,6 +51,7 @@ from ffd.core._workflow.work_queue.owners import done_count
 from ffd.core.commands import Accepted, Answer, Done
 from ffd.core.effects import Launch, _SubmittedFile
 from ffd.core.model import AttemptId, Workflow, _Doubt
+from ffd.core.reports import _WarningFound
 from ffd.core.spec import Spec, Task
 from ffd.errors import FfdError
 from ffd.plugins._interfaces.records import Attachment, Changes
@@ -302,8 +303,23 @@ class SubmittedFiles:
             return
         grown = await self._in_thread(lambda: _grown_names(row.base_dir, versions))
         if grown and row.id in self._records:
-            data.add_outputs(grown)
+            data.add_grown(grown)
             self._save(row.id)
+
+    def warning_about(self, launch: Launch) -> _WarningFound | None:
+        """Warn a new worker of the paths that have grown, since one may be a model with a new checkpoint."""
+        record, current = self._records.get(launch.attempt.workflow), self._state.current(launch.attempt)
+        if record is None or current is None or launch.report_only:
+            return None
+        live, task, _, _ = current
+        queue, data = task.row.work_queue, record.history.queues.get(launch.attempt.task)
+        if queue is None or data is None or data.since_at_ms != queue.since_at_ms or not data.grown:
+            return None
+        text = (
+            f"{some(sorted(data.grown))} changed while a worker ran; unless it is an output, the results can mix two "
+            f"versions of it, so start over with `ffd retry {live.handle}/{launch.attempt.task}` once the run has ended"
+        )
+        return _WarningFound(launch.attempt, "grown paths", text)
 
     async def retry_warnings(self, row: Workflow, spec: Spec, again: Container[str]) -> tuple[str, ...]:
         """Say which text of an edited job script a retry of the tasks `again` would submit."""
