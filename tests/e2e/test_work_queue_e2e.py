@@ -108,15 +108,18 @@ def predict(shard):
     while shard == "s30" and not os.path.exists("go"):
         time.sleep(0.05)
     assert not shard.endswith("7") or os.path.exists("repaired")
-    print("did", shard)
+    with open("done", "a") as file:
+        file.write(shard + " ")
 
 ffd.work_queue([f"s{n}" for n in range(40)], predict, durable=True, keep_going=True, skip_spare_workers=True)
 """
 
 
-def test_bad_and_hanging_values_are_named_and_spare_workers_never_start(daemon, tmp_path):
+@pytest.mark.parametrize("named_data", [[], ["repaired"]], ids=["other-repair", "named-data-repair"])
+def test_bad_and_hanging_values_are_named_and_spare_workers_never_start(daemon, tmp_path, named_data):
     cli = partial(run_ffd, "--address", daemon.address, cwd=tmp_path)
-    infer = {"foreach": "range(5)", "resources": {"gpus": 1}, "command": [sys.executable, "-c", TOLERANT_PROGRAM]}
+    (tmp_path / "infer.py").write_text(TOLERANT_PROGRAM)  # With `-c`, the command would name the program's files.
+    infer = {"foreach": "range(5)", "resources": {"gpus": 1}, "command": [sys.executable, "infer.py", *named_data]}
     (tmp_path / "batch.json").write_text(json.dumps({"name": "batch", "tasks": {"infer": infer}}))
 
     def page():
@@ -131,6 +134,12 @@ def test_bad_and_hanging_values_are_named_and_spare_workers_never_start(daemon, 
     assert cli("wait", "batch").returncode == 1
     assert 'all failed values: "s7", "s17", "s27", "s37"' in cli("describe", "batch").stdout
     assert (page()["done_values_count"], page()["failed_values_count"]) == (36, 4)
+
     (tmp_path / "repaired").touch()
-    assert cli("retry", "batch", "--yes", "--wait").returncode == 0
+    retried = cli("retry", "batch", "--wait")
+    if named_data:
+        assert retried.returncode and "will start over, because repaired changed" in retried.stderr
+        retried = cli("retry", "batch", "--keep-results", "--wait")
+    assert retried.returncode == 0, retried
+    assert sorted((tmp_path / "done").read_text().split()[36:]) == ["s17", "s27", "s37", "s7"]
     assert (page()["counts"], page()["done_values_count"]) == ({"succeeded": 2, "skipped": 3}, 40)
