@@ -80,6 +80,6 @@ def check_on_cluster(ffd: Callable[..., str], shared: Path, mount: str, defaults
         error.add_note(ffd("describe", "embed") + ffd("logs", "embed"))
         raise
     assert "200 of 200 values done" in ffd("describe", "embed")
-    assert ffd("logs", "embed").count("loaded the model") == 2
+    assert ffd("logs", "embed").count("loaded the model") in (1, 2)  # A slow worker may be skipped while it loads.
     ffd("artifact", "get", "embed/merge", "vectors", shared / "vectors.npy")
     check_vectors(shared / "vectors.npy")
