@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
+from random import Random
+from types import ModuleType
 
 import msgspec
 import pytest
@@ -116,6 +120,23 @@ class Directory:
 @pytest.fixture
 def directory(tmp_path: Path) -> Directory:
     return Directory(tmp_path)
+
+
+@pytest.mark.parametrize("has_prefix", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+def test_no_attempt_imports_the_bytecode_of_another(directory: Directory, monkeypatch, has_prefix, seed) -> None:
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+    monkeypatch.setattr(sys, "pycache_prefix", str(directory.path / "bytecode") if has_prefix else None)
+    random, path, config = Random(seed), directory.path / "config.py", ModuleType("config")
+    for value in random.choices(range(4), k=30):
+        prefix = directory.start(**{"config.py": f"LR = {value}"})
+        if random.random() < 0.7:
+            SourceFileLoader("config", str(path)).exec_module(config)
+            assert value == config.LR
+        if random.random() < 0.3:
+            path.unlink()
+        directory.files.release(prefix)
+    assert list(directory.path.rglob("config.*.pyc"))
 
 
 @pytest.mark.parametrize("kind", ["written by hand", "edited", "once equal", "replaced by an equal one", "symlink"])

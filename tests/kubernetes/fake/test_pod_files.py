@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from hashlib import sha256
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import msgspec
@@ -36,6 +38,13 @@ def test_file_on_a_volume_is_replaced_only_if_ffd_wrote_it(tmp_path: Path) -> No
     assert read("mine").stdout == "mine"
     assert f"{tmp_path}/a/conf already exists with different content; ffd did not write it" in read("three").stderr
     assert (tmp_path / "a" / "conf").read_text() == "mine"
+
+
+@pytest.mark.slow
+def test_no_pod_imports_the_bytecode_of_another(tmp_path: Path) -> None:
+    fields = {"script": f"{quote(sys.executable)} -Sc 'import config'", "workdir": str(tmp_path)}
+    results = [run(tmp_path, tmp_path, files={"config.py": f"print({value})"}, **fields) for value in range(3)]
+    assert [result.stdout for result in results] == ["0\n", "1\n", "2\n"]
 
 
 @pytest.mark.parametrize(

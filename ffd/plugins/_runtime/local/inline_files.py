@@ -107,6 +107,7 @@ class SharedFiles:
                     f"files: {path} already exists with different content, and ffd did not write it; "
                     "delete or rename that file, or use a different name in `files`"
                 )
+        earlier_times = {path: self._last_modified_s(path) for path in outdated if path.endswith(".py")}
         for path in contents:
             if path not in self._users and not self._origin(path):
                 with contextlib.suppress(FileNotFoundError):  # The user has replaced a file that ffd once wrote.
@@ -115,6 +116,7 @@ class SharedFiles:
             if self._origin(path) == CHANGED:
                 _back_up(path, f"{self._replaced_dir}/{launch.attempt.path()}{path}", prefix)
             write_file(path, contents[path], cwd)
+            _invalidate_bytecode(path, earlier_times.get(path, 0))
             self._record(path, UNCHANGED, launch.attempt.workflow)
         for path in contents.keys() - saved:
             self._note_owner(path, owners.get(path, ""), digests[path])
@@ -226,6 +228,15 @@ class SharedFiles:
         except (NotADirectoryError, ValueError):
             return ""
 
+    def _last_modified_s(self, path: str) -> int:
+        """Return the latest known modification time of `path`, also if a task has deleted the file, or else 0."""
+        times_ns = [0]
+        with contextlib.suppress(OSError):
+            times_ns.append(os.lstat(path).st_mtime_ns)
+        with contextlib.suppress(OSError, ValueError), open(self._record_path(path), "rb") as record:
+            times_ns.append(int(record.readline().rpartition(b" ")[2]))  # the last field of `_signature`
+        return max(times_ns) // 1_000_000_000
+
     def _record(self, path: str, origin: str, workflow: int) -> None:
         os.makedirs(self._written_dir, mode=0o700, exist_ok=True)
         write_atomically(self._record_path(path), os.fsencode(f"{origin} {workflow} {_signature(path)}\n{path}\n"))
@@ -246,6 +257,17 @@ def _checkpoint_owners(launch: Launch, paths: Iterable[str], cwd: str) -> dict[s
 def _signature(path: str) -> str:
     status = os.lstat(path)
     return f"{status.st_ino} {status.st_size} {status.st_mtime_ns}"
+
+
+def _invalidate_bytecode(path: str, earlier_s: int) -> None:
+    """Date a new file after the second in which its earlier version was modified, even if that is in the future.
+
+    Python compares only a file's size and that second with its bytecode, so it would run `LR = 1` for `LR = 2`.
+    Deleting the bytecode is not enough, because a task can keep it anywhere (PYTHONPYCACHEPREFIX).
+    """
+    status = os.stat(path)
+    if int(status.st_mtime) <= earlier_s:
+        os.utime(path, (status.st_atime, earlier_s + 1))
 
 
 def _has_content(path: str, content: bytes) -> bool:

@@ -19,6 +19,8 @@ may_replace() {
 }
 
 share() (
+  # Python would reuse the bytecode of an earlier version with the same size that was written in the same second.
+  case $1 in *.py) [ ! -f "$1" ] || [ "$(cat "$1" && echo .)" = "$2." ] || sleep 1 || : ;; esac
   me=${5-}.${8-}
   present=-
   if [ -e "$1" ] || [ -h "$1" ]; then
