@@ -12,6 +12,7 @@ from types import TracebackType
 # The unused imports load standard modules, such as `email`, before a file beside the workflow can hide them.
 from ffd.sdk._authoring import call_targets, operator_hooks, partial_text, returned_files, string_watch  # noqa: F401
 from ffd.sdk._authoring.placeholders import AuthoringError
+from ffd.sdk._authoring.stale_bytecode import ignore_stale_bytecode
 from ffd.sdk._authoring.workflows import Workflow
 from ffd.sdk._blobs import client  # noqa: F401
 from ffd.sdk._code.import_path import comes_last
@@ -29,6 +30,7 @@ def main(path: str, name: str, output: str, code_dir: str = "") -> None:
         package_root, package = os.path.split(package_root)
         module = f"{package}.{module}"
     pin_standard_modules()
+    ignore_stale_bytecode()
     sys.path.insert(0, package_root)
     for root in filter(None, (directory, code_dir and os.path.abspath(code_dir))):  # as in a task
         sys.path.insert(len(sys.path) if comes_last(f"{root}/src") else 1, f"{root}/src")

@@ -108,7 +108,7 @@ class Workflow:
             del document["outputs"]  # Daemons before 0.5.0 refuse the field.
         parent = active_draft.get(None)
         if parent is None:
-            self._warn_of_unsent_modules(draft, "")
+            self._warn_of_imports(draft, "")
         else:  # The outputs of `ffd.step(use=...)` have no types, so it needs only the warnings.
             untyped = Results()
             untyped.ignored = results.ignored
@@ -135,7 +135,7 @@ class Workflow:
         if isinstance(labels := header.get("labels", {}), dict):
             header["labels"] = {**labels, PYTHON_LABEL: "true"}
         text = _as_json(header, draft)
-        self._warn_of_unsent_modules(draft, code_dir)
+        self._warn_of_imports(draft, code_dir)
         if warning := self._doubt(text, code_dir):
             notice(f"warning: {warning}")
         return text, f"{self._function.__code__.co_filename}:{self._function.__name__}"
@@ -151,10 +151,13 @@ class Workflow:
             )
         return text_mismatch(function, document, current._new_draft(code_dir).root, code_dir)
 
-    def _warn_of_unsent_modules(self, draft: Draft, code_dir: str) -> None:
+    def _warn_of_imports(self, draft: Draft, code_dir: str) -> None:
         from ffd.sdk._authoring.call_targets import warn_of_unsent_modules
+        from ffd.sdk._authoring.stale_bytecode import warn_of_stale_bytecode
 
-        warn_of_unsent_modules(self._function, project_root(self._function, draft.root, code_dir))
+        root = project_root(self._function, draft.root, code_dir)
+        warn_of_unsent_modules(self._function, root)
+        warn_of_stale_bytecode(self._function, root)
 
     def _include(self, parent: Draft, named_files: Sequence[str]) -> dict[str, Any]:
         """Build this workflow's document as a sub-workflow of `parent`, and register it in `parent.documents`.
