@@ -29,7 +29,8 @@ LOADER_NAME = "pt_data_worker"  # the process name that PyTorch gives to the wor
 LOADER_HANDLERS = sum(1 << (number - 1) for number in (7, 8, 11, 15))  # SIGBUS, SIGFPE, SIGSEGV and SIGTERM
 LOADER_MASK = LOADER_HANDLERS + sum(1 << (number - 1) for number in (4, 6))  # and SIGILL and SIGABRT
 FORK_SERVER = "multiprocessing.forkserver"  # in the command of the process that starts such workers on Python 3.14
-RESOURCE_TRACKER = "multiprocessing.resource_tracker"  # ignores SIGTERM, and runs for as long as any worker does
+# This is in the command of a process that ignores SIGTERM, and runs for as long as any worker does.
+RESOURCE_TRACKER = "multiprocessing.resource_tracker import main"
 
 
 class ProcessStat:

@@ -32,6 +32,20 @@ print("started", flush=True)
 while True:
     time.sleep(0.1)
 """
+SIGWAIT_TRAIN = """import multiprocessing.resource_tracker, signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print("started", flush=True)
+while not signal.sigtimedwait([signal.SIGTERM], 0):
+    time.sleep(0.1)
+time.sleep(0.3)
+open("saved", "w")
+"""
+# As `sitecustomize`, this holds Python's resource tracker in its start-up, where it blocks SIGTERM, until the save.
+SLOW_TRACKER = """
+import os, sys, time
+while "resource_tracker import main" in sys.orig_argv[-1] and not os.path.exists("saved"):
+    time.sleep(0.05)
+"""
 EXIT_WAIT_S = 120
 PARENT = ["sh", "-euc", STAY_AS_PARENT, "sh"]
 COMMANDS = {
@@ -43,6 +57,9 @@ COMMANDS = {
     "loader": ["bash", "-c", '"$0" loader.py t fork; exit', sys.executable],
     "unnamed-loader": ["bash", "-c", '"$0" loader.py unnamed fork; exit', sys.executable],
     "fork-server": ["bash", "-c", '"$0" loader.py t forkserver; exit', sys.executable],
+    "slow-tracker": ["bash", "-c", 'PYTHONPATH=. "$0" loader.py t forkserver; exit', sys.executable],
+    # Unlike the tracker, this program blocks SIGTERM in order to wait for it.
+    "sigwait": ["bash", "-c", '"$0" -c "$1"; exit', sys.executable, SIGWAIT_TRAIN],
     "script": [*PARENT, "bash", "-c", f"{SHELL_WAITS}{TRAIN} & wait"],
 }
 
@@ -52,6 +69,7 @@ COMMANDS = {
 def test_the_main_process_outlasts_the_save(tmp_path: Path, shell: str, form: str) -> None:
     (tmp_path / "loader.py").write_text(LOADER)
     (tmp_path / "train.py").write_text(PYTHON_TRAIN)
+    (tmp_path / "sitecustomize.py").write_text(SLOW_TRACKER)
     script = stop_hook(is_script=form == "script", is_wrapped=False, uses_entrypoint=False)[-1]
     before, after = script.replace(POD_STOP_FILE, "stopping").split("/proc/[0-9]*")  # It must see no other process.
     with subprocess.Popen(COMMANDS[form], cwd=tmp_path, stdout=subprocess.PIPE, start_new_session=True) as main:

@@ -16,7 +16,14 @@ The hook needs no program besides the shell. In an image without one it fails, a
 
 from __future__ import annotations
 
-from ffd._portable.process_tree import FORK_SERVER, LOADER_HANDLERS, LOADER_MASK, LOADER_NAME, POD_STOP_FILE
+from ffd._portable.process_tree import (
+    FORK_SERVER,
+    LOADER_HANDLERS,
+    LOADER_MASK,
+    LOADER_NAME,
+    POD_STOP_FILE,
+    RESOURCE_TRACKER,
+)
 from ffd._portable.shell_files import load_shell
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import HOME
 
@@ -30,6 +37,7 @@ _FIND = load_shell(
     __file__,
     "stop_hook_find.sh",
     FORK_SERVER=FORK_SERVER,
+    RESOURCE_TRACKER=RESOURCE_TRACKER,
     SESSION_FILE=SESSION_FILE,
     LOADER_NAME=LOADER_NAME,
     LOADER_MASK=str(LOADER_MASK),

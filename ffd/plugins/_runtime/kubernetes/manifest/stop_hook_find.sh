@@ -14,11 +14,12 @@ handles() {
   read -r line <"/proc/$1/stat" && set -- ${line##*) } && above=$2 && [ $(((${31} | ${32}) & 16384)) != 0 ]
 }
 
+runs() { read -r line <"/proc/$1/cmdline"; case $line in *"$2"*) ;; *) false ;; esac; }
+
 # Take a data loader's worker and its parent, and add to $spared what `process_tree.without_data_loaders` leaves out.
 spare_loader() {
   if handles "$2"; then spared="$spared $1"; return; fi
-  read -r line <"/proc/$2/cmdline"
-  case $line in *__FORK_SERVER__*) ! handles "$above" || spared="$spared $1 $2" ;; esac
+  if runs "$2" __FORK_SERVER__ && handles "$above"; then spared="$spared $1 $2"; fi
 }
 
 is_spared() { case "$spared " in *" $1 "*) ;; *) false ;; esac; }
@@ -47,6 +48,9 @@ for process in /proc/[0-9]*; do
     *) [ $((${32} & __LOADER_MASK__)) != __LOADER_HANDLERS__ ] || spare_loader "$pid" "$2" ;;
   esac
   pids="$pids $pid"
-  [ $((${31} & 16384)) != 0 ] || awaited="$awaited $pid"
+  ignores=$((${31} & 16384))
+  # Python's resource tracker blocks SIGTERM while it starts, and only then ignores it.
+  if [ $((${30} & 16384)) != 0 ] && runs "$pid" '__RESOURCE_TRACKER__'; then ignores=1; fi
+  [ $ignores != 0 ] || awaited="$awaited $pid"
   case $groups in *" -$3 "*) ;; *) groups="$groups-$3 " ;; esac
 done
