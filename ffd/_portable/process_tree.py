@@ -19,6 +19,7 @@ from contextlib import suppress
 
 POLL_S = 0.05
 PAUSE_WAIT_S = 1.0
+PID_WRAP_GAP = 16384  # PIDs from one clock tick are this far apart only after a wraparound, at 32768 or above.
 POD_STOP_FILE = "/ffd/home/.stopping"  # A pod has no $FFD_STOP_FILE, so its preStop hook creates this file.
 STOP_FILE_WAIT_S = 2.0  # Slurm's own SIGTERM arrives before the worker has written the stop file.
 SHUTDOWN_SUFFIX = ".shutdown"  # The supervisor creates this file beside the stop file when it gets SIGTERM itself.
@@ -64,6 +65,14 @@ class ProcessStat:
         except OSError:
             return False
         return current.start_ticks == self.start_ticks and current.state != b"Z"
+
+    def started_before(self, other: ProcessStat) -> bool:
+        """Compare start times. Within one clock tick, the lower PID is older, unless the PIDs have wrapped around."""
+        if self.start_ticks != other.start_ticks:
+            return self.start_ticks < other.start_ticks
+        if abs(self.pid - other.pid) > PID_WRAP_GAP:
+            return self.pid > other.pid
+        return self.pid < other.pid
 
     def is_tee(self) -> bool:
         """Return whether this is a `tee`, which gets no SIGTERM, because its death would break the program's output."""
@@ -246,7 +255,7 @@ class ProgramProcesses:
         tree = []
         children: dict[int, list[ProcessStat]] = {}
         for process in read_processes(all_pids()):
-            if (process.start_ticks, process.pid) < (main.start_ticks, main.pid):
+            if process.started_before(main):
                 continue  # ffd's own helpers are older than the program, unless they are marked (`is_spared`).
             if process.session in sessions or process.parent == main.parent:
                 tree.append(process)

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from support.e2e.grace_scenario import AS_MAIN_PROCESS
 from support.waiting import TIMEOUT_S, eventually
 
 from ffd._portable.process_tree import POD_STOP_FILE
@@ -55,7 +56,7 @@ def stop(request: pytest.FixtureRequest, shell: str, tmp_path: Path, monkeypatch
         subprocess.run([shell, "-c", before + container + after], timeout=TIMEOUT_S, check=True)
 
     def run(script: str) -> tuple[int, list[str]]:
-        command = ["sh", "-c", STAY_AS_PARENT, "sh", shell, "-euc", with_stop_traps(script)]
+        command = [*AS_MAIN_PROCESS, "sh", "-c", STAY_AS_PARENT, "sh", shell, "-euc", with_stop_traps(script)]
         with subprocess.Popen(
             command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, start_new_session=True
         ) as main:

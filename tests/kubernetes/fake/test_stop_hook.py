@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support.e2e.grace_scenario import LOADER
+from support.e2e.grace_scenario import AS_MAIN_PROCESS, LOADER
 
 from ffd._portable.process_tree import POD_STOP_FILE
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import STAY_AS_PARENT, stop_hook
@@ -72,7 +72,8 @@ def test_the_main_process_outlasts_the_save(tmp_path: Path, shell: str, form: st
     (tmp_path / "sitecustomize.py").write_text(SLOW_TRACKER)
     script = stop_hook(is_script=form == "script", is_wrapped=False, uses_entrypoint=False)[-1]
     before, after = script.replace(POD_STOP_FILE, "stopping").split("/proc/[0-9]*")  # It must see no other process.
-    with subprocess.Popen(COMMANDS[form], cwd=tmp_path, stdout=subprocess.PIPE, start_new_session=True) as main:
+    command = [*AS_MAIN_PROCESS, *COMMANDS[form]]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, start_new_session=True) as main:
         main.stdout.readline()
         container = " ".join(f"/proc/{pid}" for pid in (main.pid, *descendants(main.pid)))
         with subprocess.Popen([shell, "-c", before + container + after], cwd=tmp_path):

@@ -47,6 +47,9 @@ if __name__ == "__main__":
     runpy.run_path("train.py")
     os._exit(0)
 """
+# The stop hook takes the lowest PID of the earliest clock tick for the main process. Outside a new pod, PIDs can wrap
+# around at any time, so this prefix gives a command's children a later tick.
+AS_MAIN_PROCESS = ["sh", "-c", 'sleep 0.02; exec "$@"', "sh"]
 LAUNCH = "import subprocess, sys; subprocess.run(['python3', *sys.argv[1:]])"
 FILES = {
     "train.py": TRAIN,
