@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 import subprocess
 import sys
-import textwrap
 
 import pytest
 from support.sdk.programs import ROOT, program, python, run_json
@@ -195,22 +194,22 @@ def run_until_ready(code: str, task: Task) -> subprocess.Popen[str]:
     return process
 
 
-def test_sigterm_sets_the_stop_flag_after_should_stop_is_called(daemon: Daemon, task: Task) -> None:
+@pytest.mark.parametrize("blocked", ["[]", "[signal.SIGTERM]"], ids=["main-thread", "sdk-thread"])
+def test_sigterm_sets_the_stop_flag_after_should_stop_is_called(daemon: Daemon, task: Task, blocked: str) -> None:
+    """If the main thread blocks the signal, the SDK's thread receives it, and a later poll sees it."""
     daemon.start()
-    code = """
-        import signal, ffd
+    code = f"""
+        import signal, time, ffd
         assert not ffd.should_stop()
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        signal.pthread_sigmask(signal.SIG_BLOCK, {blocked})
         print("ready")
-        signal.sigwait([signal.SIGUSR1])
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+        while not ffd.should_stop():
+            time.sleep(0.01)
         print(ffd.should_stop(), ffd.stop_reason())
-        ffd.save_checkpoint({"step": 1})
+        ffd.save_checkpoint(dict(step=1))
     """
-    process = run_until_ready("import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])\n"
-                              + textwrap.dedent(code), task)  # fmt: skip
+    process = run_until_ready(code, task)
     process.send_signal(signal.SIGTERM)
-    process.send_signal(signal.SIGUSR1)
     out, err = process.communicate(timeout=TIMEOUT_S)
     assert (process.returncode, out, err) == (0, "True terminated\n", "")
     assert daemon.saved == {"step": 1}
