@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from ffd._portable.checkpoint_dir import is_inside
+from ffd._runner.checkpoint_loss import POD_DIRECTORY
 
 if TYPE_CHECKING:
     from ffd._runner.setup import Setup
@@ -25,7 +26,6 @@ MIN_PAUSE_S = 0.05
 PAUSE_PER_SCAN_TIME = 20  # keeps the load on a slow file system low
 MAX_ENTRIES_COUNT = 10_000  # A scan opens no further directory after this many entries.
 MAX_CLOCK_SKEW_S = 600  # A file from further in the future would hide the new ones.
-POD_DIRECTORY = "/ffd/checkpoint"  # deleted with the pod, unless it is on the checkpoint claim
 IGNORED_DIRECTORY = re.compile(r"^\.|^(wandb|mlruns|__pycache__)$|(^|[-_.])te?mp($|[-_.])")
 IGNORED_FILE = re.compile(
     r"^\.|^core(\.\d+)?$|tfevents|nccl_trace"

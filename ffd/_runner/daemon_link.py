@@ -49,9 +49,10 @@ class DaemonLink:
         with suppress(FfdError):
             self._retries.run_once(lambda target: self._try(target, "phase", body))
 
-    def _warn_of_lost_progress(self, text: str) -> None:
+    def _warn_of_lost_progress(self, text: str, *, is_directory_lost: bool = False) -> None:
         """Send a warning for `ffd describe`. It is tried only once, so that it never delays the attempt's exit."""
-        body = {"rank": self._env.rank, "phase": "unsaved", "parts": {"warning": text}}
+        parts = {"warning": text, "directory": "lost"} if is_directory_lost else {"warning": text}
+        body = {"rank": self._env.rank, "phase": "unsaved", "parts": parts}
         with suppress(FfdError):
             self._retries.run_once(lambda target: self._try(target, "phase", body))
 

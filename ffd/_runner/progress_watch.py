@@ -1,12 +1,15 @@
 """Warn when a program keeps its progress in the private directory, which its next attempt does not get.
 
-There is a warning only if the attempt has written nothing to its checkpoint directory or has replaced the link to it,
+There is a warning if the attempt has written nothing to its checkpoint directory or has replaced the link to it,
 and has written:
 
     a file that is named like a checkpoint (`SAVED_STATE`)    checked while it runs, and if it fails or is stopped
     any file except a log, if the task has `checkpoint`       checked if it fails or is stopped
     without a working `path`
     any file in a directory that has replaced the link        checked while it runs, and if that cannot be saved
+
+If the checkpoint directory itself is deleted with the pod, any new file in it gives a warning, at the same times as in
+the first row. A pod without the task wrapper gets that one from its relay (`checkpoint_loss`).
 
 Only rank 0 looks, so the cost does not grow with the size of a gang.
 """
@@ -17,19 +20,17 @@ import os
 import re
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from itertools import islice
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from ffd._portable.checkpoint_dir import is_inside
+from ffd._runner.checkpoint_loss import INTERVAL_S, NAME_CHARS, lost_directory_warning, modification_times
 from ffd.sdk.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.setup import Setup
 
-INTERVAL_S = 300.0
-MAX_FILES_COUNT = 100_000  # files examined in one directory tree
-NAME_CHARS, WARNING_CHARS = 100, 300
+WARNING_CHARS = 300
 SAVED_STATE = re.compile(r"\.(pt|pth|ckpt|safetensors|distcp|keras)$|(^|/)(checkpoint|ckpt)s?([-_]?\d+)?/")
 NOT_PROGRESS = re.compile(r"\.(log|pyc)$|tfevents|(^|/)(wandb|logs?)/")
 
@@ -41,8 +42,10 @@ class ProgressWatch:
         self._setup = setup
         self._cwd = os.getcwd()
         self._checkpoints = setup.env.get("FFD_CHECKPOINT_DIR", "")
-        is_private = bool(setup.directory) and is_inside(self._cwd, setup.directory)
-        self._is_done = not is_private or setup.rank != 0 or "://" in self._checkpoints
+        self._is_private = bool(setup.directory) and is_inside(self._cwd, setup.directory)
+        self._is_directory_lost = setup.plan.get("loses_checkpoint", False)
+        can_lose = self._is_private or self._is_directory_lost
+        self._is_done = not can_lose or setup.rank != 0 or "://" in self._checkpoints
         self._is_done |= bool(setup.plan.get("shell"))  # A shell stores its files when it ends.
         self._has_saved = False
         self._before = {} if self._is_done else {**self._private_files(), **self._checkpoint_files()}
@@ -65,6 +68,12 @@ class ProgressWatch:
     def check(self, *, has_ended: bool) -> None:
         """Report unsaved progress to the daemon and in the log, at most once."""
         if self._is_done:
+            return
+        if self._is_directory_lost and (saved := self._new(self._checkpoint_files())):
+            self._is_done = True
+            text = lost_directory_warning(saved[0], self._checkpoints)
+            notice(text)
+            self._setup.daemon._warn_of_lost_progress(text, is_directory_lost=True)
             return
         link = self._setup.checkpoint
         if link and not link.is_intact():
@@ -89,22 +98,13 @@ class ProgressWatch:
             self._setup.daemon._warn_of_lost_progress(text[:WARNING_CHARS])
 
     def _private_files(self) -> dict[str, int]:
-        return dict(islice(_modification_times(self._setup.directory), MAX_FILES_COUNT))
+        return modification_times(self._setup.directory) if self._is_private else {}
 
     def _checkpoint_files(self) -> dict[str, int]:
         directory = os.path.realpath(os.path.join(self._cwd, self._checkpoints))
-        if not self._checkpoints or is_inside(directory, self._setup.directory):
+        if not self._checkpoints or (self._is_private and is_inside(directory, self._setup.directory)):
             return {}  # On Kubernetes without a checkpoint claim, a relative path is deleted with the pod.
-        return dict(islice(_modification_times(directory), MAX_FILES_COUNT))
+        return modification_times(directory)
 
     def _new(self, files: dict[str, int]) -> list[str]:
         return sorted(path for path, modified_ns in files.items() if self._before.get(path) != modified_ns)
-
-
-def _modification_times(root: str) -> Iterator[tuple[str, int]]:
-    """Yield each file with its time. Hidden directories, such as caches, and links to directories are left out."""
-    for directory, subdirectories, names in os.walk(root):
-        subdirectories[:] = sorted(name for name in subdirectories if not name.startswith("."))
-        for path in (os.path.join(directory, name) for name in names):
-            with suppress(OSError):
-                yield path, os.lstat(path).st_mtime_ns

@@ -48,6 +48,7 @@ class Plan(TypedDict, total=False):
     output_bytes: int  # the size above which the runtime cannot read $FFD_OUTPUT
     reports_use: bool  # nothing else measures what the replica uses
     keeps_checkpoint: bool  # the task has `checkpoint`
+    loses_checkpoint: bool  # $FFD_CHECKPOINT_DIR is deleted with the pod
     progress_s: float  # with `checkpoint`, how long the program must outlive a new file for that to be progress
     checkpoint: str  # a relative `checkpoint.path` to link to $FFD_CHECKPOINT_DIR, or ""
     files: dict[str, str]  # those of the task's `files` that the runtime does not write
@@ -68,6 +69,7 @@ class Plan(TypedDict, total=False):
     kept_bytes: int  # the limit for their total size
     submitter: str  # with `each`, who submitted the run
     read_checkpoint: list[str]  # the path and digest of the checkpoint that is the item's value
+    implicit_artifact: str  # `Staging.implicit_artifact`, if there is one
     is_python_task: bool  # `Staging.is_python_task`
     later_commands: dict[str, list[str]]  # `Staging.later_commands`, if there are any
     split_data: dict[str, str]  # `Staging.split_data`, if there is any

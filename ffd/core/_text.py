@@ -11,6 +11,7 @@ from collections.abc import Iterable
 # Keys in `Item.warnings`. They are stored identifiers, so they must not change.
 NEEDS_ATTENTION = "needs attention"  # followed by the kind
 LOST_PROGRESS = "a restart loses progress"  # also the label with which the warning's text starts
+LOST_DIRECTORY = "lost checkpoint directory"  # an attempt's key for that warning, if no SDK checkpoint cancels it
 NO_NVLINK = "no NVLink between nodes"  # likewise
 DRIVER_PROBLEM = "GPU driver problem"  # likewise
 

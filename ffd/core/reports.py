@@ -64,6 +64,7 @@ class _ProgressUnsaved(Report, frozen=True, gc=False):
 
     attempt: AttemptId
     text: str
+    is_directory_lost: bool = False  # that place is $FFD_CHECKPOINT_DIR itself
 
 
 class _CheckpointFound(Report, frozen=True, gc=False):

@@ -39,3 +39,12 @@ def test_no_warning_for_a_program_that_saves_through_the_sdk() -> None:
 def test_wrapper_always_gets_an_answer(attempt: AttemptId) -> None:
     cluster = running()
     assert step(cluster.state, [_ProgressUnsaved(attempt, "text")], cluster.now_ms).answers == [(0, None)]
+
+
+@pytest.mark.parametrize(("exit_code", "expected"), [(0, ""), (1, WARNING)])
+def test_an_sdk_checkpoint_does_not_hide_the_loss_of_the_checkpoint_directory(exit_code: int, expected: str) -> None:
+    cluster = running()
+    cluster.send(CheckpointReported(FIRST, {"step": 1}), _ProgressUnsaved(FIRST, "text", is_directory_lost=True))
+    assert shown(cluster) == WARNING
+    cluster.send(ReplicaExited(FIRST, 0, exit_code))
+    assert shown(cluster) == expected

@@ -50,3 +50,25 @@ def test_link_that_is_replaced_after_a_save_gets_a_warning(tmp_path: Path, monke
     (work / "out/state").touch()
     watch.check(has_ended=False)
     assert "wrote out/state, which the next attempt may not get; it replaced out itself" in warnings[0]
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_directory_that_is_deleted_with_the_pod_gets_a_warning_once_it_is_used(
+    is_private: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work, saved, warnings = tmp_path.resolve() / "work", tmp_path.resolve() / "saved", []
+    work.mkdir()
+    saved.mkdir()
+    monkeypatch.chdir(work)
+    plan, env = {"loses_checkpoint": True}, {"FFD_CHECKPOINT_DIR": str(saved)}
+    daemon = SimpleNamespace(_warn_of_lost_progress=lambda text, is_directory_lost: warnings.append(text))
+    directory = str(work) if is_private else ""
+    setup = SimpleNamespace(rank=0, plan=plan, env=env, directory=directory, checkpoint=None, daemon=daemon)
+    watch = progress_watch.ProgressWatch(setup)
+    watch.check(has_ended=True)
+    assert not warnings
+    (saved / "step").touch()
+    watch.check(has_ended=False)
+    watch.check(has_ended=True)
+    (warning,) = warnings
+    assert "saved/step, which is deleted with the pod" in warning

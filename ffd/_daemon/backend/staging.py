@@ -113,7 +113,7 @@ async def report_phase(
         await _record_checkpoint(term, attempt, parts.get("age_ms", ""))
         return StagingState(True)
     elif phase == "unsaved":
-        await term.inbox.tell(_ProgressUnsaved(attempt, parts.get("warning", "")))
+        await term.inbox.tell(_ProgressUnsaved(attempt, parts.get("warning", ""), parts.get("directory") == "lost"))
         await term.commits.wait_durable()
         return StagingState(True)
     else:

@@ -82,7 +82,8 @@ def locate_artifacts(setup: Setup) -> list[Artifact]:
         with failing_as(f"artifact {name}: cannot read {path}"):
             # Other replicas may be writing already, and the lock of a Python environment is written during set-up.
             is_untouched = setup.plan["ranks"] == 1 and "request" not in (setup.plan["python"] or ())
-            before = signatures(path) if is_untouched and not _has_checkpoint(setup, path) else {}
+            must_change = name != setup.plan.get("implicit_artifact") and not _has_checkpoint(setup, path)
+            before = signatures(path) if is_untouched and must_change else {}
             link = setup.checkpoint.path if setup.checkpoint else ""
             initial = InitialFiles(path, setup.directory, link) if setup.plan["ranks"] > 1 else None
         artifacts.append(Artifact(name, path, destination, before, initial, time.monotonic()))

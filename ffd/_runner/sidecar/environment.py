@@ -8,6 +8,7 @@ from contextlib import suppress
 # The interpreter's launcher renames LD_PRELOAD and LD_AUDIT with this prefix, because their libraries need the image's
 # libc.
 HIDDEN = "FFD_HIDDEN_"
+WATCHING_RANK = "_FFD_WATCH"  # the rank whose relay warns of checkpoints that are deleted with the pod
 
 
 def restore_environment() -> None:

@@ -22,8 +22,9 @@ from contextlib import suppress
 
 from ffd._portable.process_tree import POD_STOP_FILE, ProgramProcesses
 from ffd._portable.report_lines import Failure
+from ffd._runner.checkpoint_loss import LossWatch
 from ffd._runner.sidecar.directory_check import warn_if_unwritable
-from ffd._runner.sidecar.environment import restore_environment
+from ffd._runner.sidecar.environment import WATCHING_RANK, restore_environment
 from ffd._runner.sidecar.spool import SpoolWriter
 
 LINGER_S = 0.5
@@ -42,6 +43,8 @@ def main(arguments: Sequence[str]) -> None:
     spool = SpoolWriter(directory, int(limit_bytes))
     output, program_output = os.pipe()
     exited, tell_exited = os.pipe()
+    is_watching = os.environ.pop(WATCHING_RANK, "") == os.environ.get("FFD_RANK")
+    checkpoints = LossWatch(os.environ["FFD_CHECKPOINT_DIR"]) if is_watching else None
     pid = os.fork()
     if not pid:
         _start(command, program_output, mask)
@@ -50,17 +53,25 @@ def main(arguments: Sequence[str]) -> None:
     copier.start()
     with suppress(RuntimeError):  # The pod may have reached its limit of threads.
         threading.Thread(target=_sample_use, args=(directory,), daemon=True).start()
+        if checkpoints:
+            threading.Thread(target=checkpoints.watch, daemon=True).start()
     code = _wait_and_forward_signals(pid)
     os.close(tell_exited)
     copier.join()
+    if checkpoints and (code or _is_stopped()):
+        checkpoints.check()
     os._exit(code if code >= 0 else KILLED - code)
+
+
+def _is_stopped() -> bool:
+    return os.path.exists(os.environ.get("FFD_STOP_FILE", POD_STOP_FILE))
 
 
 def _start(command: list[str], output: int, mask: set[int | signal.Signals]) -> None:
     """Replace the forked process with the program, or exit after explaining why that is impossible."""
     try:
         os.setsid()
-        if os.path.exists(os.environ.get("FFD_STOP_FILE", POD_STOP_FILE)):  # The stop hook may have missed this group.
+        if _is_stopped():  # The stop hook may have missed this group.
             os._exit(KILLED + signal.SIGTERM)
         os.dup2(output, 1)
         os.dup2(output, 2)

@@ -20,7 +20,7 @@ from ffd.core._explain.after import waiting_text
 from ffd.core._quota.goodput import time_page
 from ffd.core._scheduler.pending_item import gang_text
 from ffd.core._state.apply import State
-from ffd.core._text import DRIVER_PROBLEM, LOST_PROGRESS, NO_NVLINK
+from ffd.core._text import DRIVER_PROBLEM, LOST_DIRECTORY, LOST_PROGRESS, NO_NVLINK
 from ffd.core._trials.copies import copy_pages, mapped_copies
 from ffd.core._views.gang_roles import role_pages, workflow_gpu_millis
 from ffd.core._views.gpu_numbers import held_numbers
@@ -246,6 +246,8 @@ def _early_warning(item: Item) -> str:
     warnings = {**(item.warnings or {}), **((item.live.warnings if item.live else None) or {})}
     if not warnings and not item.attention:
         return ""
+    if LOST_DIRECTORY in warnings:
+        warnings[LOST_PROGRESS] = warnings[LOST_DIRECTORY]
     texts = [each.text for each in item.attention]
     texts += [warnings[key] for key in (LOST_PROGRESS, NO_NVLINK, DRIVER_PROBLEM, SHARED_QUEUE) if key in warnings]
     return "; ".join(texts)

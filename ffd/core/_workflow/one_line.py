@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from typing import Final
 
+from ffd.core._packed_env import artifact_variable
+from ffd.core.effects import Launch
 from ffd.core.spec import Spec
 
 ONE_LINE_TASK: Final = "main"
@@ -23,6 +26,14 @@ def is_one_line(spec: Spec) -> bool:
 def has_no_file(spec: Spec) -> bool:
     """Return whether a workflow came straight from a command line. A file from `--print` has no description."""
     return bool(spec.description) and is_one_line(spec)
+
+
+def stores_its_directory(spec: Spec, launch: Launch) -> bool:
+    """Return whether a launch is that of a one-line job whose artifact is its whole private directory."""
+    path = launch.env.get(artifact_variable(ONE_LINE_ARTIFACT))
+    if path is None or launch.attempt.task != ONE_LINE_TASK:
+        return False
+    return posixpath.normpath(posixpath.join(launch.workdir, path)) == "." and is_one_line(spec)
 
 
 def regex_outputs(pattern: str) -> list[str]:

@@ -28,7 +28,7 @@ from ffd.core._workflow.input_artifacts import referenced_tasks
 from ffd.core._workflow.later_commands import later_commands
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.metric_outputs import metric_outputs
-from ffd.core._workflow.one_line import SPLIT_DATA_VARIABLE
+from ffd.core._workflow.one_line import ONE_LINE_ARTIFACT, SPLIT_DATA_VARIABLE, stores_its_directory
 from ffd.core._workflow.s3_inputs import expected_checksums, possible_editors
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import TERMINAL
@@ -73,6 +73,8 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
         read_only_inputs=task.vertex.spec.read_only_inputs,
         is_python_task=live.dag.spec.is_python and bool(live.row.code and launch.function),
     )
+    if ONE_LINE_ARTIFACT in stored and stores_its_directory(live.dag.definition, launch):
+        staging = replace(staging, implicit_artifact=ONE_LINE_ARTIFACT)
     if live.row.code and task.vertex.children:
         staging = replace(staging, later_commands=later_commands(live.dag, task.vertex.spec.name))
     if (shell := shell_settings(launch.env)) is not None:

@@ -105,6 +105,8 @@ def wrap(
         plan["work_digest"] = launch.work_digest
     if staging.is_python_task:
         plan["is_python_task"] = True
+    if staging.implicit_artifact:
+        plan["implicit_artifact"] = staging.implicit_artifact
     if staging.later_commands:
         plan["later_commands"] = staging.later_commands
     if staging.split_data:

@@ -11,14 +11,15 @@ from ffd.core import reports
 from ffd.core._handlers.faults.driver_problems import driver_warning
 from ffd.core._handlers.nvlink_warning import nvlink_warning
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._text import LOST_PROGRESS, NEEDS_ATTENTION
+from ffd.core._text import LOST_DIRECTORY, LOST_PROGRESS, NEEDS_ATTENTION
 from ffd.core.model import CANCELLATION_CAUSES, Attempt, Item
 
 
 def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> None:
     """Warn, once per attempt, that restarting the program would lose its progress.
 
-    No warning is needed if the attempt is being cancelled, or if the program has saved a checkpoint through the SDK.
+    No warning is needed if the attempt is being cancelled. Nor is it if an SDK checkpoint or a durable work queue keeps
+    the progress, unless the checkpoint directory is lost, because those usually refer to its files.
     """
     work.answer(None)  # The wrapper waits for this before it exits.
     current = work.state.current(report.attempt)
@@ -27,13 +28,13 @@ def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> Non
     _, _, item, attempt = current
     if attempt.stop_cause is not None and attempt.stop_cause.kind in (*CANCELLATION_CAUSES, "item-cancelled"):
         return
-    if item.worker is not None and item.worker.is_durable:  # Its work queue keeps the progress.
+    is_kept_by_daemon = item.checkpoint is not None or (item.worker is not None and item.worker.is_durable)
+    if is_kept_by_daemon and not report.is_directory_lost:
         return
 
-    has_sdk_checkpoint = item.checkpoint is not None
-    is_already_warned = LOST_PROGRESS in (attempt.warnings or ())
-    if not has_sdk_checkpoint and not is_already_warned:
-        warnings = {LOST_PROGRESS: f"{LOST_PROGRESS}: {report.text}"}
+    key = LOST_DIRECTORY if report.is_directory_lost else LOST_PROGRESS
+    if key not in (attempt.warnings or ()):
+        warnings = {key: f"{LOST_PROGRESS}: {report.text}"}
         work.emit(ev.OutputsSet(report.attempt, outputs={}, warnings=warnings))
 
 
@@ -43,7 +44,7 @@ def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, o
     These are the given `warnings` about outputs, plus any about NVLink, the driver, NaN values or lost progress.
     """
     # Leave out the lost-progress warning for now, because it may no longer apply.
-    all_warnings = {name: text for name, text in warnings.items() if name != LOST_PROGRESS}
+    all_warnings = {name: text for name, text in warnings.items() if name not in (LOST_PROGRESS, LOST_DIRECTORY)}
     all_warnings.update(nvlink_warning(attempt))
     all_warnings.update(driver_warning(attempt))
 
@@ -62,15 +63,16 @@ def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, o
 def _lost_progress_warning(item: Item, attempt: Attempt, outcome: str) -> str | None:
     """Return the lost-progress warning that the item keeps after `attempt` has ended with `outcome`, or None.
 
-    Use the attempt's own warning if it failed or was preempted, and no checkpoint was saved through the SDK. Otherwise,
-    keep the warning of an earlier attempt.
+    Use the attempt's own warning if it failed or was preempted, unless a later SDK checkpoint has cancelled it.
+    Otherwise, keep the warning of an earlier attempt.
     """
     was_interrupted = outcome not in ("succeeded", "cancelled")
     has_sdk_checkpoint = item.checkpoint is not None
-    if was_interrupted and not has_sdk_checkpoint and attempt.warnings:
-        warning = attempt.warnings.get(LOST_PROGRESS)
-        if warning:
-            return warning
+    if was_interrupted and attempt.warnings:
+        if LOST_DIRECTORY in attempt.warnings:
+            return attempt.warnings[LOST_DIRECTORY]
+        if LOST_PROGRESS in attempt.warnings and not has_sdk_checkpoint:
+            return attempt.warnings[LOST_PROGRESS]
     if item.warnings:
         return item.warnings.get(LOST_PROGRESS)
     return None

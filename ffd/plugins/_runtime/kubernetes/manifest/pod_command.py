@@ -10,7 +10,7 @@ from ffd._portable.checkpoint_dir import KEPT_SUFFIX
 from ffd._runner.sidecar.directory_check import SHELL_CHECK
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.gang_roles import replica_ranks
-from ffd.plugins._runtime.kubernetes.manifest import inline_files, sidecar
+from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage, inline_files, sidecar
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     CHECKPOINTS,
     ENVS,
@@ -91,6 +91,8 @@ def container_command(
     options = _wrapper_options(settings, launch, has_shell)
     argv = wrap_with_artifacts(argv, declared_places(launch), launch.idle_ms, shared_dirs, options)
     if runs_in_shell(launch) and not is_wrapped(settings, launch, credentials):
+        if checkpoint_storage.is_deleted_with_pod(settings, launch):
+            setup += checkpoint_storage.LOSS_TRAP
         argv = ("/bin/sh", "-euc", f"{setup}{SDK_BY_SHELL}{STAY_AS_PARENT}", "sh", *argv)
     elif has_shell or (launch.launcher == "mpi" and runs_own_launcher(launch)):
         argv = ("/bin/sh", "-euc", f'{setup}{SDK_BY_SHELL}exec "$@"', "sh", *argv)
@@ -156,6 +158,11 @@ def staged_command(
     if links_on_claim(settings, launch):
         directory = f"{KEPT}/{checkpoint_name(launch)}"
         extra = {**extra, "each_dir": directory, "kept_dir": directory + KEPT_SUFFIX}
+    shared_dirs = persistent_dirs(settings, launch)
+    if checkpoint_storage.is_on_claim(settings, launch):
+        shared_dirs.append(CHECKPOINTS)
+    elif checkpoint_storage.is_deleted_with_pod(settings, launch):
+        extra = {**extra, "loses_checkpoint": True}
     has_sidecar = sidecar.is_wanted(settings, launch.resources, credentials)
     wrapper, plan = wrap(
         launch,
@@ -165,7 +172,7 @@ def staged_command(
         prelude=sidecar.WRAPPER_PRELUDE if has_sidecar else "",
         directory=WORK_DIR if launch.staging.is_private else "",
         scratch=f"{HOME}/.staging",
-        shared=[*persistent_dirs(settings, launch), *([CHECKPOINTS] if settings.checkpoint_claim else ())],
+        shared=shared_dirs,
         forwards_stop=not runs_in_shell(launch),
         output_bytes=output_bytes(launch),
         ranks=_writing_ranks(launch),

@@ -2,7 +2,7 @@
 
     $FFD_OUTPUT          /ffd/output          the container's termination message
     $HOME, SDK spool     /ffd/home            deleted with the pod
-    $FFD_CHECKPOINT_DIR  /ffd/checkpoint      stored in kubernetes.checkpoint_claim, or else deleted with the pod
+    $FFD_CHECKPOINT_DIR  /ffd/checkpoint      on a claim, or else deleted with the pod (see `checkpoint_storage`)
     kept checkpoints     /ffd/kept            the run's part of that claim, for `checkpoint.each` and later tasks
     $FFD_TOKEN_FILE      /ffd/identity/token  the task's credential, if kubernetes.pod_tokens is set
     $FFD_RUN_DIR         /ffd/run             stored in kubernetes.run_claim, if that is set

@@ -15,13 +15,14 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+from ffd._runner.sidecar.environment import WATCHING_RANK
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import WHOLE_MILLIS, Resources
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.gpu_labels import slice_profile
-from ffd.plugins._runtime.kubernetes.manifest import checkpoint_link, sidecar
+from ffd.plugins._runtime.kubernetes.manifest import checkpoint_link, checkpoint_storage, sidecar
 from ffd.plugins._runtime.kubernetes.manifest.pod_command import (
     container_command,
     is_wrapped,
@@ -122,7 +123,8 @@ def pod_of(
     pod = base_manifest(settings, (order.attempt, rank), order.project, template)
     pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
     order = with_default_env(settings.env | template.env, order)
-    volumes, mounts = volumes_and_mounts(settings, order)
+    has_wrapper = is_wrapped(settings, order, credentials)
+    volumes, mounts = volumes_and_mounts(settings, order, is_watched=has_wrapper or runs_in_shell(order))
     link = "" if checkpoint_path(settings, order) else checkpoint_link.path_to_link(order)
     order, files = checkpoint_link.split_files(order, link)
     link_script = checkpoint_link.link_script(order, link, files)
@@ -130,6 +132,8 @@ def pod_of(
     if order.staging:
         extra = {"checkpoint": link, "files": files, "original_checkpoint": ORIGINAL_CHECKPOINT}
         command, plan = staged_command(settings, order, command, credentials, python or PythonSettings(), extra)
+    elif has_wrapper and checkpoint_storage.is_deleted_with_pod(settings, order):
+        plan = {WATCHING_RANK: str(order.lead_rank)}
     container = {
         "name": CONTAINER,
         "image": image,
@@ -143,7 +147,6 @@ def pod_of(
     }
     if order.workdir and not starts_in_private_dir(order):
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
-    has_wrapper = is_wrapped(settings, order, credentials)
     container["lifecycle"] = _lifecycle(order, has_wrapper=has_wrapper, use_entrypoint=use_entrypoint)
     pod["spec"] = {
         "restartPolicy": "Never",

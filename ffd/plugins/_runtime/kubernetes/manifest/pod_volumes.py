@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from ffd._portable.checkpoint_dir import is_inside
 from ffd.core.effects import Launch
+from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     CHECKPOINTS,
     ENVS,
@@ -18,7 +19,6 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     SHM,
     TOKEN,
     checkpoint_name,
-    checkpoint_path,
     links_on_claim,
     mounts_envs,
     mounts_kept,
@@ -48,9 +48,9 @@ def claim_mount_of(settings: KubernetesSettings, launch: Launch, path: str) -> C
 
 
 def volumes_and_mounts(
-    settings: KubernetesSettings, launch: Launch
+    settings: KubernetesSettings, launch: Launch, *, is_watched: bool = False
 ) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
-    """Build the pod's volumes and the container's mounts.
+    """Build the pod's volumes and the container's mounts. `is_watched` means that the program has a parent from ffd.
 
     Each claim gets one volume, however often it is mounted. The kubelet never starts a pod that lists a claim twice.
     If all its mounts are read-only, so is the volume. Otherwise the kubelet would apply `fsGroup` to its files.
@@ -58,7 +58,7 @@ def volumes_and_mounts(
     volumes: dict[str, dict[str, Any]] = {}
     claim_volumes: dict[str, str] = {}
     mounts = []
-    for preferred_name, path, source, options in _mounts(settings, launch):
+    for preferred_name, path, source, options in _mounts(settings, launch, is_watched):
         claim = source.get("persistentVolumeClaim", {}).get("claimName")
         name = claim_volumes.setdefault(claim, preferred_name) if claim else preferred_name
         volumes[name] = {"name": name, **source}
@@ -68,7 +68,9 @@ def volumes_and_mounts(
     return list(volumes.values()), mounts
 
 
-def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str, str, dict[str, Any], dict[str, Any]]]:
+def _mounts(
+    settings: KubernetesSettings, launch: Launch, is_watched: bool
+) -> Iterator[tuple[str, str, dict[str, Any], dict[str, Any]]]:
     """Yield the volume name, path, volume source and mount options of each directory that the container mounts."""
     attempt, shm_bytes = launch.attempt, launch.resources.shm_bytes
     yield "home", HOME, {"emptyDir": {}}, {}
@@ -82,15 +84,14 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str,
     if mounts_kept(settings, launch):
         options = {"subPath": str(attempt.workflow), "readOnly": not links_on_claim(settings, launch)}
         yield "checkpoints", KEPT, _claim(settings.checkpoint_claim), options
-    if launch.keeps_checkpoint and not checkpoint_path(settings, launch):
+    if checkpoint_storage.is_on_claim(settings, launch):
         directory = f"{attempt.workflow}/{checkpoint_name(launch)}"
-        if settings.checkpoint_claim:
-            yield "checkpoints", CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
-        else:
-            yield "checkpoints", CHECKPOINTS, {"emptyDir": {}}, {}
-        if settings.checkpoint_claim and (original := launch._shell_setting("checkpoint_dir")):
+        yield "checkpoints", CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
+        if original := launch._shell_setting("checkpoint_dir"):
             options = {"subPath": original, "readOnly": True}
             yield "checkpoints", ORIGINAL_CHECKPOINT, _claim(settings.checkpoint_claim), options
+    elif checkpoint_storage.is_managed(settings, launch) and (launch.keeps_checkpoint or is_watched):
+        yield "unsaved", CHECKPOINTS, {"emptyDir": {}}, {}
     if mounts_envs(settings, launch):
         source = {"hostPath": {"path": settings.envs_dir, "type": "Directory"}}
         yield "envs", ENVS, source, {"subPath": tenant_policy.tenant_name(launch.project)}

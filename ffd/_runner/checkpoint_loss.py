@@ -1,0 +1,66 @@
+"""Warn of checkpoints that are deleted with the pod.
+
+The task wrapper does so in `progress_watch`. In a pod without it, the relay uses `LossWatch`. Every relay imports this
+module, so it loads the SDK only to send a warning.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+
+from ffd.errors import FfdError
+
+POD_DIRECTORY = "/ffd/checkpoint"  # deleted with the pod, unless it is on the checkpoint claim
+INTERVAL_S = 300.0
+MAX_FILES_COUNT = 100_000  # files examined in one directory tree
+NAME_CHARS = 100
+SILENCE_S = 5.0  # how long the warning may delay the container's exit
+
+
+class LossWatch:
+    """Finds the files that the program has written to `directory` since this object was created."""
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self._before = modification_times(directory)
+
+    def watch(self) -> None:
+        """Check regularly, because an attempt that loses its node cannot check at its end."""
+        while True:
+            time.sleep(INTERVAL_S)
+            self.check()
+
+    def check(self) -> None:
+        """Report a new file to the daemon, which keeps only an attempt's first warning."""
+        if saved := modification_times(self._directory).items() - self._before.items():
+            from ffd._runner.daemon_link import DaemonLink
+
+            text = lost_directory_warning(min(saved)[0], self._directory)
+            with suppress(FfdError, OSError):
+                DaemonLink(SILENCE_S)._warn_of_lost_progress(text, is_directory_lost=True)
+
+
+def lost_directory_warning(path: str, directory: str) -> str:
+    """Return the warning about a file in a checkpoint directory that is deleted with the pod."""
+    hint = "put `checkpoint.path` on a volume"
+    if directory == POD_DIRECTORY:
+        hint = "the operator must set kubernetes.checkpoint_claim, and the task may need `checkpoint: true`"
+    name = path.encode(errors="replace").decode()[-NAME_CHARS:]
+    return f"the program wrote {name}, which is deleted with the pod; {hint}"
+
+
+def modification_times(root: str) -> dict[str, int]:
+    return dict(islice(_walk(root), MAX_FILES_COUNT))
+
+
+def _walk(root: str) -> Iterator[tuple[str, int]]:
+    """Yield each file with its time. Hidden directories, such as caches, and links to directories are left out."""
+    for directory, subdirectories, names in os.walk(root):
+        subdirectories[:] = sorted(name for name in subdirectories if not name.startswith("."))
+        for path in (os.path.join(directory, name) for name in names):
+            with suppress(OSError):
+                yield path, os.lstat(path).st_mtime_ns

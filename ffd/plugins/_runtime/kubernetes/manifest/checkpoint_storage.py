@@ -1,0 +1,49 @@
+"""Decide what a pod has at $FFD_CHECKPOINT_DIR. The first matching row applies.
+
+    The task                                                     Gets
+    names its own directory, or mounts a volume there            nothing from ffd
+    has `checkpoint`, or mounts the claim as `run_claim` anyway  its directory on `kubernetes.checkpoint_claim`, if set
+    has `checkpoint`, or runs under a process of ffd             an `emptyDir`, and a warning if it loses files there
+    is a bare `command`                                          nothing, so that a save fails instead of being lost
+
+Other tasks do not get the claim, because its volume may be available to only some nodes.
+"""
+
+from __future__ import annotations
+
+from ffd._portable.checkpoint_dir import is_inside
+from ffd._portable.process_tree import POD_STOP_FILE
+from ffd._portable.shell_files import load_shell
+from ffd.core._workflow.path_claims import volume_of
+from ffd.core.effects import Launch
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS, checkpoint_path, persistent_dirs
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+
+# The warning for a pod in which ffd's only process is a shell. The others use `_runner.progress_watch`.
+LOSS_TRAP = load_shell(__file__, "checkpoint_storage.sh", DIRECTORY=CHECKPOINTS, STOP_FILE=POD_STOP_FILE)
+
+
+def is_managed(settings: KubernetesSettings, launch: Launch) -> bool:
+    """Return whether it is up to ffd to provide the directory."""
+    if checkpoint_path(settings, launch):
+        return False
+    volume = volume_of(launch, CHECKPOINTS)
+    if volume is None:
+        return True
+    return launch.keeps_checkpoint and volume.mount.rstrip("/") != CHECKPOINTS  # ffd's mount goes inside the task's.
+
+
+def is_on_claim(settings: KubernetesSettings, launch: Launch) -> bool:
+    may_mount = launch.keeps_checkpoint or settings.checkpoint_claim == settings.run_claim
+    return bool(settings.checkpoint_claim) and may_mount and is_managed(settings, launch)
+
+
+def is_deleted_with_pod(settings: KubernetesSettings, launch: Launch) -> bool:
+    """Return whether the manifest shows that no file in the directory outlives the pod."""
+    own_path = checkpoint_path(settings, launch)
+    path = own_path or CHECKPOINTS
+    if is_on_claim(settings, launch) or not path.startswith("/"):
+        return False
+    if own_path and launch.template:  # The template may mount a volume there.
+        return False
+    return not any(is_inside(path, mount) or is_inside(mount, path) for mount in persistent_dirs(settings, launch))

@@ -1,0 +1,89 @@
+"""A pod's $FFD_CHECKPOINT_DIR is on a claim, or something watches it, or the task cannot save there at all."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+from support.kubernetes.launches import make_launch
+from support.kubernetes.pod_settings import request_of, settings_of
+from support.kubernetes.sidecar_checks import CREDENTIALS, SETTINGS
+
+from ffd._runner.sidecar.environment import WATCHING_RANK
+from ffd.core.effects import Staging
+from ffd.core.spec import Volume
+from ffd.plugins._runtime.kubernetes.manifest.checkpoint_storage import LOSS_TRAP
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.stop_hook import STAY_AS_PARENT
+
+CLAIMS = [("", ""), ("", "runs"), ("saved", ""), ("saved", "runs"), ("runs", "runs")]  # for checkpoints, and for runs
+PROGRAMS = [{}, {"script": "true"}, {"staging": Staging(code="0" * 64)}]
+
+
+class Pod:
+    def __init__(self, claims: tuple[str, str], has_sidecar: bool = True, **fields: Any) -> None:
+        settings = replace(settings_of(SETTINGS), checkpoint_claim=claims[0], run_claim=claims[1], claims=("own",))
+        settings = settings if has_sidecar else replace(settings, sidecar_image="")
+        spec = pod_of(settings, make_launch(resources=request_of(settings), **fields), 0, CREDENTIALS)["spec"]
+        (task,) = spec["containers"]
+        claim_of = {each["name"]: each.get("persistentVolumeClaim", {}).get("claimName") for each in spec["volumes"]}
+        env = {each["name"]: each.get("value") for each in task["env"]}
+        self.claims = set(claim_of.values()) - {None}
+        self.mounts = [claim_of[each["name"]] for each in task["volumeMounts"] if each["mountPath"] == CHECKPOINTS]
+        self.plan = json.loads(env.get("FFD_STAGING_0", "{}"))
+        watchers = ("loses_checkpoint" in self.plan, WATCHING_RANK in env, LOSS_TRAP in "".join(task["command"]))
+        self.watchers_count = sum(watchers)
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("claims", CLAIMS)
+def test_a_task_without_the_field_loses_no_checkpoint_silently_and_gets_no_other_claim(claims: tuple[str, str]) -> None:
+    for program, has_sidecar in itertools.product(PROGRAMS, (False, True)):
+        pod = Pod(claims, has_sidecar, **program)
+        assert pod.claims == {claims[1]} - {""}
+        if claims == ("runs", "runs"):
+            assert (pod.mounts, pod.watchers_count) == (["runs"], 0)
+        elif program or has_sidecar:
+            assert (pod.mounts, pod.watchers_count) == ([None], 1)
+        else:
+            assert pod.mounts == []
+        if pod.plan:  # The wrapper would rescue artifacts to any shared directory.
+            assert (CHECKPOINTS in pod.plan["shared"]) == (pod.mounts == ["runs"])
+
+
+@pytest.mark.parametrize("claims", CLAIMS)
+def test_a_task_with_the_field_gets_the_checkpoint_claim(claims: tuple[str, str]) -> None:
+    pod = Pod(claims, keeps_checkpoint=True)
+    assert (pod.mounts, pod.watchers_count) == (([claims[0]], 0) if claims[0] else ([None], 1))
+
+
+@pytest.mark.parametrize("claims", CLAIMS)
+def test_the_volume_of_a_task_wins(claims: tuple[str, str]) -> None:
+    for has_field in (False, True):
+        pod = Pod(claims, keeps_checkpoint=has_field, volumes=(Volume("own", CHECKPOINTS),))
+        assert (pod.mounts, pod.watchers_count) == (["own"], 0)
+    pod = Pod(claims, volumes=(Volume("own", "/ffd"),))
+    assert (pod.mounts, pod.watchers_count) == ([], 0)
+
+
+@pytest.mark.parametrize(("path", "count"), [("/tmp/out", 1), ("/data/out", 0), ("/ffd/run/a", 0), ("s3://b/out", 0)])
+def test_a_path_outside_all_volumes_is_watched(path: str, count: int) -> None:
+    pod = Pod(("runs", "runs"), keeps_checkpoint=True, checkpoint_path=path, volumes=(Volume("own", "/data"),))
+    assert pod.watchers_count == count
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+@pytest.mark.parametrize(("saves", "code"), list(itertools.product((False, True), (0, 3))))
+def test_the_shell_warns_only_of_a_failure_after_a_save(shell: str, saves: bool, code: int, tmp_path: Path) -> None:
+    program = ["sh", "-c", f"{'touch step' if saves else 'true'}; exit {code}"]
+    command = [shell, "-euc", LOSS_TRAP.replace(CHECKPOINTS, ".") + STAY_AS_PARENT, "sh", *program]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    assert result.returncode == code
+    assert ("does not get ./step" in result.stdout) == (saves and code != 0)
