@@ -9,7 +9,7 @@ from ffd.core._resources import amounts
 from ffd.core._role_request import split
 from ffd.core._scheduler.end_times import FOREVER_MS
 from ffd.core._scheduler.pending_item import Visibility, rounded_duration_text
-from ffd.core._scheduler.recovery_holds import RecoveryHold, active_holds, period_end_ms
+from ffd.core._scheduler.recovery_holds import RecoveryHold, active_holds, has_full_period, period_end_ms
 from ffd.core._scheduler.release_search import ReleaseCandidates
 from ffd.core._scheduler.retry_placement import listed_nodes
 from ffd.core._scheduler.victim_rules import RECOVERY, VICTIM_ATTEMPT, VICTIM_RULE, Entitlement
@@ -97,7 +97,9 @@ def stall_notes(state: State, live: LiveWorkflow, name: str, number: int, now_ms
         return []
     item, deadlines = items[number], []
     if item.last_progress is not None and not (item.live and progress_at_ms(item, item.live, state.policy, now_ms)):
-        if item.last_progress.held_at_ms and (held_ms := period_end_ms(state, item.last_progress) - now_ms) > 0:
+        is_full_period = has_full_period(state, live, task, item)
+        held_ms = period_end_ms(state, item.last_progress, is_full_period=is_full_period) - now_ms
+        if item.last_progress.held_at_ms and held_ms > 0:
             deadlines.append(f"keeps its nodes after failures for another {rounded_duration_text(held_ms)}")
         if (
             item.last_progress.failed_at_ms

@@ -23,6 +23,7 @@ from ffd.core._scheduler.recovery_holds import (
     MAX_BACKOFF_MS,
     active_holds,
     deserves_hold,
+    has_full_period,
     has_holds_left,
     hold_end_ms,
     is_held_cause,
@@ -58,20 +59,22 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
     """
     state = work.state
     attempt = state.failed_attempts[attempt_id]
-    retry_at_ms = state.now_ms + delay_ms
-    if not has_holds_left(state, item.last_progress, item.recoveries_count, retry_at_ms):
-        return
     if delay_ms > MAX_BACKOFF_MS or not deserves_hold(item, attempt, cause):
+        return
+    live = state.workflows[attempt_id.workflow]
+    is_full_period = has_full_period(state, live, live.spec_of(attempt_id.task, attempt_id.item), item, ended=attempt)
+    retry_at_ms = state.now_ms + delay_ms
+    if not has_holds_left(state, item.last_progress, item.recoveries_count, retry_at_ms, is_full_period=is_full_period):
         return
     if _unusable_reason(state, attempt_id):
         return
 
-    task = state.workflows[attempt_id.workflow].dag.tasks[attempt_id.task]
+    task = live.dag.tasks[attempt_id.task]
     recovery = Recovery(
         nodes=tuple(place.node for place in attempt.places),
         models=attempt.models,
         since_at_ms=state.now_ms,
-        suspect_until_at_ms=_suspect_until_ms(state, task, item, delay_ms),
+        suspect_until_at_ms=_suspect_until_ms(state, task, item, delay_ms, is_full_period=is_full_period),
     )
     work.emit(ev.RecoveryStarted(attempt_id, recovery))
 
@@ -115,7 +118,7 @@ def has_failed_on_other_model(state: State, attempt_id: AttemptId, attempt: Atte
     return any(is_other_model(model, usual_pool) for model in attempt.models)
 
 
-def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> int:
+def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int, *, is_full_period: bool) -> int:
     """Return the time at which a gang stops waiting for a replacement and tries its suspect node again.
 
     The gang's other nodes are idle meanwhile, and the suspect may be healthy: during a storage outage, for example,
@@ -138,7 +141,7 @@ def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> in
         return FOREVER_MS
 
     # Leave most of the gang's time for retries: with 8 minutes left to recover, wait for 2.
-    hold_period_left_ms = period_end_ms(state, progress) - now_ms
+    hold_period_left_ms = period_end_ms(state, progress, is_full_period=is_full_period) - now_ms
     retry_window_left_ms = window_left_ms(task, progress, now_ms) or FOREVER_MS
     time_left_ms = min(hold_period_left_ms, retry_window_left_ms)
     wait_ms = min(SUSPECT_WAIT_MS, time_left_ms // 4)

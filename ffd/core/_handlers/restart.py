@@ -117,7 +117,11 @@ def _apply_restart(
 
     # Predict the consequences for the user before the events change the state.
     warnings = list(_restart_warnings(work, live, command, items))
-    held_until_ms = min([restart_keeps_nodes(work.state, live, attempt) for attempt in items], default=NOT_HELD)
+    hold_ends_ms: list[int] = []
+    for attempt in items:
+        next_task = live.spec_of(name, attempt.item) if review is None else new_task
+        hold_ends_ms.append(restart_keeps_nodes(work.state, live, attempt, next_task, pauses=command.pause))
+    held_until_ms = min(hold_ends_ms, default=NOT_HELD)
     spent = live.tenant.spent_budget
     if spent is not None and any(ask_of(task).has_gpus for task in _next_definitions(live, review, items)):
         held_until_ms = NOT_HELD

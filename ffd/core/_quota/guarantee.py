@@ -65,6 +65,16 @@ def guarantee_below(ancestor: Tenant | None, project: Tenant, usage: Amounts) ->
     return strength
 
 
+def is_fully_guaranteed(project: Tenant, usage: Amounts, *, is_pending: bool) -> bool:
+    """Return whether a gang of `project` has the guarantee `FULL` under any ancestor.
+
+    `is_pending` means that the tenants' usage does not include the gang yet.
+    """
+    if is_pending:
+        return FULL in claims_of(project, usage).values()
+    return any(guarantee_below(ancestor, project, usage) == FULL for ancestor in project.chain())
+
+
 def covers(tenant: Tenant, used: Amounts, requested: Amounts) -> bool:
     """Return whether the tenant's own nominal quotas would fully guarantee `requested` on top of `used`."""
     return _strength_at(tenant, tenant, used, requested, NONE, is_pending=True) == FULL

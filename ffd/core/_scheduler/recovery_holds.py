@@ -13,6 +13,7 @@ running gang may take the resources (`recovery_overrides`), which ends the hold.
 So that a crash loop frees its nodes, a gang gets only three holds in a row without *progress*, such as a new checkpoint
 (`_workflow.progress`). Training earns it more: a gang that has trained for two hours gets any number of holds within a
 *period* of two hours. The setting `recovery_ms` limits both that period and each hold, and 0 disables holds.
+A gang within its nominal quota gets the whole `recovery_ms` after any progress (`has_full_period`).
 
 `ffd restart` uses a hold as a failure does. It can also *pause* the gang, by suspending its workflow.
 
@@ -28,9 +29,10 @@ from typing import Final, NamedTuple
 
 from ffd.core._queue.groups import Lane, QueueKey
 from ffd.core._quota.admission import QuotaBlock, check_quota
+from ffd.core._quota.guarantee import is_fully_guaranteed
 from ffd.core._quota.tenant_tree import Tenant
-from ffd.core._resources import Amounts
-from ffd.core._role_request import RoleRequest
+from ffd.core._resources import Amounts, amounts_on
+from ffd.core._role_request import RoleRequest, ask_of
 from ffd.core._row_parts.item_progress import Progress
 from ffd.core._state.apply import State
 from ffd.core._workflow.avoided_nodes import has_failed_on_suspect
@@ -115,7 +117,9 @@ def is_held_cause(cause: Cause) -> bool:
     return True
 
 
-def has_holds_left(state: State, progress: Progress | None, holds_without_progress: int, restart_at_ms: int) -> bool:
+def has_holds_left(
+    state: State, progress: Progress | None, holds_without_progress: int, restart_at_ms: int, *, is_full_period: bool
+) -> bool:
     """Return whether a gang may have one more hold.
 
     It gets `MAX_HOLDS_IN_A_ROW` holds without new progress, and more only if it can restart before its period ends.
@@ -124,23 +128,58 @@ def has_holds_left(state: State, progress: Progress | None, holds_without_progre
         progress: The record of the gang's last progress, or None. Its `holds_count` is the number of holds in a row.
         holds_without_progress: The same number for a gang that has no such record.
         restart_at_ms: The earliest time at which its next attempt can start.
+        is_full_period: The result of `has_full_period`.
     """
     if not state.policy.recovery_ms:
         return False
     if progress is None:
         return holds_without_progress < MAX_HOLDS_IN_A_ROW
-    return progress.holds_count < MAX_HOLDS_IN_A_ROW or restart_at_ms < period_end_ms(state, progress)
+    if progress.holds_count < MAX_HOLDS_IN_A_ROW:
+        return True
+    return restart_at_ms < period_end_ms(state, progress, is_full_period=is_full_period)
 
 
-def period_end_ms(state: State, progress: Progress | None) -> int:
+def has_full_period(state: State, live: LiveWorkflow, task: Task, item: Item, ended: Attempt | None = None) -> bool:
+    """Return whether a gang's period is the whole `recovery_ms`, however briefly it has trained.
+
+    This applies to a gang that nominal quota fully covers now. If it lent its nodes during a backoff, it would preempt
+    the borrowers minutes later. It does not apply without preemption, to a paused or resized gang, or on a batch
+    system, which bills idle nodes.
+
+    `ended` is the attempt that has just ended, if the item has no hold for it yet.
+    """
+    if not live.tenant.has_quota or state.policy.preempt == "off":
+        return False
+    if state.capacity.batch_pools or live.row.state == "suspended":
+        return False
+
+    attempt = item.live or ended
+    if attempt is not None:
+        replicas, models = len(attempt.places), attempt.models
+    elif item.recovery is not None:
+        replicas, models = len(item.recovery.nodes), item.recovery.models
+    else:
+        return False  # The gang has no nodes to keep.
+
+    min_replicas = task.gang.min_replicas or task.gang.replicas
+    if not min_replicas <= replicas <= task.gang.replicas:
+        return False  # It was resized.
+    usage = amounts_on(ask_of(task), replicas, models)
+    return is_fully_guaranteed(live.tenant, usage, is_pending=item.live is None)
+
+
+def period_end_ms(state: State, progress: Progress | None, *, is_full_period: bool) -> int:
     """Return the end of the period in which a gang gets any number of holds, or 0 if it has made no progress.
 
     The period lasts as long as the gang has trained, up to `recovery_ms`. It starts with the first hold after the last
     progress, or now if there has been no such hold. After 30 minutes of training and a hold at 10:00, it ends at 10:30.
+    With `is_full_period`, it always lasts `recovery_ms`.
     """
     if progress is None:
         return 0
     start_ms = progress.held_at_ms or state.now_ms
+    if is_full_period:
+        return start_ms + state.policy.recovery_ms
     return start_ms + min(state.policy.recovery_ms, progress.trained_ms)
 
 
@@ -156,7 +195,8 @@ def hold_end_ms(state: State, live: LiveWorkflow, task: Task, item: Item) -> int
     keeps_failing = earlier_holds >= MAX_HOLDS_IN_A_ROW
     is_paused = live.row.state == "suspended"
     if keeps_failing or is_paused or has_grown(task, item):
-        return _shortened_end_ms(state, item.last_progress, start_ms, earlier_holds)
+        is_full_period = has_full_period(state, live, task, item)
+        return _shortened_end_ms(state, item.last_progress, start_ms, earlier_holds, is_full_period=is_full_period)
     return start_ms + state.policy.recovery_ms
 
 
@@ -183,15 +223,23 @@ def may_use_hold(live: LiveWorkflow, name: str, item: Item) -> bool:
     return (live.row.state == "running" or is_paused) and not live.is_aborted(name)
 
 
-def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId) -> int:
-    """Return the time until which an item would keep its nodes if a user restarted and paused it now.
+def restart_keeps_nodes(
+    state: State, live: LiveWorkflow, attempt_id: AttemptId, new_task: Task, *, pauses: bool
+) -> int:
+    """Return the time until which an item would at least keep its nodes if a user restarted it now as `new_task`.
 
-    Return 0 if the item would get no hold.
+    The time is exact if the restart `pauses` the item. Return 0 if the item would get no hold.
     """
     item = live.tasks[attempt_id.task].items[attempt_id.item]
     task = live.spec_of(attempt_id.task, attempt_id.item)
-    if item.recovery is not None:  # The item already has a hold, which the pause would shorten.
-        return _shortened_end_ms(state, item.last_progress, item.recovery.since_at_ms, _holds_before_current(item))
+    is_full_period = not pauses and has_full_period(state, live, new_task, item)
+    if item.recovery is not None:  # The item already has a hold, which a pause would shorten.
+        earlier_holds = _holds_before_current(item)
+        end_ms = _shortened_end_ms(
+            state, item.last_progress, item.recovery.since_at_ms, earlier_holds, is_full_period=is_full_period
+        )
+        is_shortened = pauses or earlier_holds >= MAX_HOLDS_IN_A_ROW
+        return 0 if is_shortened and end_ms <= state.now_ms else end_ms
 
     attempt = item.live
     if attempt is None:
@@ -201,28 +249,32 @@ def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId)
 
     # Predict the hold that would start now. A restart stops the attempt like a preemption.
     progress = progress_after(task, item, attempt, Cause("preempted"), state.policy, state.now_ms)
-    if not _has_holds_left_after(state, item, attempt, progress):
+    if not _has_holds_left_after(state, item, attempt, progress, is_full_period=is_full_period):
         return 0
     earlier_holds = progress.holds_count if progress else 0
-    return _shortened_end_ms(state, progress, state.now_ms, earlier_holds)
+    return _shortened_end_ms(state, progress, state.now_ms, earlier_holds, is_full_period=is_full_period)
 
 
-def _has_holds_left_after(state: State, item: Item, attempt: Attempt, progress: Progress | None) -> bool:
+def _has_holds_left_after(
+    state: State, item: Item, attempt: Attempt, progress: Progress | None, *, is_full_period: bool
+) -> bool:
     """Return whether an item could have another hold if `attempt` ended now, with `progress` as its last progress."""
     holds_without_progress = item.recoveries_count
     if has_made_progress(item, attempt, state.now_ms):
         holds_without_progress = 0
-    return has_holds_left(state, progress, holds_without_progress, restart_at_ms=state.now_ms)
+    return has_holds_left(state, progress, holds_without_progress, state.now_ms, is_full_period=is_full_period)
 
 
-def _shortened_end_ms(state: State, progress: Progress | None, start_ms: int, earlier_holds: int) -> int:
+def _shortened_end_ms(
+    state: State, progress: Progress | None, start_ms: int, earlier_holds: int, *, is_full_period: bool
+) -> int:
     """Return when a hold expires if its nodes are likely to sit idle, for example because the gang is paused.
 
     Such a hold ends with the gang's period, which is very short if the gang has hardly trained. The first three holds
     in a row therefore last at least ten minutes from `start_ms`, or `recovery_ms` if that is less. `earlier_holds`
     counts the holds between the gang's last progress and this hold.
     """
-    end_ms = period_end_ms(state, progress)
+    end_ms = period_end_ms(state, progress, is_full_period=is_full_period)
     if earlier_holds >= MAX_HOLDS_IN_A_ROW:
         return end_ms
     min_length_ms = min(MAX_BACKOFF_MS, state.policy.recovery_ms)
@@ -256,7 +308,8 @@ def _expects_hold(state: State, attempt_id: AttemptId) -> bool:
     progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
     if not _runs_again_soon(state, task, item, attempt, cause, progress):
         return False
-    return _has_holds_left_after(state, item, attempt, progress)
+    is_full_period = has_full_period(state, live, live.spec_of(attempt_id.task, attempt_id.item), item)
+    return _has_holds_left_after(state, item, attempt, progress, is_full_period=is_full_period)
 
 
 def _runs_again_soon(
