@@ -9,7 +9,7 @@ another project always has one-node jobs pending. The program, the incidents and
     crash     a rank exits once
     stall     a collective times out once
     hang      the gang goes silent
-    outage    shared storage fails, and rank 0 exits at each start until it is back
+    outage    shared storage fails, and until it is back, rank 0 and the other jobs exit at each start
     slow      a node slows the gang down, until the engineer finds and drains it
     nan       the gang runs on uselessly, until the engineer restarts it
     change    the owner restarts the gang
@@ -23,15 +23,15 @@ do not end in waves.
 The model assumes that:
 
 * An unplanned incident happens every 7.9 hours. Half of the GPU errors persist, a repair takes 12 hours, and a storage
-  outage lasts 30 minutes. It does not affect the other jobs.
+  outage lasts 30 minutes. It fails the other jobs that start during it, but not those that already run.
 * The program takes 5 minutes to start, and saves every 30 minutes and when it is stopped. Saves cost 0.5% of its time.
 * After an hour without a step, the engineer drains the broken nodes or runs `ffd restart`, and starts a failed run
   again from its checkpoint.
 * Health checks, which ffd does not supply, cordon 70% of the broken nodes at once.
 * The check at each start takes a minute, and finds 90% of the broken nodes.
 * The other jobs take a median of 3 hours and at most a day, and long jobs a median of 24 hours and at most eight days.
-* The other jobs are separate workflows without `retry`. A broken node fails one every two minutes until it is drained
-  or repaired, so with fewer calls to the engineer, more of them fail.
+* The other jobs are separate workflows without `retry`, which six users submit in random order. On a broken node or
+  in an outage, they fail after two minutes.
 """
 
 from __future__ import annotations
@@ -103,6 +103,7 @@ class Setup(NamedTuple):
     gang_nodes: int = 128
     job_median_hours: int = 3  # of the other jobs, whose durations are lognormal
     job_max_hours: int = 24
+    user_count: int = 6  # who submit the other jobs
     has_quota: bool = False  # only the gang's project has a nominal quota
     seed_count: int = 6
     worst_target: float = 0  # percent, for the worst seed
@@ -145,7 +146,7 @@ class Result(NamedTuple):
     effective: float  # percent
     preemptions: float  # of other jobs, in 30 days
     calls: float  # in 30 days
-    failed_jobs: float  # other jobs that failed on broken nodes, in 30 days
+    failed_jobs: float  # other jobs that failed on broken nodes or in outages, in 30 days
     lost: dict[str, float]  # percent of the wall time, by cause
 
 
@@ -156,11 +157,14 @@ class Cluster:
         policy = Policy(recovery_preemption=setup.recovery_preemption, gpu_error_patterns=(START_CHECK_MESSAGE,))
         self.state = State(UNBOUNDED, policy)
         self.failed_count = 0
+        self.outage_until_ms = 0
         self.now_ms, self.preempted_count = 1, 0
         self.broken: dict[str, str] = {}  # node -> kind of incident
         self.replicas: dict[AttemptId, dict[int, str]] = {}  # the node of each running rank
         self.inputs: list[Any] = []
-        self.job = submit(spec(task("job", resources=gpus(8)), name="job"), project="others")
+        job = spec(task("job", resources=gpus(8)), name="job")
+        self._jobs = [submit(job, project="others", by=f"user{k}") for k in range(setup.user_count)]
+        self._user_rng = Random(f"users {seed}")
         self._nodes = [Node(f"n{k:04}", "H100", 8) for k in range(setup.node_count)]
         self._agenda: list[tuple[int, int, Callable[[], None]]] = []
         self._setup = setup
@@ -175,6 +179,9 @@ class Cluster:
 
     def send(self, *inputs: Any) -> None:
         self.inputs += inputs
+
+    def submit_jobs(self, job_count: int) -> None:
+        self.send(*self._user_rng.choices(self._jobs, k=job_count))
 
     def after(self, delay_ms: float, action: Callable[..., None], *args: Any) -> None:
         heappush(self._agenda, (self.now_ms + max(0, round(delay_ms)), next(self._order), partial(action, *args)))
@@ -227,8 +234,8 @@ class Cluster:
         if attempt.attempt == 1:
             is_initial = self.now_ms < MINUTE_MS
             self._durations[attempt.workflow] = self._remaining_ms() if is_initial else self._duration_ms()
-            self.send(self.job)
-        if self.broken.get(launch.places[0].node) == "gpu":
+            self.submit_jobs(1)
+        if self.broken.get(launch.places[0].node) == "gpu" or self.now_ms < self.outage_until_ms:
             self.failed_count += 1
             self.after(FAILED_START_MS, self.exit, attempt, 1)
         else:
@@ -249,7 +256,7 @@ class Training:
 
     def __init__(self, setup: Setup, seed: int) -> None:
         self.setup, self.cluster, self._rng = setup, Cluster(setup, seed, self._execute), Random(f"ranks {seed}")
-        self.kept_ms = self.call_count = self.outage_until_ms = 0
+        self.kept_ms = self.call_count = 0
         self.attempt: AttemptId | None = None  # None once it is asked to stop
         self.training_since_ms = 0  # 0 while it makes no steps
         self._silent_from_ms: float = 0
@@ -261,7 +268,7 @@ class Training:
         self._activity = WAITING
         self._activity_since_ms = 0
         self._submit()
-        self.cluster.after(1, self.cluster.send, *[self.cluster.job] * setup.node_count)
+        self.cluster.after(1, self.cluster.submit_jobs, setup.node_count)
 
     def _begin(self, activity: str) -> None:
         """Charge the time since the last call to the current activity, and begin another."""
@@ -317,7 +324,7 @@ class Training:
         self._begin(FAILED_STARTS)
         if found:
             cluster.after(check_ms, cluster.exit, attempt, 1, found[0], "", START_CHECK_MESSAGE)
-        elif "gpu" in faults or cluster.now_ms < self.outage_until_ms:
+        elif "gpu" in faults or cluster.now_ms < cluster.outage_until_ms:
             cluster.after(failed_start_ms, cluster.exit, attempt, 1, faults.get("gpu", 0))
         elif "link" in faults:
             cluster.after(failed_start_ms + TIMEOUT_MS, cluster.exit, attempt, 1, self._any_rank())
@@ -370,7 +377,7 @@ class Training:
             self._halt(saves=False)
         match kind:
             case "gpu" | "crash" | "outage":
-                self.outage_until_ms = cluster.now_ms + outage_ms * (kind == "outage")
+                cluster.outage_until_ms = cluster.now_ms + outage_ms * (kind == "outage")
                 cluster.exit(attempt, 1, rank)
             case "link" | "stall":
                 cluster.after(TIMEOUT_MS, cluster.exit, attempt, 1, self._any_rank())
@@ -412,8 +419,8 @@ def simulate(setup: Setup, mix: dict[str, float], seed: int, end_ms: int) -> Res
     return training.run(end_ms)
 
 
-def simulate_outage(setup: Setup, outage: Outage, seed: int) -> tuple[float, int]:
-    """Return the minutes from the end of an outage to the gang's next step, and the number of preemptions."""
+def simulate_outage(setup: Setup, outage: Outage, seed: int) -> tuple[float, int, int]:
+    """Return the minutes from the end of an outage to the gang's next step, the preemptions and the failed jobs."""
     training = Training(setup, seed)
     cluster = training.cluster
     end_ms = outage.start_ms + outage.duration_ms
@@ -421,18 +428,19 @@ def simulate_outage(setup: Setup, outage: Outage, seed: int) -> tuple[float, int
     cluster.run(end_ms)
     while not training.training_since_ms:
         if cluster.now_ms > end_ms + MAX_WAIT_MS:
-            return math.inf, cluster.preempted_count
+            return math.inf, cluster.preempted_count, cluster.failed_count
         cluster.run(cluster.now_ms + HOUR_MS)
-    return (training.training_since_ms - end_ms) / MINUTE_MS, cluster.preempted_count
+    return (training.training_since_ms - end_ms) / MINUTE_MS, cluster.preempted_count, cluster.failed_count
 
 
 def report_outage(number: int, outage: Outage) -> None:
     print(f"{number}. The guide's set-up in a storage outage of {outage.name}; {OUTAGE_SEED_COUNT} seeds")
     seeds = range(FIRST_SEED, FIRST_SEED + OUTAGE_SEED_COUNT)
+    labels = ("minutes from its end to the next step", "preemptions", "other jobs failed")
     rows = []
     for name, setup in (("without the quota", CHECKED), ("with the quota", GUIDE)):
-        waits, preemptions = zip(*(simulate_outage(setup, outage, seed) for seed in seeds), strict=True)
-        for label, values in (("minutes from its end to the next step", waits), ("preemptions", preemptions)):
+        columns = zip(*(simulate_outage(setup, outage, seed) for seed in seeds), strict=True)
+        for label, values in zip(labels, columns, strict=True):
             rows.append((f"   {name}: {label}", f"{fmean(values):.0f}", f"{min(values):.0f} to {max(values):.0f}"))
     show(rows)
 
