@@ -5,6 +5,7 @@ Each page's code blocks are processed in order, in a fresh directory:
 * A `yaml`, `python`, `toml` or `csv` block with `file=NAME` is written to that file.
 * In a `console` block, each `$ ffd ...` or `$ python ...` line is run. The lines below it must appear in the output
   in the same order, possibly with other lines between them. `...` matches any text.
+* Bash runs a command that has a pipe or starts with `xargs`.
 * Every command must exit with 0, unless `exit=N` gives another code for the block's last command.
 * A block with `skip=REASON` is not run.
 * `$ ffd daemon run ... &` starts a daemon and waits until it is the leader.

@@ -6,10 +6,13 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Collection
 from pathlib import Path
+
+import pytest
 
 from support.forked_cli import run_ffd
 
@@ -72,7 +75,7 @@ class PageRunner:
 
     def _console(self, body: str, exit_code: int) -> int:
         steps: list[tuple[str, list[str]]] = []
-        for line in body.splitlines():
+        for line in body.replace("|\n  ", "| ").splitlines():  # A pipeline can continue on an indented line.
             if line.startswith("$ "):
                 steps.append((line.removeprefix("$ "), []))
             else:
@@ -85,12 +88,19 @@ class PageRunner:
 
     def _check_command(self, command: str, expected: list[str], exit_code: int) -> None:
         words = shlex.split(command)
-        known = ("ffd", "python")
+        known = ("ffd", "python", "xargs")
         assert words[0] in known, f"only {known} can be run here (or mark the block skip=REASON): {command}"
         if words[-1] == "&":
             self._start(words[1:-1])
             return
-        result = self._ffd(*words[1:]) if words[0] == "ffd" else self._python(*words[1:])
+        if "jq" in words and not shutil.which("jq"):
+            pytest.skip("jq is not installed")
+        if "|" in words or words[0] == "xargs":
+            result = self._program("bash", "-o", "pipefail", "-c", command)
+        elif words[0] == "ffd":
+            result = self._ffd(*words[1:])
+        else:
+            result = self._python(*words[1:])
         assert result.returncode == exit_code, f"$ {command}: exit code {result.returncode}\n{result.stdout}"
         self.warnings += [line for line in result.stdout.splitlines() if "warning" in line]
         missing = first_missing(expected, result.stdout.splitlines())
@@ -102,8 +112,11 @@ class PageRunner:
         return run_ffd(*words, cwd=self.home / "work", env=self.environment, merges_stderr=True)
 
     def _python(self, *words: str) -> subprocess.CompletedProcess[str]:
+        return self._program(self.python, *words)
+
+    def _program(self, *words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [self.python, *words], cwd=self.home / "work", env=self.environment,
+            words, cwd=self.home / "work", env=self.environment,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
             timeout=self.python_timeout_s,
         )  # fmt: skip

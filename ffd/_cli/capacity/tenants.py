@@ -120,7 +120,8 @@ def tenant_get(session: Session, name: str, form: str) -> None:
     "--enable/--disable",
     "enabled",
     default=None,
-    help="Allow or block new tasks for this tenant. Running tasks are not affected.",
+    help="A disabled tenant and those below it refuse submissions and retries, start no tasks, and lose the nodes "
+    "held for their failed gangs. Running tasks continue.",
 )
 @click.option("--max-priority", type=click.IntRange(0, 1000), help="Highest priority of a workflow. 1000 is no limit.")
 @click.option(
