@@ -527,7 +527,8 @@ class Access(RequestContext, frozen=True):
         """List the nodes that failed most. Like the list of nodes, the report names no project or workflow."""
         nodes = await self.engine.node_failures(check_non_negative(since_at_ms, "since_at_ms"))
         shown = tuple(nodes[: self.limits.page_count])
-        return NodeFailureReport(nodes=shown, omitted_count=len(nodes) - len(shown))
+        awaited = tuple(await self.engine.awaited_nodes(since_at_ms))[: self.limits.page_count]
+        return NodeFailureReport(nodes=shown, omitted_count=len(nodes) - len(shown), awaited=awaited)
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
         """Report what a drain would stop. Gangs of projects that the caller cannot access have no names."""

@@ -51,7 +51,7 @@ from ffd.protocol._report_pace import ReportPace
 from ffd.protocol._work_queue import TakenValue
 from ffd.protocol.disk_shapes import DiskUsage
 from ffd.protocol.export_shapes import ExportControl
-from ffd.protocol.node_shapes import NodeFailures
+from ffd.protocol.node_shapes import AwaitedNode, NodeFailures
 from ffd.protocol.removal_shapes import FileRemoval, Removal
 from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, StoragePage, TaskInputs, WatchPage
@@ -436,6 +436,10 @@ class Engine(Protocol):
         ...
 
     async def placement(self, workflow: int) -> PlacementPage: ...
+
+    async def awaited_nodes(self, since_at_ms: int) -> list[AwaitedNode]:
+        """List the nodes that hung gangs waited for since a time, with the most hangs first."""
+        ...
 
     async def node_failures(self, since_at_ms: int) -> list[NodeFailures]:
         """List the nodes that failed or were quarantined since a time, with the most failures first."""

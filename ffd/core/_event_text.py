@@ -244,6 +244,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
         f"{e.node} {'drained' if e.draining else 'cordoned'}{_by(e.by)}{f': {e.why}' if e.why else ''}"
     ),
     ev.NodeUncordoned: lambda e: f"{e.node} uncordoned{_by(e.by)}",
+    ev.NodeAwaited: lambda e: f"a hung gang waited for {e.node}",
     ev.NodeFailed: lambda e: f"{e.node} failed: {e.kind}",
     ev.NodeProblemStarted: lambda e: f"{e.node} has a problem: {e.problem.evidence}",
     ev.NodeProblemEnded: lambda e: f"a problem of {e.node} has ended: {e.problem.evidence}",

@@ -657,7 +657,7 @@ class ProgressSeen(Event, frozen=True, gc=False):
 
 
 class StacksJudged(Event, frozen=True, gc=False):
-    """The stacks of a hung attempt show which rank the others wait for."""
+    """The stacks of a hung attempt show which rank the others wait for, or that this is `unknown`."""
 
     attempt: AttemptId
     verdict: Hang
@@ -904,6 +904,13 @@ class NodeFailed(Event, frozen=True, gc=False):
     evidence: AttemptId
 
 
+class NodeAwaited(Event, frozen=True, gc=False):
+    """The verdict on the hung attempt `evidence` named this node. The event is only history, and outlasts the run."""
+
+    node: str
+    evidence: AttemptId
+
+
 class NodeProblemStarted(Event, frozen=True, gc=False):
     """The runtime reported a new problem of a node. The event is only history: the inventory holds the problem."""
 
@@ -1134,6 +1141,7 @@ AnyEvent = (
     | NodeCordoned
     | NodeUncordoned
     | NodeFailed
+    | NodeAwaited
     | NodeQuarantined
     | NodeOnProbation
     | NodeProven

@@ -96,6 +96,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.SharePage: pages_pb2.SharePage,
     pages.IdleReplica: cluster_pb2.IdleReplica,
     pages.IdleReport: cluster_pb2.IdleReport,
+    node_shapes.AwaitedNode: cluster_pb2.AwaitedNode,
     node_shapes.NodeFailures: cluster_pb2.NodeFailures,
     node_shapes.NodeFailureReport: cluster_pb2.NodeFailureReport,
     pages.MeasuredUsage: pages_pb2.MeasuredUsage,

@@ -22,12 +22,29 @@ class NodeFailures(msgspec.Struct, frozen=True, kw_only=True):
     problems: dict[str, int] = {}
 
 
+class AwaitedNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A node that hung gangs waited for in a period. That is no failure, because a program can cause it too.
+
+    Attributes:
+        hang_count: The number of `awaited` verdicts that named the node.
+        run_count: The number of runs that these belong to.
+        last_at_ms: The time of the latest one.
+    """
+
+    node: str
+    hang_count: int = 0
+    run_count: int = 0
+    last_at_ms: int = 0
+
+
 class NodeFailureReport(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that failed in a period, with the most failures first.
 
     Attributes:
         omitted_count: The number of further nodes, beyond `limits.page_count`.
+        awaited: The nodes that hung gangs waited for, with the most hangs first, up to the same limit.
     """
 
     nodes: tuple[NodeFailures, ...] = ()
     omitted_count: int = 0
+    awaited: tuple[AwaitedNode, ...] = ()

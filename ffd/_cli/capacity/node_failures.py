@@ -14,7 +14,7 @@ from ffd.core._text import counted
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
-    from ffd.protocol.node_shapes import NodeFailureReport
+    from ffd.protocol.node_shapes import AwaitedNode, NodeFailureReport
 
 WEEK_MS = 7 * 86_400_000
 
@@ -43,3 +43,19 @@ def print_failures(session: Session, since_at_ms: int | None, form: str) -> None
     if report.omitted_count:
         summary += f"; the {report.omitted_count:,} with the fewest failures are not shown"
     terminal.say(summary)
+    if report.awaited and form in ("table", "wide"):  # A script may drain every node that the other formats list.
+        _print_awaited(report.awaited, states, form)
+
+
+def _print_awaited(rows: tuple[AwaitedNode, ...], states: dict[str, str], form: str) -> None:
+    columns = [
+        Column("AWAITED NODE", lambda row: row.node),
+        Column("STATE", lambda row: states.get(row.node, "removed"), state=True),
+        Column("HANGS", lambda row: str(row.hang_count), right=True),
+        Column("RUNS", lambda row: str(row.run_count), right=True),
+        Column("LAST", lambda row: f"{terminal.since(row.last_at_ms)} ago", right=True),
+    ]
+    output.write("\n")
+    output.emit_list(rows, columns, form, lambda row: str(row.node))
+    advice = "that quarantines no node, so use `ffd nodes drain NODE` if one keeps appearing"
+    terminal.say(f"hung gangs waited for {counted(len(rows), 'node')}; {advice}")

@@ -32,7 +32,7 @@ from ffd._daemon.backend.gpu_gauges import GpuGauges
 from ffd._daemon.backend.idle_report import idle_report
 from ffd._daemon.backend.listing import list_pages, list_unfinished
 from ffd._daemon.backend.live_use import with_use
-from ffd._daemon.backend.node_failures import count_node_failures
+from ffd._daemon.backend.node_failures import count_awaited_nodes, count_node_failures
 from ffd._daemon.backend.removal import RemovalReport
 from ffd._daemon.backend.retry_preview import preview_with_warnings
 from ffd._daemon.backend.snapshot_changes import SnapshotChanges
@@ -94,7 +94,7 @@ from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.protocol._address import default_state_dir
 from ffd.protocol.disk_shapes import DiskUsage
 from ffd.protocol.export_shapes import ExportControl
-from ffd.protocol.node_shapes import NodeFailures
+from ffd.protocol.node_shapes import AwaitedNode, NodeFailures
 from ffd.protocol.removal_shapes import FileRemoval, Removal
 from ffd.protocol.series_shapes import SeriesPage, SeriesQuery
 from ffd.protocol.shapes import EventBatch, SnapshotHead, StoragePage, WatchPage
@@ -490,6 +490,9 @@ class DaemonEngine(TaskCalls):
         term = self.require_leader()
         report = await term.reads.cluster(lambda state: usage_report(state, since_at_ms, now_ms, until_at_ms))
         return await term.measured_ledger.added_to(report)
+
+    async def awaited_nodes(self, since_at_ms: int) -> list[AwaitedNode]:
+        return await count_awaited_nodes(self.require_leader(), self._deps.store, since_at_ms)
 
     async def node_failures(self, since_at_ms: int) -> list[NodeFailures]:
         return await count_node_failures(self.require_leader(), self._deps.store, since_at_ms)

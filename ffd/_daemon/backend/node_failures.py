@@ -14,10 +14,10 @@ import anyio.lowlevel
 from ffd._daemon.export.event_reader import EventReader
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd.core._cluster.node_problems import RULES, identity
-from ffd.core.events import NodeFailed, NodeProblemEnded, NodeQuarantined
+from ffd.core.events import NodeAwaited, NodeFailed, NodeProblemEnded, NodeQuarantined
 from ffd.plugins._interfaces.optional import SupportsClusterEvents, supports
 from ffd.plugins.ports import Store
-from ffd.protocol.node_shapes import NodeFailures
+from ffd.protocol.node_shapes import AwaitedNode, NodeFailures
 
 READ_ENTRIES = 500
 E = TypeVar("E")
@@ -61,6 +61,21 @@ async def count_node_failures(term: LoadedTerm, store: Store, since_at_ms: int) 
         )
         for node in ranked
     ]
+
+
+async def count_awaited_nodes(term: LoadedTerm, store: Store, since_at_ms: int) -> list[AwaitedNode]:
+    """List the nodes that hung gangs waited for since a time, with the most hangs first."""
+    start = await EventReader(store, term.names, term.commits.durable).position_before(since_at_ms)
+    hangs: defaultdict[str, Counter[int]] = defaultdict(Counter)  # by node and workflow
+    last_at_ms: dict[str, int] = {}
+    async for at_ms, event in _read_events(store, start, NodeAwaited):
+        hangs[event.node][event.evidence.workflow] += 1
+        last_at_ms[event.node] = at_ms
+    rows = [
+        AwaitedNode(node=node, hang_count=by_run.total(), run_count=len(by_run), last_at_ms=last_at_ms[node])
+        for node, by_run in hangs.items()
+    ]
+    return sorted(rows, key=lambda row: (-row.hang_count, row.node))
 
 
 async def _read_events(store: Store, after: tuple[int, int], kind: type[E]) -> AsyncIterator[tuple[int, E]]:

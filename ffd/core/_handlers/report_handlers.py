@@ -495,6 +495,8 @@ def _update_node_health(
         node = blamed_node(health, attempt, cause)
         if node:
             work.emit(ev.NodeFailed(node, cause.kind, attempt_id))
+        if cause.hang is not None and cause.hang.kind == "awaited":
+            work.emit(ev.NodeAwaited(cause.hang.node, attempt_id))
 
     if work.state.failures.nodes or health.marks:  # Some node has a history of failures.
         review_hardware(work, attempt_id, attempt, outcome, cause)  # This decides on quarantines.

@@ -614,6 +614,7 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.NodesChanged: State._nodes_changed,
     ev.NodeCordoned: State._node_cordoned,
     ev.NodeUncordoned: State._node_uncordoned,
+    ev.NodeAwaited: lambda state, event, at_ms: None,
     ev.NodeFailed: State._node_failed,
     ev.NodeProblemStarted: lambda state, event, at_ms: None,  # the inventory holds the problems
     ev.NodeProblemEnded: lambda state, event, at_ms: None,

@@ -390,6 +390,7 @@ FORMS: Mapping[type, Form | None] = {
     ev.JobSubmitted: None,
     ev.ProgressSeen: None,
     ev.AttemptHung: None,
+    ev.NodeAwaited: None,
     ev.StacksJudged: None,
     ev.DumpsRead: None,
     ev.AttemptAssessed: None,

@@ -300,6 +300,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.ValueTaken(_ATTEMPT, 7),
     ev.ValueNamed(_ATTEMPT, "7"),
     ev.ValueFailed(_ATTEMPT),
+    ev.NodeAwaited("n3", _ATTEMPT),
     ev.WorkerFailed(_ATTEMPT, "ffd.work_queue failed on the value 7"),
     ev.WorkQueueReset(7, "train"),
 )  # fmt: skip

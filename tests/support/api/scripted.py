@@ -84,7 +84,7 @@ from ffd.protocol._problem import DetailsCodec
 from ffd.protocol._report_pace import ReportPace
 from ffd.protocol._work_queue import TakenValue
 from ffd.protocol.disk_shapes import DiskUsage, RunFiles
-from ffd.protocol.node_shapes import NodeFailures
+from ffd.protocol.node_shapes import AwaitedNode, NodeFailures
 from ffd.protocol.removal_shapes import FileRemoval, Removal
 from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, StoragePage, TaskInputs, WatchPage
@@ -516,6 +516,9 @@ class ScriptedEngine:
             QuotaPage(tenant=page.tenant, resource="gpus", used=3.0, nominal=4.0, lend_max=0.5)
             for page in self.tenant_pages
         ]
+
+    async def awaited_nodes(self, since_at_ms: int) -> list[AwaitedNode]:
+        return []
 
     async def node_failures(self, since_at_ms: int) -> list[NodeFailures]:
         return []

@@ -60,13 +60,27 @@ class NodeFailures(_message.Message):
     problems: _containers.ScalarMap[str, int]
     def __init__(self, node: _Optional[str] = ..., failures: _Optional[_Mapping[str, int]] = ..., quarantine_count: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., problems: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
+class AwaitedNode(_message.Message):
+    __slots__ = ("node", "hang_count", "run_count", "last_at_ms")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    HANG_COUNT_FIELD_NUMBER: _ClassVar[int]
+    RUN_COUNT_FIELD_NUMBER: _ClassVar[int]
+    LAST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    hang_count: int
+    run_count: int
+    last_at_ms: int
+    def __init__(self, node: _Optional[str] = ..., hang_count: _Optional[int] = ..., run_count: _Optional[int] = ..., last_at_ms: _Optional[int] = ...) -> None: ...
+
 class NodeFailureReport(_message.Message):
-    __slots__ = ("nodes", "omitted_count")
+    __slots__ = ("nodes", "omitted_count", "awaited")
     NODES_FIELD_NUMBER: _ClassVar[int]
     OMITTED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    AWAITED_FIELD_NUMBER: _ClassVar[int]
     nodes: _containers.RepeatedCompositeFieldContainer[NodeFailures]
     omitted_count: int
-    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeFailures, _Mapping]]] = ..., omitted_count: _Optional[int] = ...) -> None: ...
+    awaited: _containers.RepeatedCompositeFieldContainer[AwaitedNode]
+    def __init__(self, nodes: _Optional[_Iterable[_Union[NodeFailures, _Mapping]]] = ..., omitted_count: _Optional[int] = ..., awaited: _Optional[_Iterable[_Union[AwaitedNode, _Mapping]]] = ...) -> None: ...
 
 class GpusRequest(_message.Message):
     __slots__ = ()
