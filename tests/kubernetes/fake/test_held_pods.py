@@ -194,3 +194,26 @@ async def test_withdrawn_gpus(resource: str, offered: int, gpu_count: int, evide
             assert (node.gpu_count, node.lost_gpus, node.taints) == (8 - gpu_count, (), ())
             await world.nodes.set_status(NODE, allocatable={resource: "8"})
             await eventually_async(lambda: kinds(watched), lambda found: not found)
+
+
+@pytest.mark.parametrize(
+    ("capacity", "model", "has_problem"),
+    [
+        ({}, "H100", True),
+        ({"nvidia.com/mig-1g.10gb": "0", "rdma/hca": "8"}, "H100", True),
+        ({"nvidia.com/mig-1g.10gb": "56"}, "H100", False),
+        ({"nvidia.com/gpu.shared": "32"}, "H100", False),
+        ({"nvidia.com/gpu": None}, "H100", False),
+        ({}, "", False),
+    ],
+)
+async def test_a_gpu_capacity_of_zero(
+    capacity: dict[str, str | None], model: str, has_problem: bool, tmp_path: Path
+) -> None:
+    async with fake_world(tmp_path) as world:
+        await world.nodes.add(1, first=9, gpus=0, **{"nvidia.com/gpu.product": model, "nvidia.com/gpu.count": "8"})
+        await world.nodes.set_status("node-0009", capacity=capacity, allocatable=capacity)
+        async with opened(world) as watched:
+            problems = (await watched.runtime.inventory())[-1].problems
+    expected = [("gpu-withdrawn", "nvidia.com/gpu", 8)] if has_problem else []
+    assert [(each.kind, each.key, each.gpu_count) for each in problems] == expected

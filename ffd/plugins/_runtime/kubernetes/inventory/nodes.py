@@ -414,7 +414,8 @@ class Nodes:
         name = kube_node.metadata.name
         others = sum_uses(self._foreign_usage.get(name, {}).values())
         node = node_of(*self.devices.translate(kube_node, others), self._settings)
-        problems = withdrawn_gpus(kube_node, self.devices.devices_of(kube_node), self.devices.catalog.resources)
+        devices = self.devices.devices_of(kube_node)
+        problems = withdrawn_gpus(kube_node, devices, self.devices.catalog.resources, self._settings)
         of_pods = sorted(self._held_pods.get(name, {}).items())
         problems += [problem for key, problem in of_pods if key in self._warnings]
         if held := [problem for key, problem in of_pods if key not in self._warnings]:
