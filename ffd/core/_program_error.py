@@ -38,9 +38,12 @@ _FRAME: Final = re.compile(r' +File ".*", line \d+')
 _TOP_LEVEL: Final = (", in <module>", ", in _run_module_as_main", ", in _bootstrap")
 _NATIVE: Final = "  what():"  # an uncaught C++ exception
 _EXCEPTION: Final = re.compile(r"[\w.]*(?:\wError|Exception)(?:\([\w.]+\))?: |  what\(\): ")
+# Since PyTorch 2.15, the NCCL backend raises no exception. It logs this line, and later aborts the process.
+_NCCL_ABORT: Final = re.compile(r"Aborting process on rank \d+ due to .*")
 _NAME_AFTER_FRAMES: Final = re.compile(r"(?:\w+\.)*+[A-Z]++[a-z]++(?:\w*: |[A-Z]\w*:?$)")
 _LOST_PEER: Final = re.compile(
     r"(?i:connection (?:closed|reset) by peer|remote process exited|ncclRemoteError|NCCL communicator was aborted"
+    r"|watchdog detected operation timeout"
     r"|collective operation timeout|timed out waiting \d+ms for)|DistNetworkError|RendezvousConnectionError"
 )
 # Exceptions that only say that another process has failed, or that this one was told to stop.
@@ -88,6 +91,8 @@ class _Line:
         self.raw = raw
         self.process: str = prefix[0].rstrip() if prefix else ""
         self.text: str = shown[prefix.end() :] if prefix else shown
+        if abort := _NCCL_ABORT.search(self.text):
+            self.text = f"{_NATIVE} {abort[0]}"
         self.kind = "noise" if _NOISE.search(self.text) else "output"
         self.reach = 0
         self.distance = 0
@@ -115,11 +120,12 @@ def error_line(tail: str) -> str:
     """Return the line of an excerpt that best explains the failure, such as `KeyError: 'lr'`, or ""."""
     lines = _parse(tail, UNCAUGHT_DISTANCE)
     errors, killed = _exceptions(lines, "error"), _KILLED_WORKER.search(tail)
-    if killed and not errors:
-        text = killed[0]
-    else:
-        found = errors or _exceptions(lines, "symptom")
-        text = _first_failure(found).text.removeprefix(_NATIVE) if found else ""
+    found = errors or _exceptions(lines, "symptom")
+    if killed and not errors:  # A symptom explains a worker's signal only if it made PyTorch abort that worker.
+        found = [line for line in found if line.text.startswith(_NATIVE) and _ABORTED_WORKER.search(killed[0])]
+        if not found:
+            return _message(killed[0])
+    text = _first_failure(found).text.removeprefix(_NATIVE) if found else ""
     return _message(text)
 
 
@@ -186,6 +192,11 @@ def has_only_symptoms(tail: str) -> bool:
 def has_lost_peer(tail: str) -> bool:
     """Return whether an excerpt shows only that another rank has disappeared or not answered."""
     return bool(_LOST_PEER.search(tail)) and not has_crashed(tail)
+
+
+def has_aborted_on_nccl_error(tail: str) -> bool:
+    """Return whether PyTorch 2.15 or later ended a rank because NCCL reported an error, and not for a timeout."""
+    return "nccl hit async error" in tail
 
 
 def has_crashed(tail: str) -> bool:

@@ -75,20 +75,33 @@ def test_replicas_that_run_separate_jobs_get_no_verdict() -> None:
         ("aa xy aa", "awaited 2 n2"), ("xx aa aa", "awaited 0 n1"), ("aaxa", "awaited 2 n1"),
         ("T x", "awaited 1 n2"), ("a a -", "awaited -1 n3"), ("x a a", "lead-rank 0"), ("x T", "lead-rank 0"),
         ("x y", None), ("a a a", None), ("a a x y", None), ("a a T", None), ("a a - -", None), ("a a x -", None),
-        ("x a a -", None),
+        ("x a a -", None), ("T S", "awaited 1 n2"), ("T S S", None), ("B x", "awaited 1 n2"),
     ],
 )  # fmt: skip
 def test_stack_rule(layout: str, expected: str | None) -> None:
-    """Each letter is a rank's innermost frame. `T` is inside a collective, and `-` did not answer."""
+    assert brief(judge_stacks(stacks_of(layout), NODES)) == expected
+
+
+@pytest.mark.parametrize(
+    ("layout", "expected"),
+    [("B x", None), ("BB xx", None), ("T T B", None), ("B B x", "awaited 2 n3"), ("BB Bx", "awaited 3 n2")],
+)
+def test_one_replica_in_backward_is_no_evidence_on_gpus(layout: str, expected: str | None) -> None:
+    assert brief(judge_stacks(stacks_of(layout), NODES, has_gpus=True)) == expected
+
+
+def stacks_of(layout: str) -> list[RankStack]:
+    """Build stacks from a letter for each rank's innermost frame. Capitals are in PyTorch, and `-` did not answer."""
+    files = {"T": "distributed/distributed_c10d", "S": "distributed/checkpoint/filesystem", "B": "autograd/graph"}
     stacks = []
     for replica, word in enumerate(layout.split()):
         for key in word:
-            file = "torch/distributed/distributed_c10d" if key == "T" else key
+            file = f"torch/{files[key]}" if key in files else key
             frames = ("train.py:1 in <module>", f"{file}.py:1 in f")
             stacks.append(
                 RankStack(replica, -1, (), "silent") if key == "-" else RankStack(replica, len(stacks), frames)
             )
-    assert brief(judge_stacks(stacks, NODES)) == expected
+    return stacks
 
 
 class Gang:
@@ -159,6 +172,15 @@ def test_the_verdict_from_stacks_moves_the_retry_after_a_timeout() -> None:
     assert gang.start() == ["n1", "n4", "n3"]
 
 
+@pytest.mark.parametrize(("layout", "expected"), [("- - -", "unknown -1"), ("w i w", "awaited 1 n2")])
+def test_the_note_about_stacks_hides_no_verdict_from_dumps(layout: str, expected: str) -> None:
+    gang = Gang(4, "retry: 1, timeout: {idle: 10s}")
+    gang.start()
+    gang.cluster.run(10_000)
+    gang.cluster.send(_StacksJudged(gang.id, Hang("unknown", "text")))
+    assert brief(gang.fail(layout).hang) == expected
+
+
 @pytest.mark.parametrize("layout", ["iw ww ww", "ww bw ww"])
 def test_the_gang_stays_if_the_program_is_at_fault(layout: str) -> None:
     gang = Gang(6)
@@ -177,6 +199,7 @@ def test_a_hang_that_follows_a_rank_counts_against_no_node() -> None:
         )
         kinds.append(gang.fail("ww ww wi").hang.kind)
     assert kinds == ["awaited", *["follows-rank"] * 5]
+    assert [event.node for event in gang.cluster.of(ev.NodeAwaited)] == ["n3"]
     assert not gang.cluster.state.failures.nodes and not gang.cluster.of(ev.NodeQuarantined)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import cast
 
@@ -16,7 +17,7 @@ import anyio
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.error_boundary import capture_error
 from ffd.core._hangs.stack_rule import RankStack, judge_stacks
-from ffd.core._hangs.verdicts import judged_replicas, only_verdict
+from ffd.core._hangs.verdicts import judged_replicas, only_verdict, ranks_text, undecided
 from ffd.core._state.apply import State
 from ffd.core._views.gang_roles import is_service
 from ffd.core.effects import Stop
@@ -27,10 +28,16 @@ from ffd.errors import Refusal
 from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Runtime
 from ffd.plugins.replica_access import SupportsLogNotes
-from ffd.protocol.stack_shapes import StackReport
+from ffd.protocol.stack_shapes import StackGroup, StackReport
 
 CAPTURE_S = 18.0
 HOLD_MS = 20_000.0
+RECHECK_PAUSES_S = (
+    0.3,
+    0.7,
+    1.1,
+    1.9,
+)  # before each further capture of a named replica; uneven, to miss a loop's period
 NOTE_BYTES = 128 << 10
 REPLICAS_COUNT = 64  # replicas that are inspected concurrently, over all attempts
 RULES = {"idle-gpus": "idle_gpus.stop_after_ms", "step": "timeout.step"}  # by the cause's reason
@@ -103,47 +110,85 @@ class IdleStacks:
             return
         live, task, _, running = current
         ref = f"{live.row.handle}/{attempt.task}" + (f"[{attempt.item}]" if task.vertex.spec.is_fanout else "")
-        nodes, answered = tuple(place.node for place in running.places), []
+        nodes = tuple(place.node for place in running.places)
         spec = task.vertex_of(attempt.item).spec
         roles = tuple(role.name for role in spec.gang.roles for _ in range(role.replicas))
+        rank = spec.gang.lead_rank  # whose log gets the stacks
+        verdict = None
+        is_distributed = len(nodes) > 1
+        deadline_s = anyio.current_time() + CAPTURE_S
         try:
             runtime = optional.require_exec(self._runtime)
             groups = await capture(runtime, attempt, range(len(nodes)), CAPTURE_S, self._limiter, roles)
         except Refusal as refusal:
             text = f"cannot record the stacks: {refusal.message}" + (f" ({refusal.hint})\n" if refusal.hint else "\n")
+            finding = f"the log of rank {rank} says why there are no stacks"
         else:
             report = StackReport(ref=ref, attempt=attempt.attempt, nodes=nodes, groups=tuple(groups), roles=roles)
             text = format_report(report)
-            verdict = stack_verdict(report, spec.gang, running.exited)
-            if verdict is not None and attempt in self._held and self._report is not None:
-                text += f"ffd: {verdict.text}\n"
-                await self._report([_StacksJudged(attempt, verdict)])
             answered = [member.replica for group in groups for member in group.members if member.pid]
+            rank = min((replica for replica in answered if not is_service(spec, replica)), default=rank)
+            is_distributed = is_distributed or any(member.rank > 0 for group in groups for member in group.members)
+            finding = f"the stacks are in the log of rank {rank}"
+            verdict = stack_verdict(report, spec.gang, running.exited, has_gpus=any(running.models))
+            if verdict is not None and verdict.node and await self._moves(attempt, verdict.replica, groups, deadline_s):
+                busy = ranks_text([verdict.rank], verdict.replica, verdict.node)
+                finding = f"{busy} was still working, so the timeout may be too short; {finding}"
+                verdict = None
+
+        if verdict is not None:
+            text += f"ffd: {verdict.text}\n"
+        elif is_distributed:
+            left = [replica for replica in range(len(nodes)) if replica not in running.exited]
+            verdict = undecided(finding, left, len(nodes))
+        if verdict is not None and attempt in self._held and self._report is not None:
+            await self._report([_StacksJudged(attempt, verdict)])
         note = text.encode()[-NOTE_BYTES:].decode(errors="ignore")
         reason = running.stop_cause.reason if running.stop_cause else ""
         rule = RULES.get(reason, "timeout.idle")
         data = f"\nffd: `{rule}` is stopping this task.\n{note}".encode()
-        rank = min((rank for rank in answered if not is_service(spec, rank)), default=spec.gang.lead_rank)
         await cast(SupportsLogNotes, self._runtime).add_log_note(attempt, rank, data)
 
+    async def _moves(self, attempt: AttemptId, replica: int, first: Sequence[StackGroup], deadline_s: float) -> bool:
+        """Capture a replica again, and return whether any rank has another stack than in the `first` capture."""
+        from ffd._api.operations.stack_capture import capture
 
-def stack_verdict(report: StackReport, gang: Gang, exited: Collection[int] = ()) -> Hang | None:
+        runtime = optional.require_exec(self._runtime)
+        before = {stack for stack in _rank_stacks(first)[replica] if stack.frames}
+        ranks = {stack.rank for stack in before}
+        with anyio.CancelScope(deadline=deadline_s), suppress(Refusal):
+            for pause_s in RECHECK_PAUSES_S if before else ():
+                await anyio.sleep(pause_s)
+                groups = await capture(runtime, attempt, [replica], CAPTURE_S, self._limiter)
+                stacks = _rank_stacks(groups).get(replica, ())
+                if any(stack.frames and stack.rank in ranks and stack not in before for stack in stacks):
+                    return True
+        return False
+
+
+def stack_verdict(report: StackReport, gang: Gang, exited: Collection[int] = (), has_gpus: bool = False) -> Hang | None:
     """Judge the stacks of each gang role. One that has lost a replica gets no verdict, because it may wait for that."""
+    by_replica = _rank_stacks(report.groups)
+    verdicts = [
+        judge_stacks([stack for replica in replicas for stack in by_replica[replica]], report.nodes, has_gpus)
+        for replicas in judged_replicas(gang, len(report.nodes))
+        if all(replica in by_replica and replica not in exited for replica in replicas)
+    ]
+    return only_verdict(verdicts)
+
+
+def _rank_stacks(groups: Sequence[StackGroup]) -> dict[int, list[RankStack]]:
+    """Return the stacks of the ranks' main threads, by replica."""
     from ffd._api.operations.stack_capture import NO_PROCESS
 
     by_replica: dict[int, list[RankStack]] = {}
-    for group in report.groups:
+    for group in groups:
         if group.kind != "main" or group.problem == NO_PROCESS:
             continue
         frames = tuple(f"{frame.file}:{frame.line} in {frame.function}" for frame in group.frames)
         for member in group.members:
             is_launcher = member.rank < 0 and member.pid != 0
-            if not is_launcher and member.replica not in exited:
+            if not is_launcher:
                 stack = RankStack(member.replica, member.rank, frames, group.problem)
                 by_replica.setdefault(member.replica, []).append(stack)
-    verdicts = [
-        judge_stacks([stack for replica in replicas for stack in by_replica[replica]], report.nodes)
-        for replicas in judged_replicas(gang, len(report.nodes))
-        if all(replica in by_replica for replica in replicas)
-    ]
-    return only_verdict(verdicts)
+    return by_replica

@@ -9,6 +9,9 @@ all other ranks are in one replica, that replica is awaited. Rank 0 counts only 
                 rank 3   data.py:14 in load       awaited
 
 A rank without a stack does not wait. So one replica that does not answer is awaited, and several give no verdict.
+
+On GPUs, another thread runs the backward pass, so the main thread looks the same whether that waits or is stuck. One
+replica in `backward` is then too little evidence to name another.
 """
 
 from __future__ import annotations
@@ -21,8 +24,9 @@ from ffd.core._hangs.verdicts import awaited, shown
 from ffd.core._text import counted
 from ffd.core.model import Hang
 
-# DDP waits for its gradients inside `backward`.
-COMMUNICATION_CODE: Final = ("torch/distributed/", "torch/nn/parallel/", "torch/autograd/")
+BACKWARD_CODE: Final = "torch/autograd/"  # DDP waits for its gradients there.
+COMMUNICATION_CODE: Final = ("torch/distributed/", "torch/nn/parallel/", BACKWARD_CODE)
+STORAGE_CODE: Final = "torch/distributed/checkpoint/"  # Ranks that wait during a save are in `distributed_c10d.py`.
 
 
 class RankStack(NamedTuple):
@@ -34,9 +38,12 @@ class RankStack(NamedTuple):
     problem: str = ""  # why there are no frames
 
 
-def judge_stacks(stacks: Sequence[RankStack], nodes: Sequence[str]) -> Hang | None:
+def judge_stacks(stacks: Sequence[RankStack], nodes: Sequence[str], has_gpus: bool = False) -> Hang | None:
     """Return the verdict, or None if the stacks single out no replica. `nodes` has the node of each replica."""
-    places = _waiting_places(stacks)
+    shared = _shared_places(stacks)
+    places = shared | {stack.frames[-1] for stack in stacks if stack.frames and _is_communication(stack.frames[-1])}
+    if has_gpus and not shared and all(place.startswith(BACKWARD_CODE) for place in places):
+        return None
     waiting = [stack for stack in stacks if stack.frames and stack.frames[-1] in places]
     apart = [stack for stack in stacks if not stack.frames or stack.frames[-1] not in places]
     if not waiting or not apart:
@@ -57,20 +64,26 @@ def judge_stacks(stacks: Sequence[RankStack], nodes: Sequence[str]) -> Hang | No
     finding = f"stuck at {_place(first.frames)}" if first.frames else f"which gave no stack: {shown(first.problem)}"
     if first.frames and first.rank == lead_rank:
         finding = f"which was at {_place(first.frames)}"
+    elif first.frames and _place(first.frames) == _place(usual):  # They part inside PyTorch, as in a save.
+        finding = f"stuck at {shown(first.frames[-1])}"
     elif first.frames and _parting_call(first.frames, usual) != _place(first.frames):
         finding += f", called from {_parting_call(first.frames, usual)}"
     ranks = sorted({stack.rank for stack in apart if stack.replica == first.replica and stack.rank >= 0})
     return awaited(waited, ranks, first.replica, nodes[first.replica], finding, lead_rank)
 
 
-def _waiting_places(stacks: Sequence[RankStack]) -> set[str]:
-    """Return the innermost frames at which ranks wait. If there is only one replica, compare its ranks instead."""
+def _shared_places(stacks: Sequence[RankStack]) -> set[str]:
+    """Return the innermost frames that several replicas have. With only one replica, compare its ranks instead."""
     is_one_replica = len({stack.replica for stack in stacks}) == 1
     owners: dict[str, set[int]] = {}
     for stack in stacks:
         if stack.frames:
             owners.setdefault(stack.frames[-1], set()).add(stack.rank if is_one_replica else stack.replica)
-    return {place for place, found in owners.items() if len(found) > 1 or place.startswith(COMMUNICATION_CODE)}
+    return {place for place, found in owners.items() if len(found) > 1}
+
+
+def _is_communication(place: str) -> bool:
+    return place.startswith(COMMUNICATION_CODE) and not place.startswith(STORAGE_CODE)
 
 
 def _place(frames: tuple[str, ...]) -> str:

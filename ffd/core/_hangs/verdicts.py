@@ -24,6 +24,14 @@ def awaited(waited: str, ranks: Sequence[int], replica: int, node: str, finding:
     return Hang("awaited", text, ranks[0] if ranks else -1, replica, node)
 
 
+def undecided(finding: str, running: Sequence[int], replicas_count: int) -> Hang:
+    """Build the note on a timeout without a verdict. It blames nobody, because an early exit may be the error."""
+    if 0 < len(running) < replicas_count:
+        verb = "was" if len(running) == 1 else "were"
+        return Hang("unknown", f"only {numbers_text(running)} {verb} still running; {finding}")
+    return Hang("unknown", finding)
+
+
 def ranks_text(ranks: Sequence[int], replica: int, node: str) -> str:
     """Name some sorted ranks of one replica, as in "ranks 8-15 (replica 1 on n2)"."""
     if not ranks:

@@ -16,12 +16,13 @@ from ffd.core._handlers.faults.peer_errors import with_evidence
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._hangs.dump_rule import judge_dumps
 from ffd.core._hangs.verdicts import judged_replicas, only_verdict
-from ffd.core._program_error import has_crashed, has_lost_peer
+from ffd.core._program_error import has_aborted_on_nccl_error, has_crashed, has_lost_peer
 from ffd.core._reasons import HANGS
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.model import Attempt, AttemptId, Cause, Hang, Item
 from ffd.core.spec import Gang
 
+ONLY_IN_DUMPS: Final = ("mismatch", "all-joined")  # the verdicts that stacks cannot show
 NO_DUMPS: Final = ReplicaDumps(0, ())  # It agrees with no other replica's report, so it prevents a verdict.
 
 
@@ -60,8 +61,10 @@ def _verdict(cause: Cause, gang: Gang, item: Item, attempt: Attempt) -> Hang | N
     hang: Hang | None = None
     if cause.reason in HANGS:
         hang = _dump_verdict(cause, gang, attempt)
-        if hang is None or hang.kind not in ("mismatch", "all-joined"):  # Stacks cannot show these two.
-            hang = attempt.stack_verdict or hang  # The stop itself can cause dumps, so the stacks are more reliable.
+        from_stacks = attempt.stack_verdict
+        has_named_rank = from_stacks is not None and from_stacks.kind != "unknown"
+        if hang is None or (has_named_rank and hang.kind not in ONLY_IN_DUMPS):
+            hang = from_stacks  # The stop itself can cause dumps, so the stacks are more reliable.
     elif cause.kind == "error" and attempt.dumps and not has_crashed(cause.tail):
         hang = _dump_verdict(cause, gang, attempt)
 
@@ -82,6 +85,8 @@ def _dump_verdict(cause: Cause, gang: Gang, attempt: Attempt) -> Hang | None:
     hang = only_verdict([judge_dumps(dumps, replicas, nodes) for replicas in judged_replicas(gang, len(nodes))])
     if hang is None or hang.kind not in ("awaited", "lead-rank"):
         return hang
+    if has_aborted_on_nccl_error(cause.tail):  # Only the ranks that got the error write a dump. The others still wait.
+        return None
 
     # A replica that ended by itself did not hang, unless some of its own ranks timed out.
     if hang.replica not in dumps:
