@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ffd._portable import address_order
 from ffd._portable.addresses import Endpoint
 
 CONNECT_S = 10.0  # for an address to accept a connection
@@ -25,7 +26,7 @@ NEXT_ADDRESS_S = 0.25  # after this long without an answer, the next address is 
 TIMED_OUT = "the connection timed out"
 _MACOS_TCP_KEEPIDLE = 0x10  # its TCP_KEEPALIVE, which Python 3.9 does not define
 
-AddressInfo = tuple[Any, ...]  # one result of `getaddrinfo`
+AddressInfo = address_order.AddressInfo
 
 
 class Keepalive(NamedTuple):
@@ -82,9 +83,12 @@ def connect(
 
     `silence_s` limits each read and write. `start_tls` wraps a socket, and closes it if the handshake fails.
     """
-    addresses: list[AddressInfo] = list(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    addresses = address_order.by_preference(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    has_choice = len(addresses) > 1
     while True:
-        link = _take_first_to_accept(addresses)
+        address, link = _take_first_to_accept(addresses)
+        if has_choice:
+            address_order.record_choice(host, port, address)
         try:
             link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if start_tls:
@@ -131,7 +135,7 @@ def open_tunnel(proxy: str, endpoint: Endpoint) -> socket.socket:
     return connection.sock
 
 
-def _take_first_to_accept(addresses: list[AddressInfo]) -> socket.socket:
+def _take_first_to_accept(addresses: list[AddressInfo]) -> tuple[AddressInfo, socket.socket]:
     """Connect with overlapping attempts. Remove the address that accepts from the list, and those that fail."""
     untried, error, deadline_s = list(addresses), OSError(TIMED_OUT), 0.0
     links: list[socket.socket] = []
@@ -152,7 +156,7 @@ def _take_first_to_accept(addresses: list[AddressInfo]) -> socket.socket:
                     if code := link.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                         raise OSError(code, os.strerror(code))
                     addresses.remove(address)
-                    return links.pop(links.index(link))
+                    return address, links.pop(links.index(link))
             except OSError as failure:
                 addresses.remove(address)
                 error = failure

@@ -12,6 +12,7 @@ All of the client's uses of grpclib's and h2's internals belong here.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import ssl
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -78,7 +79,7 @@ class _Protocol(CoalescingProtocol):
         type(self.connection).close(self.connection)
         if is_silent:
             for stream in self.processor.streams.values():
-                _interrupt(stream, PeerSilent(f"no answer for {self.config._keepalive_timeout:g} s"))
+                _interrupt(stream, PeerSilent(f"no answer for {self.connection._config._keepalive_timeout:g} s"))
             transport.abort()
 
     def _stream_ended(self, event: StreamEnded) -> None:
@@ -153,6 +154,14 @@ class DaemonChannel(Channel):
             protocol.processor.close()
         super().close()
 
+    def drain(self) -> None:
+        """Send later calls over a new connection. The calls in progress continue, because some cannot be repeated."""
+        for protocol in tuple(self._opened):
+            if protocol is not self._protocol and not protocol.processor.streams:
+                protocol.processor.close()
+        if isinstance(self._protocol, _Protocol):
+            self._protocol.is_draining = True
+
     def _protocol_factory(self) -> H2Protocol:
         template = super()._protocol_factory()
         return _Protocol(template.handler, template.config, template.h2_config)
@@ -201,11 +210,19 @@ async def read_status(stream: Stream[Any, Any]) -> None:
     await stream.recv_trailing_metadata()
 
 
-def expecting_heartbeats(stream: Stream[Any, Any]) -> AbstractContextManager[None]:
-    """End a call with `StreamTerminatedError` if the daemon's heartbeats stop during the block."""
+def expecting_heartbeats(stream: Stream[Any, Any], *, outlasts_gaps: bool = False) -> AbstractContextManager[None]:
+    """End a call with `StreamTerminatedError` if the daemon's heartbeats stop during the block.
+
+    With `outlasts_gaps`, the call and its connection wait as long as the daemon waits for a session's client.
+    """
+    limit_count = _heartbeats.MISSED_COUNT
+    if outlasts_gaps:
+        limit_count = _heartbeats.SESSION_MISSED_COUNT
+        connection = stream._stream.connection
+        connection._config = dataclasses.replace(connection._config, _keepalive_timeout=tcp.SESSION_CLIENT.limit_s)
     interval_s = _heartbeats.interval_s(stream.initial_metadata)
     return _heartbeats.on_silence(
-        stream, interval_s, lambda: _interrupt(stream._stream, PeerSilent("its heartbeats stopped"))
+        stream, interval_s, lambda: _interrupt(stream._stream, PeerSilent("its heartbeats stopped")), limit_count
     )
 
 

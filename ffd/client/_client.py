@@ -160,9 +160,12 @@ class Client(
         """
         self._connection.waits_out_outages = True
 
-    def _outlast_failovers(self) -> None:
+    def _is_remote(self) -> bool:
+        return self._connection.is_remote
+
+    def _outlast_failovers(self, *, is_enabled: bool = True) -> None:
         """Keep looking for a remote daemon during a failover. Call it once the daemon has answered."""
-        self._connection.outlast_failovers()
+        self._connection.outlast_failovers(is_enabled=is_enabled)
 
     def set_wait_callback(self, on_wait: Callable[[FfdError, float], None] | None) -> None:
         """Set a callback to notify when a call has spent about two seconds waiting for an unavailable daemon.

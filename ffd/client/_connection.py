@@ -14,12 +14,11 @@ from typing import Any
 
 import anyio
 import msgspec
-from grpclib.client import Channel
 from grpclib.config import Configuration
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from h2.exceptions import H2Error
 
-from ffd._portable import tcp
+from ffd._portable import address_order, tcp
 from ffd._portable.addresses import canonical_address
 from ffd._portable.credentials import TokenSource
 from ffd.client._channel import DaemonChannel, PeerSilent, StreamRefused, abandon, expecting_heartbeats, read_status
@@ -39,6 +38,10 @@ KEEPALIVE_INTERVAL_S = 5.0
 KEEPALIVE_TIMEOUT_S = 10.0
 REDIRECT_CONNECT_S = 2.0  # a client outside a proxy may have no route to the leader; the limit grows after each failure
 FAILOVER_S = 300.0  # how long a command that follows a run looks for a remote daemon, as a task does
+# How far the daemon may send ahead of a reader of logs or events. While a pager blocks the reader, more would overflow
+# the socket's buffers, and stall all other connections in a tunnel such as `kubectl port-forward`.
+STREAM_WINDOW_BYTES = 1 << 20
+SESSION_WINDOW_BYTES = 4 << 20  # `ffd cp` needs more to fill a distant link
 MAX_CONCURRENT_CALLS = 128  # opening a call gets slower as the number of concurrent calls grows
 
 
@@ -83,7 +86,7 @@ class Connection:
         # If true, long-lived streams retry indefinitely while the daemon is reachable but reports an outage.
         self.waits_out_outages = False
         self.on_wait: Callable[[FfdError, float], None] | None = None  # receives the error and the seconds left
-        self._channel: Channel | None = None
+        self._channel: DaemonChannel | None = None
         self._stubs: dict[type[Any], Any] = {}
         self._reached = False
         self._connection_failed = False  # whether the latest try ended with a connection error
@@ -180,11 +183,13 @@ class Connection:
         receive: Callable[[Any], Awaitable[None]],
         *,
         waits_for_response: bool = False,
+        is_resumable: bool = False,
     ) -> None:
         """Make a bidirectional call, without a deadline or retries, and pass each response to `receive`.
 
         With `waits_for_response`, `rest` is not read before the first response, so that the caller can retry until
         then. The call has its own connection: a stream that is not being read would stall the others on a shared one.
+        Once accepted, it waits through a gap in the network, unless the caller can resume it on a new connection.
 
         Raises:
             NotAccepted: If the daemon is unavailable and has certainly not begun the call. `rest` has not been read.
@@ -200,7 +205,7 @@ class Connection:
                         await stream.send_message(first)
                         await stream.recv_initial_metadata()
                         is_accepted = True
-                        with expecting_heartbeats(stream):
+                        with expecting_heartbeats(stream, outlasts_gaps=not is_resumable):
                             local_error = await self._converse(stream, rest, receive, waits_for_response)
                 except (GRPCError, StreamRefused) as error:
                     is_refused = isinstance(error, StreamRefused) or error.details is not None
@@ -255,10 +260,18 @@ class Connection:
         """
         return RetryBudget(self, math.inf if lasts and self.waits_out_outages else self._retry_s)
 
-    def outlast_failovers(self) -> None:
-        """Retry later calls and streams for `FAILOVER_S`, unless the address is a Unix socket, which has no standby."""
-        if self._initial_address.scheme != "unix":
-            self._retry_s = self.reconnect_timeout_s = max(self._timeout_s, FAILOVER_S)
+    @property
+    def is_remote(self) -> bool:
+        return self._initial_address.scheme != "unix"
+
+    def outlast_failovers(self, *, is_enabled: bool = True) -> None:
+        """Retry later calls and streams for `FAILOVER_S`, unless the address is a Unix socket, which has no standby.
+
+        Disabling this also shortens the wait of the calls that are already trying to reconnect.
+        """
+        if self.is_remote:
+            limit_s = max(self._timeout_s, FAILOVER_S) if is_enabled else self._timeout_s
+            self._retry_s = self.reconnect_timeout_s = limit_s
 
     def credentials(self) -> tuple[str, Callable[[], str]]:
         """Return the daemon's current address and a function that returns the token, for requests over HTTP."""
@@ -270,7 +283,7 @@ class Connection:
 
     # ---------------------------------------------------------------------------------------------------- internals
 
-    def _new_channel(self, keepalive: tcp.Keepalive) -> Channel:
+    def _new_channel(self, keepalive: tcp.Keepalive) -> DaemonChannel:
         is_redirected = self._address != self._initial_address
         return _open_channel(self._address, self._redirect_connect_s if is_redirected else None, keepalive)
 
@@ -291,6 +304,11 @@ class Connection:
         if address != self._address:
             self._close_channel()
             self._address = address
+
+    def _prefer_other_address(self) -> None:
+        """Send the next call to another address of the daemon's DNS name, if it has one. The leader may be there."""
+        if address_order.demote(self._address.host, self._address.port) and self._channel is not None:
+            self._channel.drain()
 
     def _follow_redirect(self, hint: str, *, is_long: bool = False) -> bool:
         """Switch to the leader's address if an error's `hint` contains one. Return whether the address was accepted.
@@ -327,6 +345,8 @@ class Connection:
             self._uncancel(task, cancels_count)
             translated = proxy_error(error, self._address, token) or from_grpc(error)
             self._reached = self._reached or not isinstance(translated, NotRouted)
+            if translated.code == "unavailable" and not translated.retry_after_ms:
+                self._prefer_other_address()
             is_login_rejected = translated.code == "unauthenticated" and self.tokens.is_renewable()
             raise (_LoginRejected(translated, token) if is_login_rejected else translated) from None
         except TimeoutError:
@@ -472,11 +492,12 @@ class RetryBudget:
 
 def _open_channel(
     address: Address, connect_s: float | None = None, keepalive: tcp.Keepalive = tcp.RESUMABLE
-) -> Channel:
+) -> DaemonChannel:
     config = Configuration(
         _keepalive_time=KEEPALIVE_INTERVAL_S,
         _keepalive_timeout=KEEPALIVE_TIMEOUT_S,
         _http2_max_pings_without_data=0,
         _http2_min_sent_ping_interval_without_data=KEEPALIVE_INTERVAL_S / 2,
+        http2_stream_window_size=SESSION_WINDOW_BYTES if keepalive is tcp.SESSION else STREAM_WINDOW_BYTES,
     )
     return DaemonChannel(address, config, connect_s, keepalive)

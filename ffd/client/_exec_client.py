@@ -32,6 +32,8 @@ class ExecCalls:
         first: pb.ExecRequest,
         rest: AsyncIterable[pb.ExecRequest] | None,
         receive: Callable[[pb.ExecResponse], Awaitable[None]],
+        *,
+        is_resumable: bool = False,
     ) -> None:
         """Run a command once, and pass each response to `receive`. It is retried only if it was not accepted."""
         first.replica.project = self._project
@@ -41,7 +43,7 @@ class ExecCalls:
         budget = self._connection.retry_budget()
         while True:
             try:
-                return await self._run_session("Run", first, rest, receive)
+                return await self._run_session("Run", first, rest, receive, is_resumable=is_resumable)
             except NotAccepted as error:  # for example, because a proxy chose a standby this time
                 await budget.wait(error.cause)
             except Unavailable as error:
@@ -91,6 +93,7 @@ class ExecCalls:
         receive: Callable[[Any], Awaitable[None]],
         *,
         waits_for_response: bool = False,
+        is_resumable: bool = False,
     ) -> None:
         """Make a bidirectional call, and give the daemon each new token for as long as the call is open."""
         connection, first.session = self._connection, secrets.token_hex(16)
@@ -108,7 +111,15 @@ class ExecCalls:
         try:
             async with anyio.create_task_group() as group:
                 group.start_soon(renew, await connection.tokens.token_async())
-                await connection.exchange(ExecStub, method, first, rest, receive, waits_for_response=waits_for_response)
+                await connection.exchange(
+                    ExecStub,
+                    method,
+                    first,
+                    rest,
+                    receive,
+                    waits_for_response=waits_for_response,
+                    is_resumable=is_resumable,
+                )
                 group.cancel_scope.cancel()
         except BaseExceptionGroup as errors:
             raise only_error(errors) from None

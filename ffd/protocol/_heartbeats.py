@@ -24,6 +24,7 @@ REQUEST_HEADER = "ffd-heartbeats"
 INTERVAL_HEADER = "ffd-heartbeat-ms"
 CUT_OFF = "the response was cut off"
 MISSED_COUNT = 3  # a peer is dead after this many checks in a row that find no new data
+SESSION_MISSED_COUNT = 5  # a session outlasts a minute's gap that begins just before a heartbeat
 MIN_CHECK_S = 5.0  # checks are one heartbeat apart, but no less than this
 FULL_WINDOW_BYTES = 16 << 10  # with less room than this, flow control may be holding back the peer's data
 
@@ -64,7 +65,9 @@ def interval_s(metadata: Any) -> float:
 
 
 @contextmanager
-def on_silence(stream: Any, interval_s: float, callback: Callable[[], None]) -> Iterator[None]:
+def on_silence(
+    stream: Any, interval_s: float, callback: Callable[[], None], limit_count: int = MISSED_COUNT
+) -> Iterator[None]:
     """Call `callback` if the peer's heartbeats stop during the block. An interval of 0 means that it sends none.
 
     A peer that has ended its side of the stream, or that is waiting for this side to read, is not silent. Counting
@@ -82,7 +85,7 @@ def on_silence(stream: Any, interval_s: float, callback: Callable[[], None]) -> 
             return
         is_held_back = raw._h2_connection.remote_flow_control_window(raw.id) < FULL_WINDOW_BYTES
         missed_count = 0 if is_held_back or raw.data_received != received_bytes else missed_count + 1
-        if missed_count < MISSED_COUNT:
+        if missed_count < limit_count:
             timer = loop.call_later(check_s, check, raw.data_received, missed_count)
         else:
             callback()

@@ -6,6 +6,7 @@ unreachable or hangs, the client returns to the configured daemon, which may kno
 
 from __future__ import annotations
 
+from ffd._portable import address_order
 from ffd._portable.addresses import canonical_address, is_tls, split_address
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.sdk.errors import Superseded
@@ -47,6 +48,8 @@ class Target:
         if is_final and code not in LATER:
             return Refusal(message, code=code, hint=hint, field=field)
         if code == "unavailable":
+            if endpoint := split_address(self.address):
+                address_order.demote(endpoint.host, endpoint.port)
             self._follow_redirect(hint)
         return Unavailable(
             f"the daemon at {self.home} is temporarily unable to handle the request: {message}", code=code, hint=hint

@@ -310,6 +310,16 @@ async def client_session(lab):
     await lab.until(lambda: not daemon.server.has_clients())
 
 
+async def client_session_with_gap(lab):
+    daemon, link, client = await lab.daemon(with_tasks)
+    command = lab.start(run(SimpleNamespace(client=lambda **_: aclosing(client)), "hang"))
+    await lab.ends(daemon.engine.runtime.has_started.wait())
+    await link.cut()
+    await asyncio.sleep(_connection.KEEPALIVE_INTERVAL_S + _connection.KEEPALIVE_TIMEOUT_S + 1)
+    link.heal()
+    assert not command.done()
+
+
 async def sdk_grpc(lab):
     link = await lab.mute_server()
     transport = Transport(f"grpc://{NAME}:{link.port}", "any", 0)
@@ -464,7 +474,7 @@ CASES = {
     "Sign-on": [sign_on, sign_on_at_second_address],
     "Event sinks": [webhook_and_otlp, *(partial(broker, kind=kind) for kind in ("kafka", "nats", "redis"))],
     "The daemon's bucket": [daemons_bucket],
-    "A session's client": [client_session],
+    "A session's client": [client_session, client_session_with_gap],
     "Other clients": [accepted_by_daemon],
     "The launchers": [launchers],
     "A session's pod": [

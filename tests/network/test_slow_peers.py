@@ -19,6 +19,7 @@ from ffd.plugins._blobs.settings import BlobSettings
 from ffd.plugins._sinks.redis import RedisSink
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.sdk import calls
+from ffd.sdk._blobs import client as blob_client
 from ffd.sdk._blobs.client import BlobClient
 from ffd.sdk._results.stored_input import StoredInput
 
@@ -119,3 +120,45 @@ async def test_the_redis_sink_skips_a_silent_address(monkeypatch, scheme, first_
             await sink.connect()
         await sink.close()
     assert set(received) == {first_byte}
+
+
+async def upload_four(handle):
+    async with serving(handle) as url:
+        client = BlobClient(url, "any", "team")
+        client._retries.has_connected = True
+        client._connections._may_upgrade = False
+        data = bytes(blob_client.MIN_DIRECT_BYTES)
+        await asyncio.gather(*(asyncio.to_thread(client._put_as, digit * 64, data) for digit in "1234"))
+
+
+@pytest.mark.parametrize("timeout_s", [1.0, 0.2], ids=["four would time out", "even one does"])
+async def test_uploads_to_a_slow_bucket_go_one_at_a_time_and_finish(monkeypatch, timeout_s):
+    active, overlaps = [], []
+
+    async def handle(request):
+        await request.release()
+        active.append(request)
+        try:
+            await asyncio.sleep(0.3)
+            overlaps.append(len(active))
+        finally:
+            active.remove(request)
+        return web.Response(status=204)
+
+    monkeypatch.setattr(blob_client, "SILENCE_S", timeout_s)
+    await upload_four(handle)
+    assert overlaps[-3:] == [1, 1, 1]
+
+
+async def test_uploads_to_a_fast_bucket_overlap_after_the_first():
+    paths, others = [], asyncio.Barrier(3)
+
+    async def handle(request):
+        await request.release()
+        paths.append(request.path)
+        if len(paths) > 1:
+            await asyncio.wait_for(others.wait(), 30)
+        return web.Response(status=204)
+
+    await upload_four(handle)
+    assert len(paths) == 4

@@ -175,7 +175,10 @@ def _expecting_heartbeats(stream: Stream, limits: ApiLimits, forwarding: Forward
     """Interrupt the block if a client behind a proxy has vanished. `_detect_dead_peer` sees only the proxy."""
     is_expected = forwarding.is_forwarded and _heartbeats.REQUEST_HEADER in (stream.metadata or ())
     interval_s = limits.heartbeat_ms / 1000 if is_expected else 0
-    with anyio.CancelScope() as scope, _heartbeats.on_silence(stream, interval_s, scope.cancel):
+    with (
+        anyio.CancelScope() as scope,
+        _heartbeats.on_silence(stream, interval_s, scope.cancel, _heartbeats.SESSION_MISSED_COUNT),
+    ):
         yield
     if scope.cancelled_caught:
         raise Unavailable("the daemon ended the session because it no longer heard from this client")

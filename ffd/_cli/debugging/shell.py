@@ -18,7 +18,7 @@ from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._cli.source import parse_params
 from ffd._cli.task_options import given_options, task_fields, task_options
 from ffd._view import terminal
-from ffd.errors import FfdError, Refusal
+from ffd.errors import FfdError, Refusal, Unavailable
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
@@ -66,14 +66,14 @@ def shell(session: Session, /, target: Target | None, detach: bool, **options: A
 
     async def work(client: Client) -> int:
         if target and (page := await _unfinished_shell(client, target, given)):
-            return await use_shell(ShellSession(client, page.id, page.handle), page.handle, detach)
+            return await _use_through_gaps(client, ShellSession(client, page.id, page.handle), page.handle, detach)
         result = await _submit(client, session, target, given)
         for warning in result.warnings:
             hints.warn(warning)
         terminal.say(f"submitted {result.handle}")
         opened = ShellSession(client, result.workflow, result.handle)
         try:
-            return await use_shell(opened, result.handle, detach)
+            return await _use_through_gaps(client, opened, result.handle, detach)
         except BaseException:
             if not opened.has_entered:  # Nobody waits for it any more, so it would only hold resources.
                 with anyio.move_on_after(CANCEL_WAIT_S, shield=True), suppress(FfdError):
@@ -82,6 +82,17 @@ def shell(session: Session, /, target: Target | None, detach: bool, **options: A
             raise
 
     return session.call(work)
+
+
+async def _use_through_gaps(client: Client, opened: ShellSession, handle: str, detach: bool) -> int:
+    """Use a shell, and wait for a remote daemon as long as `ffd wait` does."""
+    client._outlast_failovers()
+    try:
+        return await use_shell(opened, handle, detach)
+    except Unavailable as error:
+        if client._is_remote():
+            error.hint = f"{handle} continues without this command; to enter it again, run: ffd shell {handle}"
+        raise
 
 
 async def use_shell(opened: ShellSession, handle: str, detach: bool) -> int:

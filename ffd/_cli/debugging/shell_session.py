@@ -183,16 +183,18 @@ class ShellSession:
                     code = -number
                     group.cancel_scope.cancel()
 
+        self._client._outlast_failovers(is_enabled=False)  # In raw mode, ctrl+c could not end a long wait.
         try:
             with send, requests, anyio.open_signal_receiver(*STOP_SIGNALS, signal.SIGWINCH) as signals, raw_terminal():
                 async with anyio.create_task_group() as group:
                     group.start_soon(handle_signals, signals)
                     group.start_soon(send_keys)
-                    await self._client._exec(first, requests, show)
+                    await self._client._exec(first, requests, show, is_resumable=True)
                     group.cancel_scope.cancel()
         except BaseExceptionGroup as errors:
             raise only_error(errors) from None
         finally:
+            self._client._outlast_failovers()
             if self._shown_bytes > shown_bytes:
                 with suppress(OSError):
                     write_all(1, RESET_TERMINAL if code in (DETACHED, TAKEN_OVER) or code < 0 else b"\r\n")

@@ -305,10 +305,10 @@ class Run:
     def _report_outage(self, error: FfdError, left_s: float) -> None:
         """Tell the user that the daemon is unreachable, at most once per `OUTAGE_S` seconds.
 
-        `left_s` is how much longer the failed call will retry. Only calls that retry forever are reported, which are
-        the event stream and the log stream. Both detect the same outage, so the rate limit avoids duplicate messages.
+        `left_s` is how much longer the failed call will retry. A short wait, as for the replacement of a temporary
+        daemon, is not reported. Several calls detect the same outage, so the rate limit avoids duplicate messages.
         """
         now_s = time.monotonic()
-        if left_s == math.inf and now_s >= self.next_outage_report_s:
+        if left_s > OUTAGE_S and now_s >= self.next_outage_report_s:
             self.next_outage_report_s = now_s + OUTAGE_S
             report_wait(error, left_s)

@@ -119,6 +119,7 @@ class Interrupts:
             self.pressed = False
 
     async def _terminate(self, client: Client, follower: Follower, scope: anyio.CancelScope) -> None:
+        client._outlast_failovers(is_enabled=False)
         handle = follower.handle
         if self._is_from_person and await _may_be_slurm(client):
             follower.view.pause()
@@ -130,6 +131,7 @@ class Interrupts:
     async def _cancel(self, client: Client, follower: Follower, is_terminated: bool = False) -> None:
         """Ask the daemon to cancel the workflow. The command keeps showing progress until the workflow ends."""
         self.wants_cancel = True
+        client._outlast_failovers(is_enabled=False)  # Whoever sent the signal does not want to wait for minutes.
         if is_terminated:
             terminal.say(f"received SIGTERM; cancelling {follower.handle}")
             hints.say("hint: to limit only the wait, use `ffd submit` and then `ffd wait --timeout`")

@@ -20,7 +20,7 @@ from ffd._view import terminal
 from ffd._view.workflow_tracker import Change, WorkflowTracker
 from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
 from ffd.core.spec import PYTHON_RESOLVER
-from ffd.errors import only_error
+from ffd.errors import Unavailable, only_error
 
 if TYPE_CHECKING:
     from ffd._cli.running.interrupts import Interrupts
@@ -234,6 +234,21 @@ class Follower:
 
         Return None if the user detaches or interrupts the command first.
         """
+        client._outlast_failovers()
+        try:
+            return await self._display(client, interrupts)
+        except Unavailable as error:
+            if client._is_remote():
+                error.hint = self._hint_after_outage(interrupts)
+            raise
+
+    def _hint_after_outage(self, interrupts: Interrupts | None) -> str:
+        handle = self.handle
+        if interrupts is not None and interrupts.wants_cancel:
+            return f"{handle} may still be running; to cancel it, run: ffd cancel {handle}"
+        return f"{handle} continues without this command; follow it with `ffd wait {handle}` or `ffd logs -f {handle}`"
+
+    async def _display(self, client: Client, interrupts: Interrupts | None) -> WorkflowPage | None:
         import anyio
 
         if self.board is None:

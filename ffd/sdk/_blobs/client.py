@@ -12,6 +12,7 @@ import math
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
@@ -20,6 +21,7 @@ from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
 from ffd.sdk._blobs.batches import DAEMON_COUNT, MIN_DIRECT_BYTES, Batches, Upload
 from ffd.sdk._blobs.manifest import MAX_BLOB_BYTES, check_digest
 from ffd.sdk._blobs.upgraded_upload import UpgradingPool
+from ffd.sdk._blobs.upload_window import UploadTimeout, UploadWindow
 from ffd.sdk._http import blocking_retries, keep_alive
 from ffd.sdk._http.blocking_retries import NEEDS_REPAIR, BlockingRetries
 from ffd.sdk._http.keep_alive import ConnectionPool
@@ -72,6 +74,7 @@ class BlobClient:
         self._may_redirect = True
         self._lock = threading.Lock()
         self._connections = UpgradingPool(MAX_BLOB_BYTES, DAEMON_COUNT + 1)
+        self._uploads = UploadWindow(DAEMON_COUNT, SILENCE_S)
         self._keepers_count = 0
         self._notice_ms = 0  # how often a request says that it still waits; 0 for never
         self._pause_after: Callable[[Refusal], bool] = lambda refusal: False  # returns whether to try again
@@ -211,9 +214,13 @@ class BlobClient:
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         if body is not None:
             headers["Content-Type"] = "application/json" if method == "POST" else "application/octet-stream"
+        request = partial(self._connections.request, target.address, method, path, body, headers)
+        is_large = body is not None and len(body) >= MIN_DIRECT_BYTES
         try:
             with self._keeping_connections():
-                status, data, fields = self._connections.request(target.address, method, path, body, headers, SILENCE_S)
+                status, data, fields = self._uploads.send(request) if is_large else request(SILENCE_S)
+        except UploadTimeout as error:
+            raise target.left(str(error)) from None
         except _CONNECTION_ERRORS as error:
             raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
         response = _Response(status, data, *(fields.get(name, "") for name in _HEADERS))

@@ -133,8 +133,11 @@ class Client:
     def retry_during_outages(self) -> None:
         pass
 
-    def _outlast_failovers(self) -> None:
-        self.network.outlasts_failovers = True
+    def _is_remote(self) -> bool:
+        return False
+
+    def _outlast_failovers(self, *, is_enabled: bool = True) -> None:
+        self.network.outlasts_failovers = is_enabled
 
     def set_wait_callback(self, on_wait: object) -> None:
         pass
