@@ -62,7 +62,7 @@ class Sidecars:
         self.must_end = asyncio.Event()
 
     def start(self, pod: Json) -> Life:
-        env = {variable["name"]: variable["value"] for variable in pod["spec"]["initContainers"][0]["env"]}
+        env = {variable["name"]: variable.get("value") for variable in pod["spec"]["initContainers"][0]["env"]}
         self._tasks.append(asyncio.create_task(self._ship(pod["metadata"]["name"], env)))
         return Life(waits=True)
 

@@ -53,7 +53,7 @@ class Nodes(FakeNodes):
         return {"podIP": address, "podIPs": [{"ip": address}], "initContainerStatuses": statuses}
 
     async def _ship(self, end: asyncio.Future[int], sidecar: Json) -> None:
-        env = {variable["name"]: variable["value"] for variable in sidecar["env"]}
+        env = {variable["name"]: variable.get("value") for variable in sidecar["env"]}
         url = env["FFD_ADDRESS"].replace("grpcs", "https") + ROUTE
         connector = aiohttp.TCPConnector(ssl=self._daemon_tls, keepalive_timeout=75)
         headers = {"Authorization": f"Bearer {env['FFD_TOKEN']}"}

@@ -15,6 +15,7 @@ from support.servers.python39 import python39
 
 import ffd
 from ffd._host.sdk_files import sdk_files
+from ffd.plugins._runtime.kubernetes.client.protobuf import encode_config_map
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 
 pytestmark = pytest.mark.process
@@ -78,7 +79,7 @@ def test_bytecode_from_the_archive_keeps_its_path_and_source(archive: Path) -> N
 
 
 def test_the_config_map_passes_a_proxy_that_limits_requests_to_one_mebibyte() -> None:
-    assert len(json.dumps(sdk_map())) < 1 << 20
+    assert len(encode_config_map(sdk_map())) < 0.85 * (1 << 20)
 
 
 def test_the_archive_has_every_file_with_the_same_code_on_the_same_lines(archive: Path) -> None:

@@ -25,6 +25,8 @@ from typing import Any
 import yaml
 from aiohttp import web
 
+from support.kubernetes.protobuf_bodies import decode_config_map
+
 Json = dict[str, Any]
 Fault = Callable[[web.Request], Awaitable[web.StreamResponse | None]]  # Returns None to respond normally.
 DEFAULT_GRACE_S = 30
@@ -235,7 +237,10 @@ class FakeApi:
             return await self.read_log(path.removesuffix("/log"), request)
         if request.method == "GET" and query.get("watch"):
             return await self._watch(request, query)
-        body = await request.json() if request.body_exists else {}
+        if request.content_type.endswith("protobuf"):
+            body = decode_config_map(await request.read())
+        else:
+            body = await request.json() if request.body_exists else {}
         if path.endswith("/selfsubjectaccessreviews"):
             attributes = body["spec"]["resourceAttributes"]
             resource = "/".join(filter(None, (attributes["resource"], attributes["subresource"])))

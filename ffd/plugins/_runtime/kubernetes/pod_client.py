@@ -16,7 +16,7 @@ from ffd.plugins._runtime.kubernetes.client.missing_objects import create_object
 from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Pod
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import name_of
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import FINALIZER, Key, key_of, service_of
-from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map, sdk_map_with
 from ffd.plugins._runtime.kubernetes.manifest.sidecar import explain_rejection
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._support.tenant_policy import TENANT, expand_tenant
@@ -62,9 +62,9 @@ class Pods:
         self._settings = settings
         self._default_namespace = home
         self.rule = settings.namespace or home
-        self._shared: dict[str, tuple[float, str]] = {}  # Next check time and last error, by collection path.
+        self._shared: dict[str, tuple[float, str]] = {}  # Next check time and last error, by the object's path.
         self._shared_locks: dict[str, asyncio.Lock] = {}
-        self._sdk: dict[str, Any] | None = None  # The manifest of the SDK ConfigMap, once it is built.
+        self._has_built_sdk = False
         self._sdk_lock = asyncio.Lock()
         self._denied_since_s: dict[str, float | None] = {}  # By the path of each namespace that has accepted a pod.
         self._clears_managed_fields = True  # False once the cluster has refused a patch only for that reason.
@@ -194,35 +194,35 @@ class Pods:
         warning = (
             "cannot create the headless Service; unless it exists, gang replicas cannot resolve each other's names"
         )
-        await self._ensure_shared(path, service_of(self._settings), warning, prepare, check_now=check_now)
-        return not self._shared[path][1]
+        return await self._ensure_shared(path, service_of(self._settings), warning, prepare, check_now=check_now)
 
-    async def provide_sdk(self, namespace: str) -> bool:
-        """Create the ConfigMap from which pods mount the SDK. Return False if Kubernetes rejected it."""
+    async def provide_sdk(self, namespace: str, authority: str = "") -> bool:
+        """Create the ConfigMap with the SDK and the CA `authority`. Return False if Kubernetes rejected it."""
         async with self._sdk_lock:
-            if self._sdk is None:  # Compiling the SDK would block the event loop, which must renew the leader lease.
-                self._sdk = await asyncio.to_thread(sdk_map)
+            if not self._has_built_sdk:  # Compiling it would block the event loop, which must renew the leader lease.
+                await asyncio.to_thread(sdk_map)
+                self._has_built_sdk = True
         path = collection(API, namespace, "configmaps")
-        await self._ensure_shared(
+        return await self._ensure_shared(
             path,
-            self._sdk,
+            sdk_map_with(authority),
             "cannot create the SDK ConfigMap, so `call` and `import ffd` work only in images that have ffd installed"
             + (", and pods get no sidecar" if self._settings.sidecar_image else ""),
         )
-        return not self._shared[path][1]
 
     async def _ensure_shared(
         self, path: str, body: dict[str, Any], warning: str, prepare: Prepare | None = None, *, check_now: bool = False
-    ) -> None:
-        """Create an object that all pods in a namespace share, such as the SDK ConfigMap, if it is missing.
+    ) -> bool:
+        """Create an object that all pods in a namespace share if it is missing, and return whether it exists.
 
         If Kubernetes rejects the object, only log `warning`, so that tasks can still start. A rejection while the API
         server may be restarting is retried instead. The answer is reused for `RECREATE_S`, unless `check_now` is set.
         """
+        object_path = f"{path}/{body['metadata']['name']}"
         async with self._shared_locks.setdefault(path, asyncio.Lock()):
-            due_s, last_failure = self._shared.get(path, (0.0, ""))
+            due_s, last_failure = self._shared.get(object_path, (0.0, ""))
             if time.monotonic() < due_s and not check_now:
-                return
+                return not last_failure
             failure = ""
             try:
                 if await may_be_missing(self._api, path, body):
@@ -230,14 +230,15 @@ class Pods:
             except Refused as error:
                 exists = False
                 if QUOTA.search(error.message):  # Kubernetes checks quotas before name conflicts.
-                    did_exist = path in self._shared and not last_failure
-                    exists = await self._exists(f"{path}/{body['metadata']['name']}", if_denied=did_exist)
+                    did_exist = object_path in self._shared and not last_failure
+                    exists = await self._exists(object_path, if_denied=did_exist)
                 failure = "" if exists else error.message
                 if failure and self._api.health.failing_watches:
                     raise as_retryable(error) from None
             if failure and failure != last_failure:
                 _log.warning("%s: %s", warning, failure)
-            self._shared[path] = time.monotonic() + RECREATE_S, failure
+            self._shared[object_path] = time.monotonic() + RECREATE_S, failure
+            return not failure
 
     async def _exists(self, path: str, *, if_denied: bool) -> bool:
         """Return whether an object exists, or `if_denied` if ffd may not read it."""

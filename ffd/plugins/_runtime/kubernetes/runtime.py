@@ -234,7 +234,7 @@ class KubernetesRuntime(PodStreams):
             self._spawn(self._held.removed.run())
             self._held.review()
             self._spawn(self._held.run())
-            self._spawn(repair_objects(self._pods, self._creator, self._replicas))
+            self._spawn(repair_objects(self._creator, self._replicas))
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
             self._node_failures.on_synced(self._nodes)

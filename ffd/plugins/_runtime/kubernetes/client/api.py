@@ -115,12 +115,12 @@ class Api:
     async def call(
         self, method: str, path: str, kind: type[T], body: Any = None, content_type: str = "application/json"
     ) -> T:
-        """Send a request and decode the JSON response as type `kind`.
+        """Send a request and decode the JSON response as type `kind`. A `body` of bytes is sent as it is.
 
         Routine errors, such as throttling and conflicts, are retried a few times. If authentication fails (401), the
         request is retried once with refreshed credentials, and then PluginError is raised.
         """
-        data = None if body is None else msgspec.json.encode(body)
+        data = body if body is None or isinstance(body, bytes) else msgspec.json.encode(body)
         async with self._request_slots:
             for attempt in range(TRIES_COUNT):
                 renewal_count = self._access.renewal_count

@@ -11,6 +11,7 @@ from typing import Any
 
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
 from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct
+from ffd.plugins._runtime.kubernetes.client.protobuf import PROTOBUF, encode_config_map
 
 DATA_FIELDS = ("data", "binaryData")
 # The real request would get these refusals too. An admission policy may only object to the missing data.
@@ -37,7 +38,19 @@ async def may_be_missing(api: Api, path: str, body: dict[str, Any]) -> bool:
 async def create_object(api: Api, path: str, body: dict[str, Any]) -> None:
     """Create an object unless it exists. Raise Refused if Kubernetes rejects it."""
     try:
-        await api.call("POST", path, KubeStruct, body)
+        await _post(api, path, body)
     except Refused as error:
         if error.action != "done":
             raise
+
+
+async def _post(api: Api, path: str, body: dict[str, Any]) -> None:
+    """Send a ConfigMap with binary data as protobuf, which is smaller, and any other object as JSON."""
+    if "binaryData" in body:
+        try:
+            await api.call("POST", path, KubeStruct, encode_config_map(body), PROTOBUF)
+            return
+        except Refused as error:
+            if error.action == "done":  # Any other refusal may be that of a proxy that reads only JSON.
+                raise
+    await api.call("POST", path, KubeStruct, body)

@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.client.api import Refused
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_creator import PodCreator
-from ffd.plugins._runtime.kubernetes.pod_client import Pods
 from ffd.plugins._runtime.kubernetes.replica import Replica
 
 CHECK_S = 30.0
@@ -23,7 +22,7 @@ CHECK_S = 30.0
 _log = logging.getLogger(__name__)
 
 
-async def repair_objects(pods: Pods, creator: PodCreator, replicas: Callable[[], Iterable[Replica]]) -> None:
+async def repair_objects(creator: PodCreator, replicas: Callable[[], Iterable[Replica]]) -> None:
     """Label the adopted gangs, and then keep checking. `replicas` returns the replicas that have not ended."""
     services = creator.services
     for namespace in services.shared_namespaces():
@@ -34,7 +33,7 @@ async def repair_objects(pods: Pods, creator: PodCreator, replicas: Callable[[],
             await _ignore_errors(services.provide_shared(namespace, check_now=True))
         pending = {each.key[0]: each.pod.metadata.namespace for each in replicas() if _is_pending_on_node(each)}
         for namespace in set(pending.values()):
-            await _ignore_errors(pods.provide_sdk(namespace))
+            await _ignore_errors(creator.restore_sdk(namespace))
         for attempt in pending:
             await _ignore_errors(creator.restore_host_map(attempt))
             await _ignore_errors(creator.restore_service(attempt))

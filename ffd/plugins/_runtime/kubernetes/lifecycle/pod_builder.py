@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_secrets import refer_to_secret
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import refer_to_sdk_map
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._support.python_envs import PythonSettings
 
@@ -36,7 +37,12 @@ class PodBuilder:
         settings = self._settings if has_sdk else replace(self._settings, sidecar_image="")
         pod = pod_of(settings, launch, rank, self._usable(credentials), node_labels, self._python, service)
         refer_to_secret(pod, launch)
+        refer_to_sdk_map(pod, self.shared_authority(credentials))
         return pod
+
+    def shared_authority(self, credentials: dict[str, str]) -> str:
+        """Return the CA certificates that belong in the SDK's ConfigMap. Only pods with a sidecar read them there."""
+        return credentials.get("FFD_CA", "") if self._settings.sidecar_image else ""
 
     def _usable(self, credentials: dict[str, str]) -> dict[str, str]:
         """Return the daemon's address and token, or neither if the address is a Unix socket."""

@@ -115,6 +115,7 @@ class PodCreator:
         self._retries = retries
         self._tracker = tracker
         self._large_gangs: dict[AttemptId, tuple[Launch, Credentials]] = {}
+        self._authority: str | None = None  # The CA in the SDK's ConfigMap, or None before the first launch.
         self.devices = devices
         self.services = services
         self.quota_line = QuotaLine(cluster.api, tracker.report)
@@ -143,9 +144,15 @@ class PodCreator:
         self._large_gangs.pop(attempt, None)
 
     def remember(self, order: Launch, credentials: Credentials) -> None:
-        """Keep what `restore_host_map` needs, until the attempt is abandoned."""
+        """Keep what `restore_sdk` needs and, until the attempt is abandoned, what `restore_host_map` needs."""
+        if self._authority is None:
+            self._authority = self._builder.shared_authority(credentials())
         if any(map(is_map_owner, self._pods_of(order.attempt).values())):
             self._large_gangs[order.attempt] = order, credentials
+
+    async def restore_sdk(self, namespace: str) -> None:
+        if self._authority is not None:
+            await self._pods.provide_sdk(namespace, self._authority)
 
     async def restore_host_map(self, attempt: AttemptId) -> None:
         owner = next(filter(is_map_owner, self._pods_of(attempt).values()), None)
@@ -163,7 +170,9 @@ class PodCreator:
             self._tracker.report(LaunchFailed(order.attempt, rank, "error", str(error), now_ms()))
 
     async def _create_pods(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
-        env, has_sdk = credentials(), await self._pods.provide_sdk(self._pods.namespace_of(order.project))
+        env = credentials()
+        self._authority = self._builder.shared_authority(env)
+        has_sdk = await self._pods.provide_sdk(self._pods.namespace_of(order.project), self._authority)
         request = _Request(order, env, has_sdk)
         if len(order.places) > 1:
             if not self._pods_of(order.attempt):

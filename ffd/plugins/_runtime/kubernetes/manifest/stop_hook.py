@@ -49,6 +49,14 @@ _PAUSE_SIGNAL_AND_WAIT = load_shell(__file__, "stop_hook_wait.sh", SIGNAL=_SIGNA
 _SIGNAL_SCRIPT = load_shell(__file__, "stop_hook_substitutions.sh", SIGNAL=_SIGNAL.strip())
 _PAUSE_SIGNAL_SCRIPT_AND_WAIT = load_shell(__file__, "stop_hook_wait.sh", SIGNAL=_SIGNAL_SCRIPT.strip())
 SIGNAL_TASK = f"{_FIND}{_SIGNAL}exit 0"
+# The hook's long variants, by their file name in the SDK's ConfigMap.
+HOOK_FILES = {
+    "stop-command.sh": _CREATE_STOP_FILE + _FIND + _EXIT_IF_HANDLED + _PAUSE_SIGNAL_AND_WAIT,
+    "stop-script.sh": _CREATE_STOP_FILE + _FIND + _PAUSE_SIGNAL_AND_WAIT,
+    "stop-substitution.sh": _CREATE_STOP_FILE + _FIND + _PAUSE_SIGNAL_SCRIPT_AND_WAIT,
+    "stop-wrapped-script.sh": _CREATE_STOP_FILE + SIGNAL_TASK,
+    "stop-wrapped-substitution.sh": f"{_CREATE_STOP_FILE}{_FIND}{_SIGNAL_SCRIPT}exit 0",
+}
 
 
 def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool, has_substitution: bool = False) -> list[str]:
@@ -59,18 +67,18 @@ def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool, has_s
         is_wrapped: Whether it runs under the task wrapper or the relay.
         uses_entrypoint: Whether the image's entrypoint starts the program. The main process may then be an init such
             as tini, so the hook cannot tell whether the program itself handles SIGTERM.
-        has_substitution: Whether the script has a `$(...)`. Protecting it adds 1 KB to each write of the pod.
+        has_substitution: Whether the script has a `$(...)`. Protecting it adds 1 KB to the hook.
     """
     if has_substitution and is_wrapped:
-        script = f"{_FIND}{_SIGNAL_SCRIPT}exit 0"
+        script = HOOK_FILES["stop-wrapped-substitution.sh"]
     elif has_substitution:
-        script = _FIND + _PAUSE_SIGNAL_SCRIPT_AND_WAIT
+        script = HOOK_FILES["stop-substitution.sh"]
     elif is_script and is_wrapped:
-        script = SIGNAL_TASK
+        script = HOOK_FILES["stop-wrapped-script.sh"]
     elif is_script:
-        script = _FIND + _PAUSE_SIGNAL_AND_WAIT
+        script = HOOK_FILES["stop-script.sh"]
     elif is_wrapped or uses_entrypoint:
-        script = ""
+        script = _CREATE_STOP_FILE
     else:
-        script = _FIND + _EXIT_IF_HANDLED + _PAUSE_SIGNAL_AND_WAIT
-    return ["/bin/sh", "-c", _CREATE_STOP_FILE + script]
+        script = HOOK_FILES["stop-command.sh"]
+    return ["/bin/sh", "-c", script]
