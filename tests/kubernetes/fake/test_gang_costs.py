@@ -64,7 +64,7 @@ class MeteredGang:
         world.api.handle = self._answer
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
-        line = f"{request.method} {request.path_qs} {await request.text()}"
+        line = f"{request.method} {request.path_qs} {(await request.read()).decode(errors='replace')}"
         if request.headers["Authorization"] != f"Bearer {TOKEN}" or "-train-" not in line:
             return await self._handle(request)
         if self.last_request and re.match(self.last_request, line):

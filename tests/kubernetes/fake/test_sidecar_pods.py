@@ -368,3 +368,35 @@ async def test_a_single_pod_loses_its_managed_fields_but_starts_if_that_fails(wo
         runtime = await start(watched, world)
         assert not runtime.degraded()
     assert [patch["metadata"]["managedFields"] for patch in patches] == [[{}]]
+
+
+@in_cluster
+async def test_a_pod_keeps_its_hook_and_ca_in_a_config_map_that_a_new_ca_leaves_alone(world: KubernetesWorld) -> None:
+    async def refuse_protobuf(request: Any) -> Any:
+        if request.content_type.endswith("protobuf") and b"new $(CA)" in await request.read():
+            return error_response(415, "UnsupportedMediaType", "this proxy reads only JSON")
+        return await handle(request)
+
+    handle, world.api.handle = world.api.handle, refuse_protobuf
+    with_settings(world, sidecar_image="ffd")
+    ask = with_defaults(world.settings_table, Task("t", "command"), "team")
+    cases = [("old", ask), ("new $(CA)", ask), ("new $(CA)", Resources())]
+    async with opened(world) as watched:
+        for number, (authority, resources) in enumerate(cases):
+            launch = make_launch(attempt=attempt_of(f"t{number}"), resources=resources, script="sleep 9")
+            launch = msgspec.structs.replace(launch, places=world.order(A, Wish()).places)
+            await watched.runtime.launch(launch, {**CREDENTIALS, "FFD_CA": authority}.copy)
+    maps = {path.rpartition("/")[2]: each["data"] for path, each in world.api.objects.items() if "/ffd-sdk-" in path}
+    for pod, (authority, resources) in zip(world.api.pods(), cases, strict=True):
+        spec = pod["spec"]
+        name = next(volume["configMap"]["name"] for volume in spec["volumes"] if volume["name"] == "sdk")
+        assert maps[name]["ca.crt"] == authority
+        containers = [*spec["containers"], *spec.get("initContainers", ())]
+        sources = [each.get("valueFrom") for one in containers for each in one["env"] if each["name"] == "FFD_CA"]
+        hook = containers[0]["lifecycle"]["preStop"]["exec"]["command"][-1]
+        if resources is ask:
+            assert sources == [{"configMapKeyRef": {"name": name, "key": "ca.crt"}}] * 2
+            hook = maps[name][hook.removeprefix("/ffd/sdk/")]
+        else:  # Without a sidecar, the ConfigMap is optional.
+            assert sources == [None]
+        assert "kill -TERM" in hook

@@ -67,7 +67,7 @@ class Outage:
         self.pattern, self.fault, self.remaining, self.hit_count = pattern, fault, count, 0
 
     async def _answer(self, request: web.Request) -> web.StreamResponse:
-        line = f"{request.method} {request.path_qs} {await request.text()}"
+        line = f"{request.method} {request.path_qs} {(await request.read()).decode(errors='replace')}"
         assert request.transport is not None
         if request.headers.get("Authorization") != f"Bearer {TOKEN}":
             return await self._handle(request)
