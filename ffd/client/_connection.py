@@ -426,7 +426,7 @@ class RetryBudget:
         """Reset the deadline and the backoff after the operation has made progress."""
         self._deadline = anyio.current_time() + self._timeout_s
         self._saved_budget_s = self._timeout_s
-        self._reconnect_deadline = math.inf
+        self._lost_at_s = math.inf
         self._backoff_s = FIRST_PAUSE_S
         self._notify_at = math.inf
         self._has_new_token = False  # whether a rejected token was replaced, which is tried only once
@@ -435,7 +435,7 @@ class RetryBudget:
     def paused(self) -> Iterator[None]:
         """Stop the retry timeout from counting down while a stream is connected, even if no messages arrive."""
         self._saved_budget_s = self.left_s()
-        self._reconnect_deadline = math.inf
+        self._lost_at_s = math.inf
         self._has_new_token = False
         opened_at_s = anyio.current_time()
         try:
@@ -444,6 +444,10 @@ class RetryBudget:
             self._deadline = anyio.current_time() + self._saved_budget_s
             if anyio.current_time() - opened_at_s >= NOTIFY_AFTER_S:  # the next outage is a new one, and is reported
                 self._backoff_s = FIRST_PAUSE_S
+
+    @property
+    def _reconnect_deadline(self) -> float:
+        return self._lost_at_s + self._connection.reconnect_timeout_s
 
     def left_s(self) -> float:
         return max(0.001, self._deadline - anyio.current_time())
@@ -463,11 +467,7 @@ class RetryBudget:
             except Unavailable as outage:  # of the identity provider
                 error = outage
         now = anyio.current_time()
-        self._reconnect_deadline = (
-            min(self._reconnect_deadline, now + self._connection.reconnect_timeout_s)
-            if self._connection._connection_failed
-            else math.inf
-        )
+        self._lost_at_s = min(self._lost_at_s, now) if self._connection._connection_failed else math.inf
         pause_s = max(self._backoff_s, error.retry_after_ms / 1000)
         if not self._connection._reached or now + pause_s >= min(self._deadline, self._reconnect_deadline):
             raise error

@@ -81,7 +81,7 @@ async def interrupt(world: KubernetesWorld, order: Launch, created_count: int) -
     async def answer(request: web.Request) -> web.StreamResponse:
         nonlocal created_count
         is_create = request.method == "POST" and request.headers["Authorization"] == f"Bearer {TOKEN}"
-        if not is_create or b"ffd-sdk-" in await request.read():
+        if not is_create or ("/configmaps" in request.path and b"ffd-sdk-" in await request.read()):
             return await handle(request)
         created_count -= 1
         if created_count > 0:
