@@ -47,7 +47,8 @@ PATIENT = Keepalive(60, 20, 12)
 # One that carries a shell, a command, a forwarded port or a backup. It lasts as long as Linux retransmits data.
 SESSION = Keepalive(60, 60, 15)
 # The daemon's end of a session with a client, so that the command ends soon after a laptop has gone to sleep.
-SESSION_CLIENT = Keepalive(20, 10, 4, limits_sending=True)
+# It outlasts a minute's gap, after which TCP may take another minute to retransmit.
+SESSION_CLIENT = Keepalive(20, 10, 10, limits_sending=True)
 
 
 def keep_alive(link: Any, keepalive: Keepalive) -> None:
