@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ffd.core._cache.cache_key import render_task
 from ffd.core._expr import ExprError
-from ffd.core._packed_env import input_uris
+from ffd.core._packed_env import artifact_destinations, input_uris
 from ffd.core._state.apply import State
 from ffd.core._views.kept_directories import kept_directories
 from ffd.core._workflow.checkpoints.removed_files import has_lost_files
@@ -26,7 +26,8 @@ def directories_of(state: State, attempt: AttemptId) -> tuple[Launch, bool]:
         *_, workdir, checkpoint_path = render_task(live, task, attempt.item, {})
     except ExprError as error:
         raise Refusal(f"the task has no directories, because it cannot start: {error}", code="not_found") from None
-    staging = Staging(live.row.code, dict.fromkeys(input_uris(spec.env), ""))
+    stored = dict.fromkeys(artifact_destinations(spec.env), "")
+    staging = Staging(live.row.code, dict.fromkeys(input_uris(spec.env), ""), stored)
     launch = Launch(
         attempt,
         live.handle,

@@ -110,6 +110,7 @@ def test_a_running_pod_sends_its_files_and_a_reader_pod_those_of_an_ended_one(
         ({}, "logs", "checkpoints", "copy a path in out, or pass --checkpoint"),
         ({}, "out/../logs", "checkpoints", "copy a path in out, or pass --checkpoint"),
         ({"checkpoint_path": ""}, "out", "checkpoints", "copy with --checkpoint"),
+        ({"staging": Staging(stored={"files": ""})}, "out", "", "`ffd artifact ls w.1` lists what it stored"),
         ({}, "out", "", "set kubernetes.checkpoint_claim"),
         ({"keeps_checkpoint": False, "checkpoint_path": ""}, "out", "checkpoints", "store_on_failure: true"),
         ({"checkpoint_path": "/data/a/b", "volumes": (Volume("c", "/data"),)}, "x", "", "has /data/a as its `workdir`"),

@@ -47,7 +47,7 @@ def make_images(directory: Path, busybox: Path, with_python: bool) -> None:
         directory / "python.tar",
         PYTHON,
         {"bin/busybox": busybox, **files},
-        {**links, "bin/python3": str(python), **sidecar_links},
+        {**links, "bin/python3": str(python), "bin/python": str(python), **sidecar_links},
         ENTRYPOINT,
     )
 

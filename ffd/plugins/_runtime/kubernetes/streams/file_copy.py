@@ -85,6 +85,9 @@ def _program_for_checkpoint(settings: KubernetesSettings, request: FileRequest) 
         hint = "use the tool for that location" if SCHEME.match(own) else hint + "as its `workdir`"
         raise Refusal(f"{gone}; its checkpoints are at {own}", code="not_found", hint=hint)
     if not launch.keeps_checkpoint or checkpoint_path(settings, launch) or not settings.checkpoint_claim:
+        if launch.staging and launch.staging.stored:
+            stored = f"`ffd artifact ls {launch.handle}` lists what it stored, and `ffd artifact get` downloads that"
+            keep = f"{stored}; to keep other files {keep}"
         claim = ""
         if not settings.checkpoint_claim:
             claim = ", and ask the operator to set kubernetes.checkpoint_claim"
