@@ -34,6 +34,7 @@ class Pod:
         (task,) = spec["containers"]
         claim_of = {each["name"]: each.get("persistentVolumeClaim", {}).get("claimName") for each in spec["volumes"]}
         env = {each["name"]: each.get("value") for each in task["env"]}
+        self.volumes = claim_of
         self.claims = set(claim_of.values()) - {None}
         self.mounts = [claim_of[each["name"]] for each in task["volumeMounts"] if each["mountPath"] == CHECKPOINTS]
         self.plan = json.loads(env.get("FFD_STAGING_0", "{}"))
@@ -47,6 +48,7 @@ def test_a_task_without_the_field_loses_no_checkpoint_silently_and_gets_no_other
     for program, has_sidecar in itertools.product(PROGRAMS, (False, True)):
         pod = Pod(claims, has_sidecar, **program)
         assert pod.claims == {claims[1]} - {""}
+        assert pod.volumes.get("run", "") == claims[1]  # A template may mount that volume by its name.
         if claims == ("runs", "runs"):
             assert (pod.mounts, pod.watchers_count) == (["runs"], 0)
         elif program or has_sidecar:
@@ -76,6 +78,11 @@ def test_the_volume_of_a_task_wins(claims: tuple[str, str]) -> None:
 def test_a_path_outside_all_volumes_is_watched(path: str, count: int) -> None:
     pod = Pod(("runs", "runs"), keeps_checkpoint=True, checkpoint_path=path, volumes=(Volume("own", "/data"),))
     assert pod.watchers_count == count
+
+
+def test_a_reader_of_kept_checkpoints_saves_on_the_claim_that_it_has_anyway() -> None:
+    pod = Pod(("saved", "runs"), kept_dirs=("/ffd/kept/train.0.checkpoint-kept",))
+    assert (pod.mounts, pod.claims, pod.watchers_count) == (["saved"], {"saved", "runs"}, 0)
 
 
 @pytest.mark.process

@@ -57,7 +57,9 @@ def main(directory):
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         env = {"HOME": str(directory), "PATH": path, "KUBECONFIG": str(plane.kubeconfig)}
         options = f"--namespace ffd --create-namespace --set image={IMAGE} --wait".split()
-        subprocess.run([helm.program(), "install", "ffd", REPOSITORY / "config/helm/ffd", *options], env=env, check=True)
+        subprocess.run(
+            [helm.program(), "install", "ffd", REPOSITORY / "config/helm/ffd", *options], env=env, check=True
+        )
         keys = {"key": PODS, "range_end": f"{PODS}~"}
         request = {"create_request": {name: base64.b64encode(key.encode()).decode() for name, key in keys.items()}}
         with urlopen(f"{plane.etcd}/v3/watch", json.dumps(request).encode(), WAIT_S) as watch:

@@ -2,7 +2,7 @@
 
     The task                                                     Gets
     names its own directory, or mounts a volume there            nothing from ffd
-    has `checkpoint`, or mounts the claim as `run_claim` anyway  its directory on `kubernetes.checkpoint_claim`, if set
+    has `checkpoint`, or mounts the checkpoint claim anyway      its directory on `kubernetes.checkpoint_claim`, if set
     has `checkpoint`, or runs under a process of ffd             an `emptyDir`, and a warning if it loses files there
     is a bare `command`                                          nothing, so that a save fails instead of being lost
 
@@ -16,7 +16,12 @@ from ffd._portable.process_tree import POD_STOP_FILE
 from ffd._portable.shell_files import load_shell
 from ffd.core._workflow.path_claims import volume_of
 from ffd.core.effects import Launch
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS, checkpoint_path, persistent_dirs
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
+    CHECKPOINTS,
+    checkpoint_path,
+    mounts_kept,
+    persistent_dirs,
+)
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
 # The warning for a pod in which ffd's only process is a shell. The others use `_runner.progress_watch`.
@@ -34,7 +39,9 @@ def is_managed(settings: KubernetesSettings, launch: Launch) -> bool:
 
 
 def is_on_claim(settings: KubernetesSettings, launch: Launch) -> bool:
-    may_mount = launch.keeps_checkpoint or settings.checkpoint_claim == settings.run_claim
+    may_mount = (
+        launch.keeps_checkpoint or settings.checkpoint_claim == settings.run_claim or mounts_kept(settings, launch)
+    )
     return bool(settings.checkpoint_claim) and may_mount and is_managed(settings, launch)
 
 

@@ -86,12 +86,13 @@ def _mounts(
         yield "checkpoints", KEPT, _claim(settings.checkpoint_claim), options
     if checkpoint_storage.is_on_claim(settings, launch):
         directory = f"{attempt.workflow}/{checkpoint_name(launch)}"
-        yield "checkpoints", CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
+        name = "checkpoints" if launch.keeps_checkpoint else "run"  # A template's containers may mount it by name.
+        yield name, CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
         if original := launch._shell_setting("checkpoint_dir"):
             options = {"subPath": original, "readOnly": True}
             yield "checkpoints", ORIGINAL_CHECKPOINT, _claim(settings.checkpoint_claim), options
     elif checkpoint_storage.is_managed(settings, launch) and (launch.keeps_checkpoint or is_watched):
-        yield "unsaved", CHECKPOINTS, {"emptyDir": {}}, {}
+        yield "checkpoints", CHECKPOINTS, {"emptyDir": {}}, {}
     if mounts_envs(settings, launch):
         source = {"hostPath": {"path": settings.envs_dir, "type": "Directory"}}
         yield "envs", ENVS, source, {"subPath": tenant_policy.tenant_name(launch.project)}
