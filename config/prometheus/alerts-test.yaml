@@ -275,6 +275,26 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: A task did not stop after its grace period. `ffd tui` names it, and later `ffd nodes` shows its node.
+  - interval: 1m  # a buggy batch on a healthy node, a broken GPU, and an outage
+    input_series:
+      - {series: 'ffd_early_errors{node="n1"}', values: 0+0x50 9+0x10 stale}
+      - {series: 'ffd_early_errors{node="n2", gpus="3"}', values: 0+0x70 7+0x50}
+      - {series: ffd_outage, values: 0+0x100 1+0x20}
+    alert_rule_test:
+      - {alertname: FfdEarlyErrors, eval_time: 59m, exp_alerts: []}
+      - {alertname: FfdOutage, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdEarlyErrors
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n2, gpus: "3"}
+            exp_annotations:
+              summary: 7 tasks in a row failed early on n2, GPU 3. See `ffd nodes`.
+      - alertname: FfdOutage
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The tasks of several users fail early on several nodes. Check what they share, such as storage.
   - interval: 1m  # a device plugin restarts, and later withdraws a GPU for good
     input_series:
       - {series: 'ffd_node_problems{kind="gpu-withdrawn"}', values: 0+0x55 1 1 1 0+0x10 1+0x60}

@@ -39,6 +39,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Nodes have a problem of the kind {{ $labels.kind }}. `ffd nodes` names them.
+      # Healthy hardware often has a short streak, which its next good task ends.
+      - alert: FfdEarlyErrors
+        expr: 'max by (node, gpus) (ffd_early_errors) >= 5'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $value }} tasks in a row failed early on {{ $labels.node }}{{ with $labels.gpus }}, GPU {{ . }}{{ end }}. See `ffd nodes`.'
+      # A bad commit that three users share looks the same, so this is not critical.
+      - alert: FfdOutage
+        expr: 'ffd_outage == 1'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The tasks of several users fail early on several nodes. Check what they share, such as storage.
       - alert: FfdManyClosedNodes
         expr: 'ffd_closed_nodes / ffd_nodes > 0.2'
         for: 15m

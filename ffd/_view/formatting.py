@@ -406,6 +406,9 @@ def summary(page: WorkflowPage) -> str:
 
 def node_state(node: NodePage | MapNode) -> str:
     """Return the state to show for a node. A node that accepts work despite a problem is `degraded`."""
+    streak = getattr(node, "streak", None)
+    if streak and streak.rest_until_at_ms and not streak.resting_gpus and node.state in ("ready", "probation"):
+        return "resting"
     return "degraded" if node.state == "ready" and node.problems else node.state
 
 

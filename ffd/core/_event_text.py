@@ -105,7 +105,9 @@ def stuck_warning(event: ev.ReplicaStuck) -> str:
     return f"rank {event.rank} cannot be killed on {event.node}{risk}"
 
 
-def _hardware(event: ev.NodeQuarantined | ev.NodeOnProbation | ev.NodeProven) -> str:
+def _hardware(
+    event: ev.NodeQuarantined | ev.NodeOnProbation | ev.NodeProven | ev.NodeRestStarted | ev.NodeRestEnded,
+) -> str:
     return event.node + (f" GPU {', '.join(map(str, event.gpus))}" if event.gpus else "")
 
 
@@ -248,6 +250,10 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.NodeFailed: lambda e: f"{e.node} failed: {e.kind}",
     ev.NodeProblemStarted: lambda e: f"{e.node} has a problem: {e.problem.evidence}",
     ev.NodeProblemEnded: lambda e: f"a problem of {e.node} has ended: {e.problem.evidence}",
+    ev.NodeRestStarted: lambda e: (
+        f"{_hardware(e)} rests for {duration_text(e.rest.until_at_ms - e.rest.since_at_ms)}: {e.rest.evidence}"
+    ),
+    ev.NodeRestEnded: lambda e: f"{_hardware(e)} ended its rest" + (f" early: {e.why}" if e.why else ""),
     ev.NodeQuarantined: lambda e: f"{_hardware(e)} quarantined: {e.why}",
     ev.NodeOnProbation: lambda e: f"{_hardware(e)} left quarantine and is on probation",
     ev.NodeProven: lambda e: f"{_hardware(e)} passed probation",

@@ -65,7 +65,7 @@ def _check_capacity(state: State) -> Iterator[str]:
     """Check that free capacity equals total capacity minus allocations, and that no GPU is overbooked."""
     recomputed = ClusterCapacity(state.policy)
     recomputed.closed = state.capacity.closed
-    recomputed.withheld = {name: mark.quarantined_gpus for name, mark in state.health.marks.items()}
+    recomputed.withheld = {name: mark.withheld_gpus for name, mark in state.health.marks.items()}
     recomputed.replace(state.nodes)
     allocated: Counter[tuple[str, str, int]] = Counter()  # allocated thousandths of each GPU and MIG slice
     for attempt, running, live in state.active_attempts():

@@ -61,6 +61,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     recovery_preemption: str = "off"  # which such gangs may preempt small ones to replace a node: off, quota or all
     failure_upload_ms: int = 600_000  # time to store the artifacts with `store_on_failure`, after the grace period
     progress_ms: int = 60_000  # how long an attempt must outlive a new checkpoint file for that to count as progress
+    pace_outages: bool = False  # while tasks fail early all over the cluster, start one of each user every five minutes
 
 
 def preempts_by_priority(policy: Policy) -> bool:

@@ -41,6 +41,9 @@ from ffd.core._handlers.drop_results import drop_results
 from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
 from ffd.core._handlers.faults.driver_problems import warn_running_attempts
 from ffd.core._handlers.faults.hangs import dumps_read, stacks_judged
+from ffd.core._handlers.faults.outages import take_turn
+from ffd.core._handlers.faults.rests import end_rests
+from ffd.core._handlers.faults.streak_review import review_streaks
 from ffd.core._handlers.idle_gpus import gpus_idle
 from ffd.core._handlers.nvlink_warning import nvlink_unavailable
 from ffd.core._handlers.pause_schedule import pause_schedule
@@ -216,11 +219,15 @@ def step(
 
     if _on_scheduling is not None:
         _on_scheduling()
+    if state.health.resting or state.streaks.is_outage:
+        review_streaks(work)
     _update_recovery_holds(work)
     review_if_due(state)  # the periodic check for pending gangs that starve or could preempt
     is_scheduling_done = True
     if _may_schedule:
         is_scheduling_done = _schedule(work)
+    if state.streaks.probes and _may_schedule:
+        state.streaks.probes = []
     _set_schedule_timer(work)
     if _on_scheduling is not None:
         _on_scheduling()
@@ -320,6 +327,8 @@ def _schedule(work: StepContext) -> bool:
         cycle = _start_cycle(state)
         all_valid = _apply_valid_proposals(work, cycle)
         _finish_cycle(work, cycle)
+        if cycle.needed_rests:
+            continue  # The gang that ended these rests goes first in the next cycle.
         if not cycle.is_done:
             queue.is_dirty = True  # The next step continues where this cycle stopped.
             return False
@@ -363,6 +372,8 @@ def _finish_cycle(work: StepContext, cycle: Cycle) -> None:
     """Process the events that a cycle caused, and record in the queue what is left for the next cycle."""
     state = work.state
     queue = state.ready_queue
+    if cycle.needed_rests:
+        end_rests(work, cycle.needed_rests, "a task needs the hardware")
     _dispatch_events(work)
     _update_recovery_holds(work)
     queue.drop_empty()
@@ -428,6 +439,8 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
         attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
     work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms))
+    if state.streaks.probes or state.streaks.is_outage:
+        take_turn(work, proposal)
 
 
 def _preempt_victims(work: StepContext, proposal: Proposal, reservation: Reservation) -> None:

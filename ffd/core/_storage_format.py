@@ -77,6 +77,9 @@ Format versions:
     * Work queues: `ValueNamed` and `ValueFailed`, their fields in workers, and done values as an item's progress.
     * Budgets: `FirstReplicaStarted` with its usage column, `BudgetWarningShared`, extra hours and paused retry windows.
     * `Cache.rerun_on_change`. The reads of a cached result can include a directory's version.
+15. Rows in format 14 need no migration. It adds:
+    * Rests: `NodeRestStarted`, `NodeRestEnded`, `NodeMark.rests` and `Cause.streak`.
+    * `NodeAwaited`.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -93,4 +96,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 14
+FORMAT = 15

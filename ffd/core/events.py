@@ -22,6 +22,7 @@ from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep
 from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core._row_parts.rank_states import ReplicaDumps
+from ffd.core._row_parts.rest import Rest
 from ffd.core.model import (
     AttemptId,
     Cause,
@@ -925,6 +926,22 @@ class NodeProblemEnded(Event, frozen=True, gc=False):
     problem: NodeProblem
 
 
+class NodeRestStarted(Event, frozen=True, gc=False):
+    """Hardware gets no new work for a short time, after early errors in a row."""
+
+    node: str
+    gpus: tuple[int, ...]  # empty for the whole node
+    rest: Rest
+
+
+class NodeRestEnded(Event, frozen=True, gc=False):
+    """Resting hardware accepts work again."""
+
+    node: str
+    gpus: tuple[int, ...]  # empty for the whole node
+    why: str  # the reason for an early end, or ""
+
+
 class NodeQuarantined(Event, frozen=True, gc=False):
     """A node failed too often or failed during probation, so it accepts no new work until `until_at_ms`."""
 
@@ -1142,6 +1159,8 @@ AnyEvent = (
     | NodeUncordoned
     | NodeFailed
     | NodeAwaited
+    | NodeRestStarted
+    | NodeRestEnded
     | NodeQuarantined
     | NodeOnProbation
     | NodeProven

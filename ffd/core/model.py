@@ -139,6 +139,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         tail_rank: The replica whose log `tail` is from, or None if that is `rank`. It is set if this replica's program
             failed while `rank` had not started, or if its exception explains a lost peer or a hang.
         hang: The verdict, if the gang hung. `rank` and `node` may then be those of a replica that only waited.
+        streak: A description of the early errors in a row that this one continued, if there were several.
     """
 
     kind: CauseKind
@@ -155,6 +156,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     lost_input: str | None = None
     tail_rank: int | None = None
     hang: Hang | None = None
+    streak: str = ""
 
     def __post_init__(self) -> None:
         """Give a reason to a cause from an older release. Every decoder calls this, in the daemon and in clients."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, Literal
 
 from ffd.core._pages.page import Page as Page
+from ffd.core._pages.streak import StreakPage as StreakPage
 from ffd.core._pages.usage import IdleReplica as IdleReplica
 from ffd.core._pages.usage import IdleReport as IdleReport
 from ffd.core._pages.usage import MeasuredUsage as MeasuredUsage
@@ -483,6 +484,7 @@ class NodePage(Page, frozen=True, kw_only=True):
     gpu_memory_bytes: int = 0  # of each GPU; 0 if unknown
     gpu_numbers: tuple[int, ...] = ()
     problems: tuple[NodeProblemPage, ...] = ()  # even a `ready` node can have some
+    streak: StreakPage | None = None  # a node that rests keeps its `state`
 
 
 class HoldPage(Page, frozen=True, kw_only=True):
@@ -550,6 +552,7 @@ class GpuPage(Page, frozen=True, kw_only=True):
     held_count: int = 0
     filled_count: int = 0
     phases: GpuPhases | None = None
+    resting_count: int = 0  # the part of `free_count` that rests after early errors
 
 
 class StopPage(Page, frozen=True, kw_only=True):

@@ -77,6 +77,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.NodePage: pages_pb2.NodePage,
     pages.HoldPage: pages_pb2.HoldPage,
     pages.NodeDetail: pages_pb2.NodeDetail,
+    pages.StreakPage: pages_pb2.StreakPage,
     pages.GpuPhases: pages_pb2.GpuPhases,
     pages.GpuPage: pages_pb2.GpuPage,
     pages.StopPage: pages_pb2.StopPage,

@@ -201,7 +201,8 @@ NODE_ACTIONS = (
         lambda page: f"Cordon {page.name}? Its running tasks continue, but it gets no new tasks.", _cordon,
     ),
     Action(
-        "u", "uncordon", "uncordon", lambda page: page.state in ("cordoned", "draining", "quarantined"),
+        "u", "uncordon", "uncordon",
+        lambda page: page.state in ("cordoned", "draining", "quarantined") or bool(getattr(page, "streak", None)),
         lambda page: f"Uncordon {page.name} so that it accepts new tasks?", _uncordon,
     ),
     Action(

@@ -32,6 +32,7 @@ SYMBOLS = {
     "succeeded": "✓", "failed": "✗", "cancelled": "⊘", "skipped": "⊘",
     "pass": "✓", "wait": "○", "fail": "✗",
     "cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗", "probation": "◐", "degraded": "◐",
+    "resting": "◐",
 }  # fmt: skip
 ASCII = dict(  # for terminals without Unicode
     zip("·○◐●◑↻‖✓✗⊘░▒▓│─╭╮╰╯├┤┬┴┼›…█↑↓←→⏎■▪◆▁▂▃▄▅▆▇", ".o~*~r=+x-:%@|-+++++++++>~#^v<>>=-@_.-:=*#", strict=True)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def check_nodes(session: Session, config: Config) -> list[Finding]:
-    """Return a warning for each kind of problem, with the first node that has it."""
+    """Return a warning for each kind of problem, with the first node that has it, and one for early errors."""
 
     async def fetch() -> list[NodePage]:
         async with session.client(config) as client:
@@ -35,4 +35,11 @@ def check_nodes(session: Session, config: Config) -> list[Finding]:
         first, *others = evidence
         detail = f"on {first}, {evidence[first]}" + (f" (and {counted(len(others), 'more node')})" if others else "")
         findings.append(Finding(kind, "warn", detail, "see `ffd nodes` and `ffd docs node-maintenance#node-problems`"))
+    streaks = [node.streak for node in nodes if node.streak is not None and node.streak.is_suspect]
+    if streaks:
+        detail = max(streaks, key=lambda streak: streak.error_count).text
+        detail += f" (and on {counted(len(streaks) - 1, 'more node')})" if len(streaks) > 1 else ""
+        findings.append(
+            Finding("early-errors", "warn", detail, "see `ffd docs node-maintenance#early-errors-and-rests`")
+        )
     return findings

@@ -14,6 +14,7 @@ from ffd.core._text import counted
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
+    from ffd.core.pages import NodePage
     from ffd.protocol.node_shapes import AwaitedNode, NodeFailureReport
 
 WEEK_MS = 7 * 86_400_000
@@ -23,11 +24,12 @@ def print_failures(session: Session, since_at_ms: int | None, form: str) -> None
     """Print the nodes that failed since a time, by default in the last week, with their present states."""
     start_ms = max(0, terminal.now_ms() - WEEK_MS if since_at_ms is None else since_at_ms)
 
-    async def fetch(client: Client) -> tuple[NodeFailureReport, dict[str, str]]:
+    async def fetch(client: Client) -> tuple[NodeFailureReport, list[NodePage]]:
         report = await client.node_failures(start_ms)
-        return report, {page.name: formatting.node_state(page) for page in await client.nodes()}
+        return report, await client.nodes()
 
-    report, states = session.read(fetch)
+    report, nodes = session.read(fetch)
+    states = {page.name: formatting.node_state(page) for page in nodes}
     columns = [
         Column("NODE", lambda row: row.node),
         Column("STATE", lambda row: states.get(row.node, "removed"), state=True),
@@ -42,7 +44,10 @@ def print_failures(session: Session, since_at_ms: int | None, form: str) -> None
     summary = f"{counted(len(report.nodes) + report.omitted_count, 'node')} failed since {local_time(start_ms)}"
     if report.omitted_count:
         summary += f"; the {report.omitted_count:,} with the fewest failures are not shown"
-    terminal.say(summary)
+    streaks = dict.fromkeys(page.streak.text for page in nodes if page.streak is not None)
+    terminal.say(summary + (", not counting the current streaks of early errors:" if streaks else ""))
+    for text in streaks:
+        terminal.say(f"  {text}")
     if report.awaited and form in ("table", "wide"):  # A script may drain every node that the other formats list.
         _print_awaited(report.awaited, states, form)
 

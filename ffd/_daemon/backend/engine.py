@@ -442,10 +442,16 @@ class DaemonEngine(TaskCalls):
         return await self.require_leader().reads.read(workflow, checked)
 
     async def nodes(self, after: str = "", limit: int = 1000) -> list[NodePage]:
-        return await self.require_leader().reads.cluster(lambda state: deferred.cluster.node_pages(state, after, limit))
+        now_ms = self._deps.clock.wall_ms()
+        return await self.require_leader().reads.cluster(
+            lambda state: deferred.cluster.node_pages(state, after, limit, now_ms)
+        )
 
     async def node(self, name: str) -> NodeDetail:
-        return await self.require_leader().reads.cluster(lambda state: deferred.cluster.node_detail(state, name))
+        now_ms = self._deps.clock.wall_ms()
+        return await self.require_leader().reads.cluster(
+            lambda state: deferred.cluster.node_detail(state, name, now_ms)
+        )
 
     async def gpus(self) -> list[GpuPage]:
         return await self.require_leader().reads.cluster(deferred.cluster.gpu_pages)

@@ -37,6 +37,7 @@ from ffd.core._scheduler.pending_item import label
 from ffd.core._state.apply import State
 from ffd.core._text import counted
 from ffd.core._views.gang_roles import watched_ranks
+from ffd.core._views.streaks import with_current_streak
 from ffd.core._views.workflows import item_pages
 from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.core._workflow.live import LiveWorkflow
@@ -56,6 +57,7 @@ async def complete(
     term: LoadedTerm, logs: LogStore, page: Explain, workflow: int, task: str, item: int, now_ms: int
 ) -> Explain:
     """Complete the core's explanation of a workflow (`task` is ""), a task (`item` is -1) or an item."""
+    page = with_current_streak(term.state, page, workflow)
     answer = page.answer
     assert answer is not None
     if refusal := explain_refusal(term, page, workflow, task, item, now_ms):

@@ -9,8 +9,11 @@ from typing import TYPE_CHECKING
 from ffd._daemon.clock import Clock
 from ffd._daemon.running_term import RunningTerm
 from ffd.core._cluster.node_problems import RULES
+from ffd.core._cluster.streaks import host_of
 from ffd.core._resources import GPU_MILLIS
+from ffd.core._state.apply import State
 from ffd.core._views.gpu_phases import PhaseSummary, summarize_phases
+from ffd.core._views.streaks import streak_pages
 from ffd.core.pages import GpuPhases
 
 if TYPE_CHECKING:
@@ -64,3 +67,20 @@ class GpuGauges:
         for kind in RULES:
             sick.add_metric([kind], sum(any(each.kind == kind for each in node.problems) for node in sick_nodes))
         yield sick
+
+        errors = Gauge("ffd_early_errors", "Early errors in a row that point to this hardware", labels=["node", "gpus"])
+        for labels, count in _suspect_streaks(term.state, now_ms).items() if term else ():
+            errors.add_metric(labels, count)
+        yield errors
+        is_outage = term is not None and term.state.streaks.is_outage
+        yield Gauge("ffd_outage", "1 while several users' tasks fail early on several nodes", int(is_outage))
+
+
+def _suspect_streaks(state: State, now_ms: int) -> dict[tuple[str, str], int]:
+    """Return the lengths of the streaks that point to hardware, by host and GPU numbers. In an outage, none does."""
+    pages = {} if state.streaks.is_outage else streak_pages(state, now_ms)
+    return {
+        (host_of(state.capacity, node), ",".join(map(str, page.gpus))): page.error_count
+        for node, page in pages.items()
+        if page.is_suspect
+    }

@@ -53,7 +53,7 @@ def _will_start(state: State, live: LiveWorkflow, task: LiveTask) -> bool:
         is_renewed = spent is not None and spent.limit_millis > 0  # when the period ends
         if unschedulable_reason(state, live.tenant, spec, ignores_budget=is_renewed):
             continue
-        if state.capacity.batch_pools or any(state.health.quarantined()):
+        if state.capacity.batch_pools or state.health.resting or any(state.health.quarantined()):
             return True
         if not infeasible_reason_on_open_nodes(state, spec):
             return True

@@ -17,7 +17,7 @@ declare namespace Api {
     warnings?: Array<string>; }
   interface Cause { kind: string; message?: string; rank?: number; exit_code?: number; signal?: number; tail?: string;
     task?: string; item?: number; attempt?: number; node?: string; reason?: string; lost_input?: string | null;
-    tail_rank?: number | null; hang?: Hang | null; }
+    tail_rank?: number | null; hang?: Hang | null; streak?: string; }
   interface Check { name: string; verdict: string; detail: string; facts?: Record<string, any>; }
   interface DoubtPage { kind: string; text: string; task?: string; items?: Array<number>; }
   interface Explain { subject: string; state: string; headline: string; checks?: Array<Check>; position?: number;
@@ -71,7 +71,7 @@ declare namespace Api {
     mig_free?: Record<string, number>; numa?: Array<number>; taints?: Array<string>; others_gpu_count?: number;
     others_cpu_millis?: number; others_memory_bytes?: number; others_slot_count?: number; ends_at_ms?: number;
     conditions?: Array<string>; drain_at_ms?: number; gpu_product?: string; gpu_memory_bytes?: number;
-    gpu_numbers?: Array<number>; problems?: Array<NodeProblemPage>; }
+    gpu_numbers?: Array<number>; problems?: Array<NodeProblemPage>; streak?: StreakPage | null; }
   interface NodeProblemPage { kind: string; evidence?: string; gpu_count?: number; gpus?: Array<number>;
     since_at_ms?: number; is_overridden?: boolean; }
   interface OverviewPage { resource: string; total_millis?: number; used_millis?: number; tenants?: Array<TenantUse>;
@@ -99,6 +99,8 @@ declare namespace Api {
     std: number | null; omitted: Record<string, number>; }
   interface ShareList { shares: Array<SharePage>; }
   interface SharePage { tenant: string; parent?: string; weight?: number; dominant?: string; share?: number; }
+  interface StreakPage { text: string; error_count?: number; gpus?: Array<number>; is_suspect?: boolean;
+    rest_until_at_ms?: number; resting_gpus?: Array<number>; }
   interface TaskList { tasks: Array<TaskPage>; next: string | null; }
   interface TaskPage { workflow: string; name: string; state: string; finally_?: boolean; item_count?: number;
     fanout?: boolean; counts?: Record<string, number>; needs?: Array<string>; replicas?: number; attempt?: number;

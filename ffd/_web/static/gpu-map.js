@@ -86,7 +86,9 @@ async function nodeCard(name, signal) {
   /** @param {Api.HoldPage} hold */
   const task = ({ workflow, task, project, item = -1 }) =>
     (workflow ? link(refHref(`${workflow}/${task}`, { project, item: item >= 0 && item }), `${workflow}/${task}${item < 0 ? "" : `[${item}]`}`) : "other projects");
-  return card([node.name, badge(node.state ?? (node.problems?.length ? "degraded" : "available"))],
+  const isResting = node.streak?.rest_until_at_ms && !node.streak.resting_gpus?.length;
+  const health = node.problems?.length ? "degraded" : "available";
+  return card([node.name, badge(node.state ?? (isResting ? "resting" : health))],
     note(`${node.gpu_used_count ?? 0} of ${node.gpu_count ?? 0} ${node.gpu_type ?? ""} GPUs are allocated. `, node.why),
     table(holds, [
       ["Task", task],

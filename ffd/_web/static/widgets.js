@@ -15,7 +15,7 @@ const STATES = {
   succeeded: "✓ good", failed: "✕ bad", failing: "◑ bad", lost: "✕ bad", quarantined: "✕ bad",
   running: "● busy", launching: "◐ busy", admitted: "◐ busy", stopping: "◑ warn", cancelling: "◑ warn",
   unapproved: "‖ warn", suspended: "‖ warn", backoff: "↻ warn", preempted: "↻ warn",
-  degraded: "◐ warn",
+  degraded: "◐ warn", resting: "◐ warn",
   cordoned: "‖ warn", draining: "◑ warn", probation: "◐ warn", cancelled: "⊘ idle", skipped: "⊘ idle",
 };
 const COLORS_COUNT = 10;

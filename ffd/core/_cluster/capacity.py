@@ -40,7 +40,7 @@ class ClusterCapacity:
             to retry a request that did not fit.
         closed: The nodes that accept no new work (are closed), as a map from node name to reason. May include nodes
             that are not in the inventory.
-        withheld: The quarantined GPUs of each node, which count as in use.
+        withheld: The quarantined or resting GPUs of each node, which count as in use.
         drains: The time of each node's scheduled drain.
         expiring: The nodes that have an expiry time or a scheduled drain.
         unhealthy: The nodes that report a health problem in `Node.conditions`.
@@ -171,7 +171,7 @@ class ClusterCapacity:
             self.inventory_version += 1
 
     def unusable_gpus(self) -> list[tuple[str, tuple[int, ...]]]:
-        """Return the quarantined and the lost GPUs, as pairs of a node's name and GPU indices."""
+        """Return the withheld and the lost GPUs, as pairs of a node's name and GPU indices."""
         return [*self.withheld.items(), *((node.name, node.lost_gpus) for node in self.faulty if node.lost_gpus)]
 
     def is_one_machine(self) -> bool:

@@ -9,6 +9,8 @@ A single GPU goes through the same quarantine cycle while the rest of its node s
 lasts twice as long as the previous one. `_cluster.failure_history` decides which failures count. Operators cordon nodes
 manually. A drain cordons a node and also stops its tasks (see `core._handlers.drain`).
 
+Hardware can also *rest* for a short time, which is independent of this cycle (see `core._handlers.faults.rests`).
+
 Health records are keyed by node name, so a lost node still has its record when it rejoins. The records change only when
 the state is loaded or an event is applied.
 """
@@ -22,12 +24,14 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd.core._policy import Policy
+from ffd.core._row_parts.rest import Rest
 from ffd.core.model import NODE_CAUSES, Attempt, AttemptId, Cause, Node, Timer
 
 MAX_HEALTH_RECORDS = 100_000  # maximum number of health records
 MAX_FAILURES = 100  # Failures remembered per node. The quarantine threshold must not exceed this.
 MAX_ERROR_LINE_CHARS = 200
 MAX_DOUBLINGS = 20  # maximum number of times that the quarantine duration doubles
+NO_GPU = -1  # in place of a GPU index, for the node itself
 
 
 class GpuMark(msgspec.Struct, frozen=True, array_like=True):
@@ -50,7 +54,7 @@ class PlannedDrain(msgspec.Struct, frozen=True, array_like=True):
 class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
     """The health record of one node. The default value describes a healthy node and is not stored.
 
-    Cordon and quarantine are independent. A node accepts work only while it is neither cordoned nor quarantined.
+    Cordon, quarantine and rest are independent. A node accepts work only while it has none of them.
     """
 
     cordoned: bool = False
@@ -67,20 +71,30 @@ class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
     evidence: str = ""  # the failures that led to the quarantine, if `failures` does not describe them
     gpus: dict[int, GpuMark] = {}  # by GPU index
     planned_drain: PlannedDrain | None = None
+    rests: dict[int, Rest] = {}  # by GPU index, or `NO_GPU`
 
     @property
     def quarantined_gpus(self) -> tuple[int, ...]:
         return tuple(sorted(index for index, gpu in self.gpus.items() if gpu.until_at_ms))
 
     @property
-    def is_closed(self) -> bool:
-        """Whether the node is cordoned or quarantined, and so accepts no new work."""
+    def withheld_gpus(self) -> tuple[int, ...]:
+        """The single GPUs that are quarantined or rest."""
+        return tuple(sorted({*self.quarantined_gpus, *self.rests} - {NO_GPU}))
+
+    @property
+    def is_out_of_service(self) -> bool:
         return self.cordoned or self.quarantine == "closed"
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the node is cordoned, quarantined or resting, and so accepts no new work."""
+        return self.is_out_of_service or NO_GPU in self.rests
 
     @property
     def is_restricted(self) -> bool:
         """Whether the record affects scheduling, and so must not be evicted."""
-        return self.is_closed or bool(self.gpus) or self.planned_drain is not None
+        return self.is_closed or bool(self.gpus or self.rests) or self.planned_drain is not None
 
 
 UNMARKED = NodeMark()
@@ -89,10 +103,11 @@ UNMARKED = NodeMark()
 class Health:
     """The health records by node name. A node without a record is healthy."""
 
-    __slots__ = ("marks",)
+    __slots__ = ("marks", "resting")
 
     def __init__(self) -> None:
         self.marks: dict[str, NodeMark] = {}
+        self.resting: dict[str, None] = {}  # the nodes whose records have a rest
 
     def mark(self, node: str) -> NodeMark:
         return self.marks.get(node, UNMARKED)
@@ -104,6 +119,10 @@ class Health:
         `MAX_HEALTH_RECORDS`, one record is deleted, and its node is included in the result. Among the nodes that are
         neither cordoned nor quarantined, the one whose last failure is the oldest loses its record.
         """
+        if mark.rests:
+            self.resting[node] = None
+        else:
+            self.resting.pop(node, None)
         if mark == UNMARKED:
             self.marks.pop(node, None)
             return (node,)
@@ -117,6 +136,9 @@ class Health:
             return (node,)
         del self.marks[oldest[0]]
         return (node, oldest[0])
+
+    def rests(self) -> list[Rest]:
+        return [rest for node in self.resting for rest in self.marks[node].rests.values()]
 
     def quarantined(self) -> list[str]:
         """Return the names of the quarantined nodes, in the order in which their records were created."""
@@ -144,6 +166,13 @@ def quarantined(mark: NodeMark, until_at_ms: int, gpus: Sequence[int] = (), evid
         return replace(mark, gpus=mark.gpus | dict.fromkeys(gpus, gpu))
     rounds = min(mark.rounds_count + 1, MAX_DOUBLINGS)
     return replace(mark, quarantine="closed", until_at_ms=until_at_ms, rounds_count=rounds, evidence=evidence)
+
+
+def with_rest(mark: NodeMark, gpus: Sequence[int], rest: Rest | None) -> NodeMark:
+    """Return a node's health record with the rest of the given GPUs, or else of the whole node, set or removed."""
+    keys = gpus or (NO_GPU,)
+    others = {gpu: other for gpu, other in mark.rests.items() if gpu not in keys}
+    return replace(mark, rests=others if rest is None else others | dict.fromkeys(keys, rest))
 
 
 def on_probation(mark: NodeMark, gpus: Sequence[int] = ()) -> NodeMark:
@@ -238,7 +267,13 @@ def end_at_ms(mark: NodeMark, policy: Policy, now_ms: int) -> int:
 
 
 def closed_text(mark: NodeMark) -> str:
-    """Describe why a node is cordoned or quarantined, or return "" if it accepts work."""
+    """Describe why a node is cordoned, quarantined or resting, or return "" if it accepts work."""
+    rest = mark.rests.get(NO_GPU)
+    return out_of_service_text(mark) or (f"resting after {rest.evidence}" if rest is not None else "")
+
+
+def out_of_service_text(mark: NodeMark) -> str:
+    """Describe why a node is cordoned or quarantined, or return "" if it is neither."""
     reasons = []
     if mark.cordoned:
         status = "drained" if mark.draining else "cordoned"

@@ -135,6 +135,8 @@ def _cause_details(cause: Cause) -> Iterator[str]:
     if where:
         verb = "happened" if cause.hang is None or cause.rank < 0 else "was first noticed"
         yield f"it {verb} {', '.join(where)}"
+    if cause.streak:
+        yield cause.streak
     if cause.tail_rank is not None:
         yield f"the log is that of rank {cause.tail_rank}, whose program failed first"
     if cause.signal and "signal" not in cause.message and "SIG" not in cause.message:

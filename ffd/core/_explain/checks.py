@@ -6,6 +6,7 @@ may not see.
 
     check                                   module
     workflow, max_parallel, tenant, quota   admission_checks
+    outage                                  early_errors
     order                                   this one
     cluster                                 cluster_check
     space                                   space_check, shortfall
@@ -21,6 +22,7 @@ from typing import NamedTuple
 
 from ffd.core._explain.admission_checks import enabled, parallel, quota, suspended
 from ffd.core._explain.cluster_check import cluster_check
+from ffd.core._explain.early_errors import WAITS_FOR_REST, awaited_rests, outage_checks
 from ffd.core._explain.examination import MAX_ACTIVE_ATTEMPTS, Examination
 from ffd.core._explain.findings import Findings
 from ffd.core._explain.preemption_check import preemption_check
@@ -124,6 +126,8 @@ def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
         return f"recovering: {own_hold_text(hold, now_ms)}"
     if results.findings.is_behind_recovery and results.reason == "reservation":
         return "held back: a gang that is recovering from a failure keeps the resources"
+    if results.findings.rests and results.reason in ("space", "cluster"):
+        return WAITS_FOR_REST
     if results.reason == "quota" and block is not None:
         return block.text()
     return BRIEF_REASONS.get(results.reason) or (
@@ -141,12 +145,16 @@ def _run_checks(exam: Examination) -> CheckResults:
     if is_queued and not exam.is_brief:
         exam.ahead = ahead_of(state, exam.lane, subject, exam.visibility)
     ahead = exam.ahead
+    checks += outage_checks(exam)
     checks += [_order_check(exam, ahead), cluster_check(state, subject, exam.findings, is_brief=exam.is_brief)]
     may_start = is_queued and all(check.verdict != "fail" for check in checks)
     may_start = may_start and not needs_new_nodes(state, subject.task)
+    may_start = may_start and not (state.is_paced and exam.recovery is None)
     fits_on_kept_nodes = bool(exam.kept) and free_places(exam) is not None
     with set_aside(state, exam.kept):
         checks.append(space_check(exam, fits_on_kept_nodes=fits_on_kept_nodes and may_start and exam.block is None))
+        if checks[-1].verdict == "wait":
+            exam.findings.rests = awaited_rests(exam)
         if may_start:
             reservation = reservation_check(exam)
             preemption = preemption_check(exam)
@@ -177,7 +185,7 @@ def _reason(checks: list[Check]) -> str:
     first = next((name for name in QUEUE_ENTRY_CHECKS if name in not_passed), "")
     if first or "fail" in not_passed.values():
         return first or next(name for name, verdict in not_passed.items() if verdict == "fail")
-    for name in ("preemption", "quota", "cluster", "space", "reservation", "order"):
+    for name in ("preemption", "quota", "outage", "cluster", "space", "reservation", "order"):
         if name in not_passed:
             return name
     return ""

@@ -11,6 +11,7 @@ from typing import Literal
 from ffd.core._explain.gang_roles import Part
 from ffd.core._explain.start_forecast import Start
 from ffd.core._quota.admission import QuotaBlock
+from ffd.core._row_parts.rest import Rest
 
 
 @dataclass(slots=True)
@@ -29,6 +30,7 @@ class Findings:
         is_behind_recovery: Whether the item could start if it were not for the recovery holds of other gangs.
         short_part: The replicas that do not fit now. None if the gang's roles fit, but only without each other.
         quarantine_advice: When quarantined GPUs on the closest node return to service, and how to get them sooner.
+        rests: The rests without which the item would fit now, by node.
     """
 
     notes: dict[str, list[str]] = field(default_factory=dict)
@@ -42,6 +44,7 @@ class Findings:
     is_behind_recovery: bool = False
     short_part: Part | None = None
     quarantine_advice: str = ""
+    rests: dict[str, Rest] = field(default_factory=dict)
 
     def note(self, check: str, *lines: str) -> None:
         self.notes.setdefault(check, []).extend(lines)

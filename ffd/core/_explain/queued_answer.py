@@ -13,8 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from ffd.core._cluster.streaks import outage_text
 from ffd.core._explain import admission_checks
 from ffd.core._explain.checks import CheckResults
+from ffd.core._explain.early_errors import IS_PACED, WAITS_FOR_REST
 from ffd.core._explain.findings import Findings
 from ffd.core._explain.quota_advice import quota_advice
 from ffd.core._explain.recovery import hold_of, preemption_advice, stall_notes
@@ -118,6 +120,26 @@ def _budget(spent: SpentBudget) -> Blocker:
     )
 
 
+def _outage(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    streak = state.streaks.cluster
+    assert streak is not None
+    return Blocker(
+        (IS_PACED, "starts are paced during an outage"),
+        "No start estimate: the pacing ends when a new task runs well.",
+        "cancel any runs that you know will fail, or see: ffd docs node-maintenance#outages",
+        [outage_text(streak), *findings.notes_of("outage")],
+    )
+
+
+def _rest(state: State, findings: Findings) -> Blocker:
+    action = f"if the hardware is healthy, end its rest now: ffd nodes uncordon {' '.join(findings.rests)}"
+    if any(state.health.mark(node).planned_drain for node in findings.rests):  # An uncordon would cancel the drain.
+        action = "check the nodes: ffd nodes"
+    return Blocker(
+        (WAITS_FOR_REST, "the free hardware rests"), "", action, [rest.evidence for rest in findings.rests.values()]
+    )
+
+
 def _order(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
     return Blocker(("other work goes first",), "No start estimate: it depends on the work ahead.", SEE_QUEUE, [])
 
@@ -208,6 +230,7 @@ BLOCKERS: dict[str, Callable[[State, PendingItem, Check, Findings], Blocker]] = 
     "max_parallel": _max_parallel,
     "tenant": _tenant,
     "quota": _quota,
+    "outage": _outage,
     "order": _order,
     "cluster": _cluster,
     "space": _space,
@@ -219,7 +242,21 @@ UNBLOCKED = Blocker(
 )
 
 
+def _waits_for_rest(results: CheckResults) -> bool:
+    return bool(results.findings.rests) and results.reason in ("space", "cluster")
+
+
+def _rest_when(results: CheckResults, now_ms: int) -> str:
+    """Say when the rests end for which the item waits, or return "" if it waits for something else."""
+    if not _waits_for_rest(results):
+        return ""
+    until_at_ms = max(rest.until_at_ms for rest in results.findings.rests.values())
+    return f"No start estimate: the rest ends {time_until_text(until_at_ms, now_ms)}."
+
+
 def blocker_of(state: State, it: PendingItem, results: CheckResults) -> Blocker:
+    if _waits_for_rest(results):
+        return _rest(state, results.findings)
     check = results.check(results.reason)
     return BLOCKERS[check.name](state, it, check, results.findings) if check else UNBLOCKED
 
@@ -253,7 +290,11 @@ def queued_answer(
     if not any(check.verdict == "fail" and check.name == results.reason for check in results.checks):
         details += _other_checks(state, it, results)
     actions = [_suggestion(page) if is_suggested else _outcome(page, results, now_ms) for page in what_ifs]
-    if not actions or (blocker.when == NEEDS_ACTION and results.reason in ("workflow", "tenant")):
+    if (
+        not actions
+        or _waits_for_rest(results)
+        or (blocker.when == NEEDS_ACTION and results.reason in ("workflow", "tenant"))
+    ):
         actions.append(blocker.action)
     if results.reason == "space":
         advice = preemption_advice(state, hold_of(state, it.live, it.name, it.number), now_ms)
@@ -265,7 +306,7 @@ def queued_answer(
         item=it.number,
         state="ready",
         summary=summary,
-        when=_batch_when(state, results, now_ms) or _when(it, results, blocker, now_ms),
+        when=_rest_when(results, now_ms) or _batch_when(state, results, now_ms) or _when(it, results, blocker, now_ms),
         actions=tuple(actions),
         details=tuple(dict.fromkeys((*details, *notes))),
     )

@@ -45,8 +45,11 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
         avoided.append(suspect_text(suspect))
     if exam.kept:
         avoided.append(other_hold_text(state, exam.kept, exam.visibility, exam.now_ms))
-    if state.capacity.withheld and subject.ask.gpu_count:
-        avoided.append(f"quarantined GPUs on {some(sorted(state.capacity.withheld))} accept no work")
+    quarantined = sorted(node for node in state.capacity.withheld if state.health.mark(node).quarantined_gpus)
+    if state.health.resting:
+        avoided.append(f"hardware on {some(sorted(state.health.resting))} rests after early errors")
+    if quarantined and subject.ask.gpu_count:
+        avoided.append(f"quarantined GPUs on {some(quarantined)} accept no work")
         exam.findings.quarantine_advice = _quarantine_advice(exam, near)
     if problems := gpu_problems_for(state, subject.task):
         avoided.append(problems)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core._cluster import node_problems
+from ffd.core._handlers.faults.rests import extend_to_hosts
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.model import Node
@@ -16,6 +17,7 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
     """Record the reported nodes, and the start and the end of their problems."""
     nodes = [_as_stored(work, node) if node_problems.has_problems(node) else node for node in report.nodes]
     _record(work, tuple(nodes))
+    extend_to_hosts(work)
 
 
 def _as_stored(work: StepContext, reported: Node) -> Node:

@@ -13,7 +13,10 @@ from ffd.core import events as ev
 from ffd.core._cluster import node_problems
 from ffd.core._cluster.node_capacity import condition_text
 from ffd.core._cluster.node_health import UNMARKED, PlannedDrain, quarantine_timer
+from ffd.core._cluster.streaks import host_of
 from ffd.core._handlers.drain import drain_now
+from ffd.core._handlers.faults import outages
+from ffd.core._handlers.faults.rests import end_rests_of_host
 from ffd.core._handlers.preconditions import key_scope, refuse_reuse
 from ffd.core._handlers.quarantine import review_node, set_node_timer
 from ffd.core._handlers.step_context import StepContext
@@ -41,15 +44,25 @@ def cordon(work: StepContext, command: Cordon) -> None:
 
 
 def uncordon(work: StepContext, command: Uncordon) -> None:
-    """Return the selected nodes to service, and clear their drains, quarantines and recorded failures."""
+    """Return the selected nodes to service, and clear their drains, quarantines, rests and recorded failures."""
     names = _select_or_respond(work, command)
     if names is None:
         return
     overridden = _override_problems(work, tuple(sorted(set(command.nodes))))
     for name in names:
+        _forget_early_errors(work, name)
         if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes or name in overridden:
             work.emit(ev.NodeUncordoned(name, command.by))
     _respond_done(work, command, names)
+
+
+def _forget_early_errors(work: StepContext, node: str) -> None:
+    """End the rests and streaks of a node's host, and an outage that it has had a part in."""
+    host = host_of(work.state.capacity, node)
+    end_rests_of_host(work, host, "the node was uncordoned")
+    cluster = work.state.streaks.cluster
+    if cluster is not None and host in cluster.hosts:
+        outages.end_streak(work, None)
 
 
 def _override_problems(work: StepContext, names: tuple[str, ...]) -> frozenset[str]:

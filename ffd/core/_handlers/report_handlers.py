@@ -28,6 +28,7 @@ from ffd.core._handlers.checkpoints.lost_progress import with_lost_progress
 from ffd.core._handlers.doubts import raise_for_item
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
 from ffd.core._handlers.faults.driver_problems import warn_started_replica
+from ffd.core._handlers.faults.early_errors import EarlyError, note_failure, note_working
 from ffd.core._handlers.faults.hangs import explained, note_missing_dumps
 from ffd.core._handlers.faults.peer_errors import new_evidence
 from ffd.core._handlers.faults.root_cause import add_program_error, is_root_cause, keep_program_error
@@ -439,7 +440,10 @@ def _end_attempt(
     metrics: dict[str, Any] = report.metrics if isinstance(report, reports.ReplicaExited) else {}
     usage = report.use if isinstance(report, reports.ReplicaExited) else None
 
+    early_error: EarlyError | None = None
     if outcome == "succeeded":
+        if work.state.streaks.error_at_ms or work.state.streaks.hosts:
+            note_working(work, attempt_id, attempt)
         output_warnings = _all_warnings(attempt, spec, outputs, warnings)
         final_warnings = with_lost_progress(output_warnings, item, attempt, outcome)
         # An attempt that may have resumed from a checkpoint does not show how long the whole task takes.
@@ -452,10 +456,14 @@ def _end_attempt(
         if spec.stored_on_failure:
             # A replica that succeeded before the stop reached it has reported these artifacts as ordinary outputs.
             record_artifacts(work, attempt_id, spec.gang.lead_rank, {**attempt.outputs, **outputs})
+        if cause is not None and (early_error := note_failure(work, attempt_id, attempt, cause)) is not None:
+            cause = early_error.cause()
         final_warnings = with_lost_progress({}, item, attempt, outcome)
         work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, final_warnings, metrics=metrics, use=usage))
 
     _update_node_health(work, attempt_id, attempt, outcome, cause)
+    if early_error is not None:
+        early_error.respond()
 
 
 def _changed_inputs(report: reports.ReplicaExited | reports.LaunchFailed) -> _ChangedInputs | None:

@@ -16,6 +16,7 @@ from ffd.core._handlers.drain import drain_timer_fired
 from ffd.core._handlers.quarantine import node_timer_fired
 from ffd.core._handlers.role_start import start_timeout_cause
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._handlers.waits.delays import excused_ms
 from ffd.core._queue.groups import NEVER
 from ffd.core._quota.tenant_rules import run_timeout_ms
 from ffd.core._text import duration_text
@@ -40,7 +41,9 @@ def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     queue_ms = live.dag.tasks[attempt.task].timeouts.queue_ms
     # This is None while the wait does not count: during a suspension, or while `max_parallel` blocks the item.
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
-    if since_ms is not None and _due_or_rearm(work, report.timer, since_ms + queue_ms):
+    if since_ms is None:
+        return
+    if _due_or_rearm(work, report.timer, since_ms + queue_ms + excused_ms(work, live, since_ms)):
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
         work.emit(ev.ItemEnded(attempt, "failed", cause))
 
@@ -166,7 +169,8 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
     if live.row.verdict and not live.failure_handlers:
         return  # Its result is already decided, and it has no tasks that are meant to run after a failure.
 
-    if _due_or_rearm(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
+    since_ms = live.row.started_at_ms
+    if _due_or_rearm(work, report.timer, since_ms + live.dag.spec.timeout_ms + excused_ms(work, live, since_ms)):
         limit = duration_text(live.dag.spec.timeout_ms)
         text = f"the workflow ran longer than {limit}"
         if live.row.first_attempt_at_ms == 0:

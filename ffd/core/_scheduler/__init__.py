@@ -10,6 +10,7 @@ Start with `cycle`, which proposes the gangs to start or preempt. docs/concepts/
     reservations                    `backfill`, `reservation_slots`, `late_reservations`, `release_search`
     preemption                      `victim_rules`, `victim_search`, `preemption*`, `parallel_preemption`
     holds, and who respects them    `starvation`, `overtakes`, `recovery_*`, `precedence`
+    early errors                    `resting`, `probes`
 
 A cycle skips most of the queue and caches failed searches, so a new preemption rule must be added to `review`.
 

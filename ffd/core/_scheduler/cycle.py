@@ -40,6 +40,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ffd.core._cluster.failure_history import Device
 from ffd.core._queue.groups import ENTRY_ATTEMPT, ENTRY_WORKFLOW, Kind, Lane, QueueKey, Shape
 from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang
 from ffd.core._scheduler.backfill import (
@@ -65,6 +66,7 @@ from ffd.core._scheduler.precedence import Obligations, is_any_reserved_to_borro
 from ffd.core._scheduler.preemption import defer_preemption_until_ms, patience_deadline_ms, safe_size
 from ffd.core._scheduler.preemption_budget import VictimSearchBudget
 from ffd.core._scheduler.preemption_order import delays_gang_ahead, plan_preemption
+from ffd.core._scheduler.probes import Probes
 from ffd.core._scheduler.proposal import Proposal
 from ffd.core._scheduler.queue_order import Candidate, Heads, close, head_of, item_of
 from ffd.core._scheduler.recovery_holds import (
@@ -76,6 +78,7 @@ from ffd.core._scheduler.recovery_holds import (
 )
 from ffd.core._scheduler.recovery_overrides import holds_ended_by, overriding_gangs, victims_beside
 from ffd.core._scheduler.reservation_slots import competing_reservations, has_free_slot
+from ffd.core._scheduler.resting import BRIEF_KINDS, rests_in_the_way
 from ffd.core._scheduler.retry_placement import move_retry
 from ffd.core._scheduler.starvation import is_outranked, record_start, release_hold
 from ffd.core._scheduler.victim_rules import best_claims, weakens_claims
@@ -129,7 +132,16 @@ class Cycle:
         self._recovering_larger = [hold.key for hold in holds if hold.has_grown]  # restarted with more replicas
         self._starving = list(state.ready_queue.holds)
         self._starving.reverse()
+        self._probes = Probes(state, self._admitter) if state.streaks.probes or state.is_paced else None
+        if state.is_paced:  # The end of the outage asks for new searches.
+            self._preemption_checks = []
+            self._starving = []
         self._candidates = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
+
+    @property
+    def needed_rests(self) -> list[Device]:
+        """The rests for which the cycle stopped. The caller must end them and run another cycle."""
+        return self._admitter.needed_rests
 
     def _should_visit(self, kind: Kind) -> bool:
         """Return whether the main loop should try the gangs of `kind`, given what earlier cycles found out about them.
@@ -166,7 +178,7 @@ class Cycle:
             proposal = self._next_around_holds()
         else:
             proposal = self._next_in_order()
-        if proposal is None:
+        if proposal is None or self._admitter.needed_rests:
             return None
 
         self._work_count += ADMISSION_UNITS
@@ -218,6 +230,10 @@ class Cycle:
             proposal = self._admit_preemptor() or self._admit_starving()
             if proposal is not None:
                 return proposal
+            if self._probes is not None:
+                proposal = self._probes.next()
+                if proposal is not None or self._state.is_paced:
+                    return proposal
             candidate = self._candidates.next(self._skipped_shapes)
             if candidate is None:
                 return self._preempt_for_skipped_gangs()
@@ -335,7 +351,7 @@ class Cycle:
         return self._work_count + self._admitter.work_count
 
     def _has_work_budget(self) -> bool:
-        return self._work_done() < self._state.limits.cycle_work_count
+        return self._work_done() < self._state.limits.cycle_work_count and not self._admitter.needed_rests
 
     def _workflow_of(self, candidate: Candidate) -> LiveWorkflow:
         return self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
@@ -430,6 +446,8 @@ class Cycle:
         enough, A may also preempt running attempts. The proposal names the recovery holds that end as a result.
         """
         state = self._state
+        if state.is_paced:
+            return None
         for candidate, overridable_holds in overriding_gangs(state, self._now_ms):
             if self._search_budget.is_postponed(candidate.lane, self._preemption_checks):
                 continue  # Its search for victims runs in a later cycle, and may spare the holds.
@@ -625,6 +643,10 @@ class Cycle:
             return None  # The gang may not preempt, a search would be pointless, or the budget is used up.
 
         domains = required_domains(state, preemptor)
+        shape = lane.kind.shape
+        may_await_rest = bool(state.health.resting) and block is None and not _is_recovering(shape)
+        if may_await_rest and rests_in_the_way(state, shape, smallest_size(shape), BRIEF_KINDS, domains):
+            return None  # A short rest stops no running work. Its end asks for a new search.
         self._work_count += len(state.allocations) // ALLOCATIONS_PER_UNIT
         if self._defer_preemption(preemptor, domains, block, is_parallel=preemptor is not candidate):
             return None

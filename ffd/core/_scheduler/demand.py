@@ -7,6 +7,8 @@ counted.
 If the runtime has reported node pools, each gang is also assigned to the first pool that has room for all of it. With
 room for three more nodes, the demand in the example is one gang. The gang must also fit in the runtime's own quotas.
 
+Gangs that would fit on hardware in a short rest wait for it. While starts are paced, one gang of each user counts.
+
 `_daemon.execution.demand` passes the result to runtimes that can add nodes.
 """
 
@@ -24,18 +26,21 @@ from msgspec.structs import replace
 from ffd.core._cluster.batch_pools import LOGIN_POOL, is_divisible
 from ffd.core._cluster.capacity import ClusterCapacity, NodeCapacity
 from ffd.core._cluster.node_pools import PoolFit, members, part_of, pool_fits, room
+from ffd.core._cluster.streaks import user_of
 from ffd.core._cluster.topology import SAME_NODE
-from ffd.core._queue.groups import ENTRY_TASK, ENTRY_WORKFLOW, Entry, Lane, Shape, item_key
+from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Entry, Lane, Shape, item_key
 from ffd.core._quota.admission import check_gang, check_quota
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import add_amounts, amounts_on
 from ffd.core._role_request import RoleRequest, ask_of, groups_of, parts_of
 from ffd.core._roles import role_tasks
+from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.fit.role_pools import PoolLayout, PoolPart, layout_on
-from ffd.core._scheduler.node_expiry import accepts_substitutes, estimate_ms, node_needs
+from ffd.core._scheduler.node_expiry import accepts_substitutes, estimate_ms, exclude_expiring_nodes, node_needs
 from ffd.core._scheduler.pending_item import PendingItem
 from ffd.core._scheduler.queue_order import head_of, in_order
 from ffd.core._scheduler.recovery_holds import RecoveryHold, active_holds
+from ffd.core._scheduler.resting import BRIEF_KINDS, rests_at, rests_lifted
 from ffd.core._scheduler.retry_placement import listed_nodes
 from ffd.core._state.apply import State
 from ffd.core._text import counted, some
@@ -61,6 +66,13 @@ class Group(NamedTuple):
     entries: list[Entry]
 
 
+class _Postponed(NamedTuple):
+    """A gang that needs no new nodes, because it only waits for the end of a rest or for its user's turn."""
+
+    group: Group
+    nodes: tuple[str, ...]
+
+
 class PoolRequest(NamedTuple):
     """The gangs of one group for which a pool should grow."""
 
@@ -78,11 +90,14 @@ def demand(state: State) -> tuple[Waiting, ...]:
     """
     capacity = state.capacity
     if capacity.batch_pools:
-        groups = list(_pending_groups(state))
+        groups, postponed = _groups_without_room(state)
         with state.tenancy.trial():
             pending = [(group.lane.kind.shape.owner, each) for group in groups for each in _batch_demand(state, group)]
         by_owner, holds = dict(pending), {hold.key: hold for hold in active_holds(state)}
         held = [_hold_demand(state, hold, by_owner.get(key)) for key, hold in holds.items()]
+        for group, nodes in postponed:
+            with state.tenancy.trial():
+                held += [replace(each, gang_count=0, held_nodes=nodes) for each in _batch_demand(state, group)]
         return (*[each for each in held if each is not None], *[each for owner, each in pending if owner not in holds])
     if capacity.pools:
         closed = {
@@ -101,7 +116,7 @@ def demand(state: State) -> tuple[Waiting, ...]:
             )
             for (fit, lane, entries, project), part in _pool_requests(state)
         )
-    groups, waiting = list(_pending_groups(state)), []
+    groups, waiting = _groups_without_room(state)[0], []
     with state.tenancy.trial():
         for lane, tenant, entries in groups:
             shape = lane.kind.shape
@@ -213,6 +228,33 @@ def scale_up_text(state: State, pending: PendingItem) -> str:
     return f"no nodes are requested yet: it would exceed the quota or the maximum size of the node pool {pools}"
 
 
+def _groups_without_room(state: State) -> tuple[list[Group], list[_Postponed]]:
+    """Return the pending gangs that need new nodes, and those that a short rest or pacing keeps off existing ones."""
+    groups = list(_pending_groups(state))
+    postponed: list[_Postponed] = []
+    if not state.health.resting and not state.is_paced:
+        return groups, postponed
+    with rests_lifted(state, BRIEF_KINDS):
+        for lane, tenant, entries in groups:
+            shape = lane.kind.shape
+            if shape.owner is not None:  # `_hold_demand` covers a recovering gang.
+                continue
+            if state.is_paced:
+                by_user = {user_of(state.workflows[entry[ENTRY_WORKFLOW]].row): entry for entry in reversed(entries)}
+                entries[:] = sorted(by_user.values())
+            while entries:
+                live = state.workflows[entries[0][ENTRY_WORKFLOW]]
+                task = live.spec_of(live.dag.names[entries[0][ENTRY_TASK]], entries[0][ENTRY_ITEM])
+                with exclude_expiring_nodes(state, live, task, state.now_ms):
+                    places = find_places(state.capacity, shape.ask, shape.gang, shape.sizes()[-1])
+                if places is None or not (state.is_paced or rests_at(state, places)):
+                    break
+                state.capacity.allocate(places, shape.ask)
+                nodes = tuple(dict.fromkeys([place.node for place in places]))
+                postponed.append(_Postponed(Group(lane, tenant, [entries.pop(0)]), nodes))
+    return groups, postponed
+
+
 def _pending_groups(state: State) -> Iterator[Group]:
     """Yield the groups of pending gangs in queue order, leaving out stale and duplicate queue entries."""
     order = list(islice(in_order(state), MAX_GROUPS))
@@ -232,7 +274,7 @@ def _pending_groups(state: State) -> Iterator[Group]:
 
 def _pool_requests(state: State) -> list[tuple[PoolRequest, PoolPart]]:
     """Assign whole gangs to node pools in queue order, as far as the quotas and the pools' size limits allow."""
-    capacity, groups = state.capacity, list(_pending_groups(state))
+    capacity, groups = state.capacity, _groups_without_room(state)[0]
     existing = {pool.name: members(capacity, pool) for pool in capacity.pools}
     assigned = dict.fromkeys(existing, Fraction(0))  # nodes taken by earlier gangs
     runtime_quotas = [replace(quota, free=dict(quota.free)) for quota in capacity.runtime_quotas]

@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Final
 
+from ffd.core._cluster.failure_history import Device
 from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Lane, Shape
 from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang, other_models
 from ffd.core._resources import MODEL_PREFIX
@@ -43,6 +44,7 @@ from ffd.core._scheduler.recovery_holds import (
     own_hold,
     set_aside,
 )
+from ffd.core._scheduler.resting import rests_to_end
 from ffd.core._scheduler.retry_placement import exclude_suspect, failed_devices
 from ffd.core._scheduler.review import review_at_expiry
 from ffd.core._state.apply import State
@@ -81,6 +83,7 @@ class GangAdmitter:
         has_excluded_nodes: Whether `usable_nodes_only` is hiding resources from the current gang. A search result then
             says nothing about other gangs of the same shape.
         are_holds_set_aside: Whether the cycle has already made the resources of all recovery holds count as used.
+        needed_rests: The rests that must end for a gang (see `resting`). Once there are any, all gangs are held back.
     """
 
     def __init__(self, state: State, obligations: Obligations, enforced: dict[Shape, Reservation], now_ms: int) -> None:
@@ -88,6 +91,7 @@ class GangAdmitter:
         self.work_count = 0
         self.has_excluded_nodes = False
         self.are_holds_set_aside = False
+        self.needed_rests: list[Device] = []
         self._state = state
         self._enforced = enforced  # the reservations in force
         self._obligations = obligations  # knows which reservations and holds apply to a given gang
@@ -139,7 +143,7 @@ class GangAdmitter:
         self.work_count += 1
         result: Proposal | QuotaBlock | str = HELD_BACK  # in case `max_replicas` rules out every size
         for size in candidate.lane.kind.shape.sizes():  # largest first
-            if max_replicas and size > max_replicas:
+            if self.needed_rests or (max_replicas and size > max_replicas):
                 continue
             result = self._admit_at_size(candidate, size)
             if isinstance(result, Proposal):
@@ -162,6 +166,11 @@ class GangAdmitter:
 
         options = self._cached_placement(candidate, size, models)
         if options is None:
+            if state.health.resting:
+                domains = required_domains(state, candidate)
+                self.needed_rests = rests_to_end(state, workflow, shape, size, domains, models)
+                if self.needed_rests:
+                    return HELD_BACK
             if size == smallest_size(shape):
                 self._record_no_fit(lane, models)
             return NO_CAPACITY

@@ -85,12 +85,22 @@ def _fits_without_device(state: State, task: Task, avoided: Device) -> bool:
     empty = state.capacity.emptied()
     with empty.trial():
         _exclude(empty, avoided)
-        for name in state.capacity.closed:  # unschedulable nodes
-            _exclude(empty, (name, WHOLE_NODE))
-        for device in state.capacity.unusable_gpus():
+        for device in _out_of_service(state):
             _exclude(empty, device)
         places = find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas)
     return places is not None
+
+
+def _out_of_service(state: State) -> Iterator[Device]:
+    """Yield the unschedulable nodes and GPUs, except those that only rest, and will soon return."""
+    for node in state.capacity.closed:
+        mark = state.health.mark(node)
+        if mark.is_out_of_service or not mark.is_closed:
+            yield node, WHOLE_NODE
+    for node, gpus in state.capacity.unusable_gpus():
+        mark = state.health.mark(node)
+        if lasting := tuple([gpu for gpu in gpus if gpu not in mark.rests or gpu in mark.quarantined_gpus]):
+            yield node, lasting
 
 
 def is_whole_node(state: State, node: str, gpus: Sequence[int]) -> bool:
@@ -143,12 +153,12 @@ def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
     only for a recovery hold counts as usable, because the hold will end.
     """
     empty = state.capacity.emptied()
-    closed = [node for node, reason in state.capacity.closed.items() if reason != HELD_REASON]
     with empty.trial():
-        for node in (*nodes, *closed):
+        for node in nodes:
             empty.close(node, AVOIDED_REASON)
-        for node, gpus in state.capacity.unusable_gpus():
-            empty.adjust_gpus(node, gpus, -1)  # -1 takes the GPUs away.
+        for node, gpus in _out_of_service(state):
+            if gpus or state.capacity.closed[node] != HELD_REASON:
+                _exclude(empty, (node, gpus))
         return find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas) is not None
 
 
@@ -217,16 +227,20 @@ def suspect_text(device: Device) -> str:
     return f"this retry avoids {hardware}, where several items failed in a row"
 
 
-def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservation]) -> Proposal:
+def move_retry(
+    state: State, proposal: Proposal, reservations: Sequence[Reservation], also_avoided: Sequence[str] = ()
+) -> Proposal:
     """Move a proposed admission off the hardware on which its item has failed. Return it unchanged if it cannot move.
 
     The gang keeps its size and GPU models, so its quota needs no new check. It also stays off reserved nodes. If it
-    cannot avoid all of the failed hardware, it avoids as much as it can (see `_avoidance_choices`).
+    cannot avoid all of the failed hardware, it avoids as much as it can (see `_avoidance_choices`). The nodes in
+    `also_avoided` count as failed too.
     """
     attempt = proposal.attempt
     shape = proposal.lane.kind.shape
     live = state.workflows[attempt.workflow]
     devices = failed_devices(state, live, attempt.task, attempt.item)
+    devices += [(node, WHOLE_NODE) for node in also_avoided]
     item = live.tasks[attempt.task].items[attempt.item]
     if not (devices or item.awaited) or not _may_move(state, proposal):
         return proposal

@@ -186,13 +186,15 @@ def has_unreviewed_changes(state: State) -> bool:
 def next_check_ms(state: State) -> int | None:
     """Return the time at which the scheduler must run again even if no input arrives, or None.
 
-    This is the earliest of: a check of the recovery holds, a victim search that was left for later, the moment when an
-    item stops avoiding a node, and the next review. With an empty queue, only the recovery holds count.
+    This is the earliest of: a check of the recovery holds, a review of the rests, a postponed victim search, the moment
+    when an item stops avoiding a node, and the next review. With an empty queue, only the first two count.
     """
     queue = state.ready_queue
     times: list[int] = []
     if queue.recovery_holds:
         times.append(queue.recovery_check_ms)
+    if state.health.resting or state.streaks.is_outage:
+        times.append(max(state.streaks.review_at_ms, state.now_ms + 1))
     if not queue.lanes:
         return min(times, default=None)
 

@@ -618,6 +618,8 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.NodeFailed: State._node_failed,
     ev.NodeProblemStarted: lambda state, event, at_ms: None,  # the inventory holds the problems
     ev.NodeProblemEnded: lambda state, event, at_ms: None,
+    ev.NodeRestStarted: State._node_rest_started,
+    ev.NodeRestEnded: State._node_rest_ended,
     ev.NodeQuarantined: State._node_quarantined,
     ev.NodeOnProbation: State._node_on_probation,
     ev.NodeProven: State._node_proven,

@@ -89,6 +89,12 @@ class NodeState(PersistentState):
     def _node_quarantined(self, e: ev.NodeQuarantined, at_ms: int) -> None:
         self._mark_node(e.node, node_health.quarantined(self.health.mark(e.node), e.until_at_ms, e.gpus, e.evidence))
 
+    def _node_rest_started(self, e: ev.NodeRestStarted, at_ms: int) -> None:
+        self._mark_node(e.node, node_health.with_rest(self.health.mark(e.node), e.gpus, e.rest))
+
+    def _node_rest_ended(self, e: ev.NodeRestEnded, at_ms: int) -> None:
+        self._mark_node(e.node, node_health.with_rest(self.health.mark(e.node), e.gpus, None))
+
     def _node_on_probation(self, e: ev.NodeOnProbation, at_ms: int) -> None:
         self._mark_node(e.node, node_health.on_probation(self.health.mark(e.node), e.gpus))
         self._dirty_meta.update(self.failures.clear(e.node, e.gpus))

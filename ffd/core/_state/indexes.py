@@ -27,6 +27,7 @@ from ffd.core._cache.result_cache import ResultCache
 from ffd.core._cluster.capacity import ClusterCapacity
 from ffd.core._cluster.failure_history import FailureHistory
 from ffd.core._cluster.node_health import Health
+from ffd.core._cluster.streaks import Streaks
 from ffd.core._limits import Limits
 from ffd.core._policy import Policy
 from ffd.core._queue.deferred_work import DeferredFrees, DeferredWork
@@ -95,6 +96,7 @@ class IndexedState(EligibilitySource):
         self.updated_count = 0  # nodes added, removed or changed since the last full inventory event
         self.health = Health()
         self.failures = FailureHistory()
+        self.streaks = Streaks()
 
         self.tenancy = TenantTree(self.policy.usage_half_life_ms, self.policy.gpu_weights)
         self.usage = UsageLedger()
@@ -184,6 +186,11 @@ class IndexedState(EligibilitySource):
     def allocation_count(self) -> int:
         """The number of attempts that hold resources."""
         return len(self.allocations)
+
+    @property
+    def is_paced(self) -> bool:
+        """Whether an outage limits each user to an occasional start (see `_scheduler.probes`)."""
+        return self.streaks.is_outage and self.policy.pace_outages
 
     def is_eligible(self, entry: Entry, lane: Lane) -> bool:
         """Return whether the scheduler may still start the item that `entry` in `lane` stands for.

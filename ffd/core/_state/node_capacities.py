@@ -40,12 +40,12 @@ def _reapply_allocations(state: IndexedState, reset_nodes: frozenset[str]) -> No
 
 
 def sync_node_health(state: IndexedState, node: str) -> None:
-    """Tell the scheduler about a node's health: its quarantined GPUs, its planned drain, and whether it is closed.
+    """Tell the scheduler about a node's health: its withheld GPUs, its planned drain, and whether it is closed.
 
-    A cordoned or quarantined node is closed to new work.
+    A cordoned, quarantined or resting node is closed to new work.
     """
     health = state.health.mark(node)
-    state.capacity.withhold(node, health.quarantined_gpus)
+    state.capacity.withhold(node, health.withheld_gpus)
     state.capacity.schedule_drain(node, health.planned_drain.at_ms if health.planned_drain else 0)
 
     reason_to_close = closed_text(health)

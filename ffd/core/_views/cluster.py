@@ -11,13 +11,15 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ffd.core._cluster.capacity import Trial
 from ffd.core._cluster.node_capacity import NodeCapacity, condition_state
 from ffd.core._cluster.node_health import (
     NodeMark,
-    closed_text,
     failures_text,
     gpus_out_of_service,
+    out_of_service_text,
     planned_drain_text,
     quarantined_gpus_text,
 )
@@ -48,6 +50,7 @@ from ffd.core._scheduler.recovery_holds import active_holds, occupy
 from ffd.core._state.apply import State
 from ffd.core._views.gpu_numbers import numbers_of
 from ffd.core._views.gpu_phases import summarize_phases
+from ffd.core._views.streaks import streak_pages, with_rest_text
 from ffd.core.model import Node
 from ffd.core.pages import (
     DrainPage,
@@ -59,6 +62,7 @@ from ffd.core.pages import (
     NodeProblemPage,
     QueuePage,
     StopPage,
+    StreakPage,
 )
 from ffd.core.spec import Gang, Resources
 from ffd.errors import Refusal
@@ -68,20 +72,32 @@ MAX_QUEUE_LANES = 1_000  # maximum number of lanes listed individually
 # ------------------------------------------------------------------------------------------------------------- nodes
 
 
-def node_pages(state: State, after: str = "", limit: int = 1000) -> list[NodePage]:
+def node_pages(state: State, after: str = "", limit: int = 1000, now_ms: int = 0) -> list[NodePage]:
     """List up to `limit` nodes in name order, starting after the name `after`.
 
-    Nodes that have left the inventory are included as long as they are cordoned or quarantined.
+    Nodes that have left the inventory are included as long as they are cordoned or quarantined, or their host rests.
     """
     order, marks = state.capacity.order, state.health.marks
     first = bisect_right(order, after, key=lambda node_capacity: node_capacity.node.name) if after else 0
     notes = node_notes(state)
     pages = [_node_page(state, node_capacity, notes) for node_capacity in order[first : first + limit]]
-    lost = [name for name in marks if name > after and name not in state.capacity.nodes and marks[name].is_closed]
-    return sorted((*pages, *(_lost_page(state, name) for name in lost)), key=lambda page: page.name)[:limit]
+    streaks = streak_pages(state, now_ms)
+    gone = [name for name in marks if name > after and name not in state.capacity.nodes]
+    pages += [_lost_page(state, name) for name in gone if marks[name].is_out_of_service or name in streaks]
+    pages.sort(key=lambda page: page.name)
+    return [_with_streak(page, streaks.get(page.name), max(now_ms, state.now_ms)) for page in pages[:limit]]
 
 
-def node_detail(state: State, name: str) -> NodeDetail:
+def _with_streak(page: NodePage, streak: StreakPage | None, now_ms: int) -> NodePage:
+    if streak is None:
+        return page
+    reasons = [page.why, with_rest_text(streak, now_ms)]
+    if page.drain_at_ms:  # Clients append the time of a scheduled drain, so it must stay last.
+        reasons.reverse()
+    return replace(page, streak=streak, why="; ".join(filter(None, reasons)))
+
+
+def node_detail(state: State, name: str, now_ms: int = 0) -> NodeDetail:
     """Describe a node and the attempts that hold resources on it.
 
     If the node does not exist, raise a `not_found` `Refusal` that suggests a similar name.
@@ -91,6 +107,7 @@ def node_detail(state: State, name: str) -> NodeDetail:
         raise selection
     node_capacity = state.capacity.nodes.get(name)
     page = _node_page(state, node_capacity, node_notes(state)) if node_capacity is not None else _lost_page(state, name)
+    page = _with_streak(page, streak_pages(state, now_ms).get(name), max(now_ms, state.now_ms))
     holds = []
     for attempt, running, live in state.active_attempts():
         places = [place for place in running.places if place.node == name]
@@ -114,12 +131,13 @@ def node_detail(state: State, name: str) -> NodeDetail:
 def _node_page(state: State, node_capacity: NodeCapacity, notes: Mapping[str, str]) -> NodePage:
     node, others, mark = node_capacity.node, node_capacity.node.others, state.health.mark(node_capacity.node.name)
     used_slots = node.slot_count - node_capacity.slots
+    withheld_idle_count = _idle_quarantined_count(node_capacity, mark) + _idle_resting_count(node_capacity, mark)
     reasons = _mark_reason(mark), quarantined_gpus_text(mark), health_text(node), notes.get(node.name)
     return NodePage(
         name=node.name,
         gpu_type=node.gpu_type,
         gpu_count=node.gpu_count,
-        gpu_used_count=node.gpu_count - node_capacity.whole_count - _idle_quarantined_count(node_capacity, mark),
+        gpu_used_count=node.gpu_count - node_capacity.whole_count - withheld_idle_count,
         cpu_millis=node.cpu_millis,
         cpu_used_millis=node.cpu_millis - node_capacity.cpu_millis,
         memory_bytes=node.memory_bytes,
@@ -170,6 +188,13 @@ def _idle_quarantined_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
     return sum(index < len(free) and not free[index] for index in gpus) if gpus else 0
 
 
+def _idle_resting_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
+    """Count the single GPUs that run nothing, and would be free but for a rest."""
+    free = node_capacity.gpu_millis
+    unusable = gpus_out_of_service(mark, node_capacity.node)
+    return sum(0 <= index < len(free) and not free[index] and index not in unusable for index in mark.rests)
+
+
 def _lost_page(state: State, name: str) -> NodePage:
     mark = state.health.mark(name)
     return NodePage(name=name, state="lost", why=_mark_reason(mark), until_at_ms=mark.until_at_ms)
@@ -188,7 +213,7 @@ def node_state(mark: NodeMark, is_used: bool, node: Node) -> str:
 def _mark_reason(mark: NodeMark) -> str:
     if mark.quarantine == "probation" and not mark.cordoned:
         return f"was quarantined after {failures_text(mark)}"
-    return closed_text(mark)
+    return out_of_service_text(mark)
 
 
 # -------------------------------------------------------------------------------------------------------------- GPUs
@@ -206,7 +231,7 @@ def gpu_pages(state: State) -> list[GpuPage]:
 
 def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity], phases: GpuPhases) -> GpuPage:
     held = held_gpu_millis(state)
-    total = free = kept = filled = fragmented = cordoned = quarantined = 0
+    total = free = kept = filled = fragmented = cordoned = quarantined = resting = 0
     finder = fit_index_of(state.capacity)
     empty: dict[tuple[int, Variant], list[Node]] = {}  # schedulable nodes whose GPUs are all free, by count and variant
     for node_capacity in node_capacities:
@@ -214,11 +239,15 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity], pha
         total += count
         mark = state.health.mark(node_capacity.node.name)
         quarantined += _idle_quarantined_count(node_capacity, mark)
+        resting_gpus = _idle_resting_count(node_capacity, mark)
         if mark.cordoned or node_capacity.node.conditions:
-            cordoned += whole
+            cordoned += whole + resting_gpus
+        elif mark.is_out_of_service:
+            quarantined += whole + resting_gpus
         elif mark.is_closed:
-            quarantined += whole
+            resting += whole + resting_gpus
         else:
+            resting += resting_gpus
             free += whole
             filled += sum(index in node_capacity.gpus for index in node_capacity.node.filled_gpus)
             kept += min(whole, held.get(node_capacity.node.name, 0) // GPU_MILLIS)
@@ -232,8 +261,9 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity], pha
         model=model,
         node_count=len(node_capacities),
         total_count=total,
-        used_count=total - free - cordoned - quarantined,
-        free_count=free,
+        used_count=total - free - resting - cordoned - quarantined,
+        free_count=free + resting,
+        resting_count=resting,
         fragmented_count=fragmented,
         cordoned_count=cordoned,
         quarantined_count=quarantined,

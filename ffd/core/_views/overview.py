@@ -6,13 +6,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any
 
-from ffd.core._cluster.node_health import closed_text, quarantined_gpus_text
+from ffd.core._cluster.node_health import out_of_service_text, quarantined_gpus_text
 from ffd.core._cluster.node_problems import has_problems, health_text
 from ffd.core._quota.tenant_rules import USER_SEPARATOR
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._state.apply import State
 from ffd.core._text import counted, some
 from ffd.core._views.gpu_phases import PhaseSummary, summarize_phases
+from ffd.core._views.streaks import current_outage_text, streak_pages
 from ffd.core.overview_pages import Alert, OverviewPage, PendingGroup, TenantUse, TrendPoint
 
 TREND_STEP_MS, TREND_POINTS_COUNT = 30_000, 60
@@ -53,6 +54,7 @@ def overview_page(
         *_stuck_alerts(pending),
         *_delay_alerts(state, phases, is_visible, now_ms),
         *trend_alerts(trends),
+        *_streak_alerts(state, now_ms),
         *_node_alerts(state),
         *_departure_alerts(state, now_ms),
     ]
@@ -188,6 +190,22 @@ def _departure_alerts(state: State, now_ms: int) -> Iterator[Alert]:
         yield Alert(key="nodes/left", severity="warning", text=text, since_at_ms=max(left_at_ms.values()))
 
 
+def _streak_alerts(state: State, now_ms: int) -> Iterator[Alert]:
+    """Report an outage, or else the longest streaks of early errors that point to hardware or have led to a rest."""
+    if outage := current_outage_text(state):
+        yield Alert(key="outage", severity="warning", text=outage)
+        return
+    pages = streak_pages(state, now_ms)
+    # On Slurm, several nodes share the streak of their host.
+    by_text = {page.text: node for node, page in pages.items() if page.is_suspect or page.rest_until_at_ms}
+    nodes = sorted(by_text.values(), key=lambda node: -pages[node].error_count)
+    for node in nodes[:MAX_NODE_ALERTS]:
+        text = pages[node].text + (" (resting)" if pages[node].rest_until_at_ms else "")
+        yield Alert(key=f"streak/{node}", severity="warning", text=text, node=node)
+    if others := nodes[MAX_NODE_ALERTS:]:
+        yield Alert(key="streaks", severity="warning", text=f"tasks also keep failing early on {some(others)}")
+
+
 def _node_alerts(state: State) -> Iterator[Alert]:
     """Report the nodes that are lost, quarantined or cordoned, or that have quarantined GPUs or a problem."""
     from ffd.core._views.cluster import node_state
@@ -200,7 +218,7 @@ def _node_alerts(state: State) -> Iterator[Alert]:
         if capacity is None:
             continue
         condition = node_state(mark, False, capacity.node)
-        reasons = (closed_text(mark), quarantined_gpus_text(mark), health_text(capacity.node))
+        reasons = (out_of_service_text(mark), quarantined_gpus_text(mark), health_text(capacity.node))
         why = "; ".join(filter(None, reasons))
         if condition in ("ready", "probation"):
             condition = "partly quarantined" if why else ""

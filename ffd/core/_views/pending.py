@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple, get_args
 from msgspec.structs import replace
 
 from ffd.core._explain.checks import brief_checks
+from ffd.core._explain.early_errors import IS_PACED, WAITS_FOR_REST
 from ffd.core._queue.groups import Lane, Shape, item_key
 from ffd.core._resources import GPU_MILLIS, amounts
 from ffd.core._role_request import ask_of, parts_of
@@ -33,7 +34,7 @@ MAX_GROUPS = 50
 # The values of the label `cause` of `ffd_pending_gpus`. The alert FfdIdleGpus lists those that should not idle GPUs.
 CauseKind = Literal[
     "quota", "budget", "suspended", "max-parallel", "disabled", "approval", "capacity", "placement", "nodes",
-    "impossible", "reservation", "preemption", "recovery", "scheduling", "other",
+    "impossible", "reservation", "preemption", "recovery", "scheduling", "outage", "rest", "other",
 ]  # fmt: skip
 CAUSE_KINDS: tuple[str, ...] = get_args(CauseKind)
 
@@ -52,6 +53,7 @@ CAUSES = {  # by the name of the check that explains the wait
     "workflow": WaitCause("suspended", "the workflow is suspended"),
     "max_parallel": WaitCause("max-parallel", "the workflow is at its max_parallel limit"),
     "tenant": WaitCause("disabled", "the tenant is disabled"),
+    "outage": WaitCause("outage", IS_PACED),
     "approval": WaitCause("approval", "waiting for approval"),
     "cluster": WaitCause("nodes", "needs nodes that are closed or not yet added"),
     "reservation": WaitCause("reservation", "would delay a gang that is ahead in the queue"),
@@ -177,6 +179,8 @@ def _cause(state: State, live: LiveWorkflow, name: str, item: int, shape: Shape,
         return WaitCause("recovery", "recovering from a failure, and waiting for a replacement node")
     if results.findings.is_behind_recovery and results.reason == "reservation":
         return WaitCause("recovery", "the resources are kept for a recovering gang")
+    if results.findings.rests and results.reason in ("space", "cluster"):
+        return WaitCause("rest", WAITS_FOR_REST)
     if results.reason != "space":
         return CAUSES.get(results.reason, WaitCause("other", UNCHECKED))
     parts = parts_of(shape.ask, shape.sizes()[-1])

@@ -130,7 +130,9 @@ def _doubt(doubt: _Doubt) -> dict[str, Any]:
     return {"kind": doubt.kind, "text": doubt.text, "task": doubt.task, "items": list(doubt.items)}
 
 
-def _gpus(event: ev.NodeQuarantined | ev.NodeOnProbation | ev.NodeProven) -> list[int] | None:
+def _gpus(
+    event: ev.NodeQuarantined | ev.NodeOnProbation | ev.NodeProven | ev.NodeRestStarted | ev.NodeRestEnded,
+) -> list[int] | None:
     return list(event.gpus) or None
 
 
@@ -320,6 +322,14 @@ FORMS: Mapping[type, Form | None] = {
         "node.problem_ended", "The node's problem has ended, or the node has left the cluster.", "node",
         kind="problem.kind", reason="problem.evidence", since_at_ms="problem.since_at_ms",
     ),
+    ev.NodeRestStarted: _form(
+        "node.rest_started", "The node, or only its listed `gpus`, rests after early errors in a row. It may be"
+        " healthy, unless `kind` is `long`.", "node", kind="rest.kind", until_at_ms="rest.until_at_ms",
+        reason="rest.evidence", gpus=_gpus,
+    ),
+    ev.NodeRestEnded: _form(
+        "node.rest_ended", "The rest is over. A `reason` says why it ended early.", "node", reason="why", gpus=_gpus
+    ),
     ev.NodeQuarantined: _form(
         "node.quarantined", "The node, or only its listed `gpus`, failed too often and gets no work for a while.",
         "node", "until_at_ms", reason="why", gpus=_gpus,
@@ -472,7 +482,7 @@ FIELDS: Mapping[str, str] = {
     "tenant": "path of the tenant; empty for the root",
     "ttl_ms": "how long the workflow is kept after its end",
     "since_at_ms": "the time at which the problem began",
-    "until_at_ms": "the time at which the quarantine ends",
+    "until_at_ms": "the time at which the quarantine or rest ends",
     "used_gpu_hours": "the GPU-hours that the tenant has used in the period",
     "without": "the nodes that the task avoids from now on",
     "weight": "the tenant's fair-share weight relative to its siblings",

@@ -152,6 +152,7 @@ class Dag:
         followers: For each task, the tasks that must be placed in the same topology domain (`with`).
         writers: The task that writes each known output path. `_cache.reads` computes it on first use.
         has_bounds: Whether the workflow or any of its tasks sets `max_parallel`.
+        has_wait_limit: Whether waiting can fail the workflow, by its `timeout` or a task's `timeout.queue`.
         has_item_requests: Whether any task computes its resource request per item.
     """
 
@@ -174,6 +175,7 @@ class Dag:
         "has_bounds",
         "has_item_requests",
         "has_kept_checkpoints",
+        "has_wait_limit",
         "limited",
         "main_names",
         "names",
@@ -214,6 +216,7 @@ class Dag:
         for task in self.tasks.values():
             for name in task.gang.topology_with:
                 self.followers.setdefault(name, []).append(task)
+        self.has_wait_limit = bool(spec.timeout_ms) or any(task.timeouts.queue_ms for task in self.tasks.values())
         self.has_bounds = bool(spec.max_parallel or self.limited) or any(
             task.max_parallel for task in self.tasks.values()
         )

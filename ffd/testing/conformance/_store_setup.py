@@ -16,6 +16,7 @@ from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.item_progress import Attention, FirstStep
 from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._row_parts.rank_states import RankState, ReplicaDumps
+from ffd.core._row_parts.rest import Rest
 from ffd.core.model import (
     REMOVED,
     AttemptId,
@@ -232,6 +233,8 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.NodeCordoned("n1", "me", "its fan", True),
     ev.NodeUncordoned("n1", "me"),
     ev.NodeFailed("n1", "gpu-error", _ATTEMPT),
+    ev.NodeRestStarted("n1", (3,), Rest("short", 1_700_000_000_000, 1_700_000_060_000, "3 tasks failed")),
+    ev.NodeRestEnded("n1", (3,), "a task needs the hardware"),
     ev.NodeQuarantined("n1", 1_700_000_000_000, "3 failures"),
     ev.NodeOnProbation("n1"),
     ev.NodeProblemStarted("n1", NodeProblem("gpu-lost", "GPU 3 is lost", (3,), "GPU-3", since_at_ms=5)),

@@ -285,7 +285,7 @@ def _closed_status(state: State, node_capacity: NodeCapacity) -> str:
         return SUSPECT_REASON if is_suspect else "ends too early"
     if mark.cordoned:
         return "is drained" if mark.draining else "is cordoned"
-    return "is quarantined" if mark.quarantine == "closed" else "is closed"
+    return "is quarantined" if mark.quarantine == "closed" else "is resting"
 
 
 def closed_hosts(state: State, ask: Resources) -> list[str]:

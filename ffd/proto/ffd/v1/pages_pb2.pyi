@@ -18,7 +18,7 @@ class AttemptId(_message.Message):
     def __init__(self, workflow: _Optional[int] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class Cause(_message.Message):
-    __slots__ = ("kind", "message", "rank", "exit_code", "signal", "tail", "task", "item", "attempt", "node", "reason", "lost_input", "tail_rank", "hang")
+    __slots__ = ("kind", "message", "rank", "exit_code", "signal", "tail", "task", "item", "attempt", "node", "reason", "lost_input", "tail_rank", "hang", "streak")
     KIND_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +33,7 @@ class Cause(_message.Message):
     LOST_INPUT_FIELD_NUMBER: _ClassVar[int]
     TAIL_RANK_FIELD_NUMBER: _ClassVar[int]
     HANG_FIELD_NUMBER: _ClassVar[int]
+    STREAK_FIELD_NUMBER: _ClassVar[int]
     kind: str
     message: str
     rank: int
@@ -47,7 +48,8 @@ class Cause(_message.Message):
     lost_input: str
     tail_rank: int
     hang: Hang
-    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., lost_input: _Optional[str] = ..., tail_rank: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ...) -> None: ...
+    streak: str
+    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., lost_input: _Optional[str] = ..., tail_rank: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., streak: _Optional[str] = ...) -> None: ...
 
 class Hang(_message.Message):
     __slots__ = ("kind", "text", "rank", "replica", "node")
@@ -511,7 +513,7 @@ class AttemptPage(_message.Message):
     def __init__(self, attempt: _Optional[int] = ..., state: _Optional[str] = ..., nodes: _Optional[_Iterable[str]] = ..., admitted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., progress_json: _Optional[bytes] = ..., code: _Optional[str] = ..., replicas: _Optional[int] = ..., use: _Optional[_Union[UseValues, _Mapping]] = ..., code_commit: _Optional[str] = ..., params_json: _Optional[bytes] = ..., job_id: _Optional[str] = ...) -> None: ...
 
 class NodePage(_message.Message):
-    __slots__ = ("name", "gpu_type", "gpu_count", "gpu_used_count", "cpu_millis", "cpu_used_millis", "memory_bytes", "memory_used_bytes", "slot_count", "slot_used_count", "labels", "state", "why", "until_at_ms", "gpu_free_millis", "mig", "mig_free", "numa", "taints", "others_gpu_count", "others_cpu_millis", "others_memory_bytes", "others_slot_count", "ends_at_ms", "conditions", "drain_at_ms", "gpu_product", "gpu_memory_bytes", "gpu_numbers", "problems")
+    __slots__ = ("name", "gpu_type", "gpu_count", "gpu_used_count", "cpu_millis", "cpu_used_millis", "memory_bytes", "memory_used_bytes", "slot_count", "slot_used_count", "labels", "state", "why", "until_at_ms", "gpu_free_millis", "mig", "mig_free", "numa", "taints", "others_gpu_count", "others_cpu_millis", "others_memory_bytes", "others_slot_count", "ends_at_ms", "conditions", "drain_at_ms", "gpu_product", "gpu_memory_bytes", "gpu_numbers", "problems", "streak")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -563,6 +565,7 @@ class NodePage(_message.Message):
     GPU_MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     GPU_NUMBERS_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    STREAK_FIELD_NUMBER: _ClassVar[int]
     name: str
     gpu_type: str
     gpu_count: int
@@ -593,7 +596,24 @@ class NodePage(_message.Message):
     gpu_memory_bytes: int
     gpu_numbers: _containers.RepeatedScalarFieldContainer[int]
     problems: _containers.RepeatedCompositeFieldContainer[NodeProblemPage]
-    def __init__(self, name: _Optional[str] = ..., gpu_type: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpu_used_count: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., cpu_used_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_used_bytes: _Optional[int] = ..., slot_count: _Optional[int] = ..., slot_used_count: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., state: _Optional[str] = ..., why: _Optional[str] = ..., until_at_ms: _Optional[int] = ..., gpu_free_millis: _Optional[_Iterable[int]] = ..., mig: _Optional[_Mapping[str, int]] = ..., mig_free: _Optional[_Mapping[str, int]] = ..., numa: _Optional[_Iterable[int]] = ..., taints: _Optional[_Iterable[str]] = ..., others_gpu_count: _Optional[int] = ..., others_cpu_millis: _Optional[int] = ..., others_memory_bytes: _Optional[int] = ..., others_slot_count: _Optional[int] = ..., ends_at_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[str]] = ..., drain_at_ms: _Optional[int] = ..., gpu_product: _Optional[str] = ..., gpu_memory_bytes: _Optional[int] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., problems: _Optional[_Iterable[_Union[NodeProblemPage, _Mapping]]] = ...) -> None: ...
+    streak: StreakPage
+    def __init__(self, name: _Optional[str] = ..., gpu_type: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpu_used_count: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., cpu_used_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_used_bytes: _Optional[int] = ..., slot_count: _Optional[int] = ..., slot_used_count: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., state: _Optional[str] = ..., why: _Optional[str] = ..., until_at_ms: _Optional[int] = ..., gpu_free_millis: _Optional[_Iterable[int]] = ..., mig: _Optional[_Mapping[str, int]] = ..., mig_free: _Optional[_Mapping[str, int]] = ..., numa: _Optional[_Iterable[int]] = ..., taints: _Optional[_Iterable[str]] = ..., others_gpu_count: _Optional[int] = ..., others_cpu_millis: _Optional[int] = ..., others_memory_bytes: _Optional[int] = ..., others_slot_count: _Optional[int] = ..., ends_at_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[str]] = ..., drain_at_ms: _Optional[int] = ..., gpu_product: _Optional[str] = ..., gpu_memory_bytes: _Optional[int] = ..., gpu_numbers: _Optional[_Iterable[int]] = ..., problems: _Optional[_Iterable[_Union[NodeProblemPage, _Mapping]]] = ..., streak: _Optional[_Union[StreakPage, _Mapping]] = ...) -> None: ...
+
+class StreakPage(_message.Message):
+    __slots__ = ("text", "error_count", "gpus", "is_suspect", "rest_until_at_ms", "resting_gpus")
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    ERROR_COUNT_FIELD_NUMBER: _ClassVar[int]
+    GPUS_FIELD_NUMBER: _ClassVar[int]
+    IS_SUSPECT_FIELD_NUMBER: _ClassVar[int]
+    REST_UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    RESTING_GPUS_FIELD_NUMBER: _ClassVar[int]
+    text: str
+    error_count: int
+    gpus: _containers.RepeatedScalarFieldContainer[int]
+    is_suspect: bool
+    rest_until_at_ms: int
+    resting_gpus: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, text: _Optional[str] = ..., error_count: _Optional[int] = ..., gpus: _Optional[_Iterable[int]] = ..., is_suspect: bool = ..., rest_until_at_ms: _Optional[int] = ..., resting_gpus: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class NodeProblemPage(_message.Message):
     __slots__ = ("kind", "evidence", "gpu_count", "gpus", "since_at_ms", "is_overridden")
@@ -642,7 +662,7 @@ class NodeDetail(_message.Message):
     def __init__(self, node: _Optional[_Union[NodePage, _Mapping]] = ..., holds: _Optional[_Iterable[_Union[HoldPage, _Mapping]]] = ...) -> None: ...
 
 class GpuPage(_message.Message):
-    __slots__ = ("model", "node_count", "total_count", "used_count", "free_count", "fragmented_count", "cordoned_count", "quarantined_count", "gang_replicas", "gang_gpus_count", "domains", "held_count", "filled_count", "phases")
+    __slots__ = ("model", "node_count", "total_count", "used_count", "free_count", "fragmented_count", "cordoned_count", "quarantined_count", "gang_replicas", "gang_gpus_count", "domains", "held_count", "filled_count", "phases", "resting_count")
     class DomainsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -664,6 +684,7 @@ class GpuPage(_message.Message):
     HELD_COUNT_FIELD_NUMBER: _ClassVar[int]
     FILLED_COUNT_FIELD_NUMBER: _ClassVar[int]
     PHASES_FIELD_NUMBER: _ClassVar[int]
+    RESTING_COUNT_FIELD_NUMBER: _ClassVar[int]
     model: str
     node_count: int
     total_count: int
@@ -678,7 +699,8 @@ class GpuPage(_message.Message):
     held_count: int
     filled_count: int
     phases: GpuPhases
-    def __init__(self, model: _Optional[str] = ..., node_count: _Optional[int] = ..., total_count: _Optional[int] = ..., used_count: _Optional[int] = ..., free_count: _Optional[int] = ..., fragmented_count: _Optional[int] = ..., cordoned_count: _Optional[int] = ..., quarantined_count: _Optional[int] = ..., gang_replicas: _Optional[int] = ..., gang_gpus_count: _Optional[int] = ..., domains: _Optional[_Mapping[str, int]] = ..., held_count: _Optional[int] = ..., filled_count: _Optional[int] = ..., phases: _Optional[_Union[GpuPhases, _Mapping]] = ...) -> None: ...
+    resting_count: int
+    def __init__(self, model: _Optional[str] = ..., node_count: _Optional[int] = ..., total_count: _Optional[int] = ..., used_count: _Optional[int] = ..., free_count: _Optional[int] = ..., fragmented_count: _Optional[int] = ..., cordoned_count: _Optional[int] = ..., quarantined_count: _Optional[int] = ..., gang_replicas: _Optional[int] = ..., gang_gpus_count: _Optional[int] = ..., domains: _Optional[_Mapping[str, int]] = ..., held_count: _Optional[int] = ..., filled_count: _Optional[int] = ..., phases: _Optional[_Union[GpuPhases, _Mapping]] = ..., resting_count: _Optional[int] = ...) -> None: ...
 
 class GpuPhases(_message.Message):
     __slots__ = ("running_millis", "starting_millis", "stopping_millis")

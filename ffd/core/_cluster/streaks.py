@@ -1,0 +1,204 @@
+"""Count the early errors in a row, or *streaks*, of each GPU and of the whole cluster.
+
+An *early error* is an `error` or `gpu-error` within five minutes of the start. A streak belongs to a *slot*: one GPU of
+a host, or the host's tasks without GPUs. A *host* is a node, except on Slurm, where each allocation on it is a node.
+
+    10:00:00  Ann's run 1 starts on GPU 3, and fails after 20s.   The streak begins.
+    10:00:20  Her run 2 does the same.                            It has two errors.
+    10:05:00  She submits run 3, which does the same.             This does not count, because she is editing her code.
+    10:06:00  Bob's run starts there, and runs for 40s.           The streak ends: that is twice its slowest error.
+
+Nothing here is stored, so a new leader counts from zero. `_handlers.faults.early_errors` acts on the streaks.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from ffd.core._cluster.capacity import ClusterCapacity
+from ffd.core._cluster.failure_history import ItemKey
+from ffd.core._cluster.node_health import NO_GPU, gpus_text
+from ffd.core._text import counted, duration_text
+from ffd.core.model import Attempt, Place, Workflow
+
+EARLY_MS: Final = 300_000
+MIN_PROOF_MS: Final = 30_000  # the shortest run time that ends a streak
+MIN_EDIT_MS: Final = 2_000  # A run that is submitted this soon after an error was not a reaction to it.
+SEVERAL: Final = 3  # errors, users or hosts
+MAX_NAMES: Final = 1_000  # users, hosts and runs that one streak remembers
+MAX_UNPROVEN_RESTS: Final = 1_000
+
+Slot = tuple[str, int]  # (host, GPU index or NO_GPU)
+Period = tuple[int, int]  # (start, end)
+
+
+class Streak:
+    """The early errors of one slot, or of the cluster, since an attempt last worked there."""
+
+    def __init__(self, since_ms: int) -> None:
+        self.since_ms = since_ms  # when its first attempt was admitted
+        self.count = 0  # the errors that count
+        self.users: Counter[str] = Counter()  # the same errors by user
+        self.hosts: dict[str, None] = {}
+        self.runs: dict[int, None] = {}  # the latest workflows with an error
+        self.slowest_ms = 0  # the longest time that an attempt took to fail
+        self.last_user = ""
+        self.last_item: ItemKey = (0, "", 0)
+        self.error_at_ms = 0
+        self.active_at_ms = 0  # its last error, or the end of its last rest
+        self.decide_at_count = 0  # the count at which ffd next considers what to do
+        self.has_probed = False  # another user's run was asked to try the slot since its last rest
+        self.is_suspect = False  # the errors are of several users, or of one whose work runs well elsewhere
+        self.is_proven = False  # the errors are of several users, or new work has run well elsewhere since a rest
+        self.first_rest_at_ms = 0
+        self.rests_count = 0  # the rests that ran to their end
+
+    def add(self, row: Workflow, item: ItemKey, host: str, ran_ms: int, now_ms: int) -> bool:
+        """Record an error, and return whether it counts. That of a retry or of an edited run does not."""
+        user = user_of(row)
+        is_edit = user == self.last_user and row.started_at_ms > self.error_at_ms + MIN_EDIT_MS
+        is_retry = item == self.last_item
+        self.last_user = user
+        self.last_item = item
+        self.error_at_ms = now_ms
+        self.active_at_ms = max(self.active_at_ms, now_ms)
+        self.slowest_ms = max(self.slowest_ms, ran_ms)
+        if is_edit or is_retry:
+            return False
+
+        self.count += 1
+        if user in self.users or len(self.users) < MAX_NAMES:
+            self.users[user] += 1
+        if len(self.hosts) < MAX_NAMES:
+            self.hosts[host] = None
+        self.runs[row.id] = None
+        if len(self.runs) > MAX_NAMES:
+            del self.runs[next(iter(self.runs))]
+        return True
+
+    @property
+    def is_reported(self) -> bool:
+        """Whether users see the streak. The errors of a single run are left to the rule for sweeps."""
+        return self.count >= SEVERAL and len(self.runs) > 1
+
+    @property
+    def proof_ms(self) -> int:
+        """How long an attempt must run to count as working."""
+        return min(EARLY_MS, max(MIN_PROOF_MS, 2 * self.slowest_ms))
+
+    def is_ended_by(self, attempt: Attempt, now_ms: int) -> bool:
+        """Return whether an active attempt on the streak's hardware shows that it works."""
+        return attempt.admitted_at_ms >= self.since_ms and 0 < attempt.running_at_ms <= now_ms - self.proof_ms
+
+    def has_mostly_failed(self, active: Iterable[Attempt]) -> bool:
+        """Return whether three quarters of the streak's attempts have failed. Errors arrive before successes."""
+        return self.count >= 3 * sum(attempt.admitted_at_ms >= self.since_ms for attempt in active)
+
+
+class UnprovenRest(NamedTuple):
+    """A rest that the bugs of one or two users may have caused."""
+
+    period: Period
+    host: str
+    user: str
+
+
+class Streaks:
+    """All current streaks, and what ffd remembers to act on them."""
+
+    def __init__(self) -> None:
+        self.hosts: dict[str, dict[int, Streak]] = {}  # by host and GPU index
+        self.cluster: Streak | None = None
+        self.is_outage = False  # the cluster's streak points to something that the nodes share
+        self.error_at_ms: dict[str, int] = {}  # each user's latest early error
+        # For each such user and slot, when the latest attempt that has ended there without an early error was admitted.
+        self.worked: dict[str, dict[Slot, int]] = {}
+        self.pruned_at_ms = 0
+        self.unproven_rests: deque[UnprovenRest] = deque(maxlen=MAX_UNPROVEN_RESTS)
+
+        self.probes: list[int] = []  # the workflows that may start one gang out of turn in this step
+        self.turn_at_ms: dict[str, int] = {}  # while starts are paced, when each user may start again
+        self.rest_delays: dict[int, list[Period]] = {}  # when a run with a time limit waited for resting hardware
+        self.pacing_delays: dict[int, list[Period]] = {}  # when it waited for its user's turn
+        self.reviewed_at_ms = 0
+        self.review_at_ms = 0  # when the rests and the outage must be reviewed even if nothing else happens
+
+    def get(self, slot: Slot) -> Streak | None:
+        by_gpu = self.hosts.get(slot[0])
+        return by_gpu.get(slot[1]) if by_gpu else None
+
+    def end(self, slot: Slot) -> None:
+        host, gpu = slot
+        del self.hosts[host][gpu]
+        if not self.hosts[host]:
+            del self.hosts[host]
+
+    def prune(self, before_ms: int) -> None:
+        """Forget the streaks and the users that have had no error since `before_ms`."""
+        for host, by_gpu in list(self.hosts.items()):
+            for gpu in [gpu for gpu, streak in by_gpu.items() if streak.active_at_ms < before_ms]:
+                self.end((host, gpu))
+        self.error_at_ms = {user: at_ms for user, at_ms in self.error_at_ms.items() if at_ms >= before_ms}
+        self.worked = {
+            user: {slot: at_ms for slot, at_ms in slots.items() if at_ms >= before_ms}
+            for user, slots in self.worked.items()
+            if user in self.error_at_ms
+        }
+
+
+def user_of(row: Workflow) -> str:
+    return row.by or row.project
+
+
+def host_of(capacity: ClusterCapacity, node: str) -> str:
+    """Return a node's machine. A batch system's nodes are named HOST.JOB, and those that are no machine give ""."""
+    return node.rpartition(".")[0] if capacity.batch_pools else node
+
+
+def slots_of(capacity: ClusterCapacity, places: Sequence[Place]) -> list[Slot]:
+    return [(host_of(capacity, place.node), gpu) for place in places for gpu in place.gpus or (NO_GPU,)]
+
+
+def covered_ms(periods: Iterable[Period], since_ms: int) -> int:
+    """Return how much time after `since_ms` lies in any of the periods, which are sorted by their start."""
+    total_ms = 0
+    for start_ms, end_ms in periods:
+        if end_ms > since_ms:
+            total_ms += end_ms - max(start_ms, since_ms)
+            since_ms = end_ms
+    return total_ms
+
+
+def visible_gpus(capacity: ClusterCapacity, node: str, gpus: Iterable[int]) -> tuple[int, ...]:
+    """Return the numbers that nvidia-smi gives these GPUs, or () if ffd does not know which GPUs its tasks get."""
+    known = capacity.nodes.get(node)
+    if known is None or known.node.assigns_gpus or capacity.batch_pools:
+        return ()
+    numbers = known.node.gpu_numbers
+    return tuple([numbers[gpu] if gpu < len(numbers) else gpu for gpu in sorted(gpus) if gpu != NO_GPU])
+
+
+def streak_text(capacity: ClusterCapacity, node: str, gpus: Sequence[int], streak: Streak) -> str:
+    """Describe a streak, e.g. `30 tasks in a row, of 3 users, failed within 2s on GPU 1 of n1`.
+
+    Every tenant can read the text, so it names no run or user.
+    """
+    hardware = host_of(capacity, node)
+    if numbers := visible_gpus(capacity, node, gpus):
+        hardware = f"{gpus_text(numbers)} of {hardware}"
+    return f"{_errors_text(streak)} on {hardware}"
+
+
+def outage_text(streak: Streak) -> str:
+    return (
+        f"{_errors_text(streak)} on {counted(len(streak.hosts), 'node')}; "
+        "check what they share, such as storage, an image or a commit"
+    )
+
+
+def _errors_text(streak: Streak) -> str:
+    users = f", of {len(streak.users)} users," if len(streak.users) > 1 else ""
+    seconds = max(1, -(-streak.slowest_ms // 1000))
+    return f"{counted(streak.count, 'task')} in a row{users} failed within {duration_text(1000 * seconds)}"

@@ -1,0 +1,299 @@
+"""Keep hardware that fails every task from using up the queue. It is always free, so it would get every task.
+
+From the third error of a streak (`_cluster.streaks`) on, when a task without `retry` fails:
+
+    the error before was                               action
+    another user's                                     The hardware rests (`rests`).
+    the same user's, and another user's run waits      That run goes first, once (`_scheduler.probes`).
+    the same user's, whose work runs well elsewhere    The hardware rests.
+
+The first rest lasts a minute, and each further one twice as long, up to 128 minutes, or 16 with fewer than three users.
+The bugs of one or two users look like a fault, so such rests delay no run by more than 15 minutes in all, unless the
+streak is *proven*: a task of theirs has started elsewhere since the first rest, and runs well.
+
+`python -m bench bystanders` measures what these rules save, and what they cost a healthy cluster.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from ffd.core._cluster.failure_history import item_key
+from ffd.core._cluster.node_health import NO_GPU, longest_ms
+from ffd.core._cluster.streaks import (
+    EARLY_MS,
+    SEVERAL,
+    Slot,
+    Streak,
+    UnprovenRest,
+    covered_ms,
+    host_of,
+    outage_text,
+    slots_of,
+    streak_text,
+    user_of,
+)
+from ffd.core._handlers.faults import outages, rests
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._handlers.waits.delays import patience_left_ms
+from ffd.core._row_parts.rest import Rest, RestKind
+from ffd.core._scheduler.resting import WaitingRun, are_resubmissions, lanes_that_fit, waiting_runs
+from ffd.core._scheduler.retry_placement import fits_now_without
+from ffd.core._scheduler.victim_rules import best_claims
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import Attempt, AttemptId, Cause
+
+FIRST_REST_MS: Final = 60_000  # or a tenth of the first quarantine, if that is less
+SHORT_RESTS_COUNT: Final = 4  # 1, 2, 4 and 8 minutes
+MAX_DOUBLINGS: Final = 7
+
+
+def note_working(work: StepContext, attempt_id: AttemptId, attempt: Attempt) -> None:
+    """End the streaks in which an attempt began, because it has succeeded or outlasted an early error."""
+    state = work.state
+    streaks = state.streaks
+    if streaks.cluster is not None and attempt.admitted_at_ms >= streaks.cluster.since_ms:
+        outages.end_streak(work, attempt)
+    user = user_of(state.workflows[attempt_id.workflow].row)
+    for slot in slots_of(state.capacity, attempt.places):
+        streak = streaks.get(slot)
+        if streak is not None and attempt.admitted_at_ms >= streak.since_ms:
+            rests.end_streak(work, slot)
+        if user in streaks.error_at_ms:
+            streaks.worked.setdefault(user, {})[slot] = attempt.admitted_at_ms
+    _forget_quiet(state)
+
+
+def _forget_quiet(state: State) -> None:
+    if state.streaks.pruned_at_ms <= state.now_ms - EARLY_MS:
+        state.streaks.pruned_at_ms = state.now_ms
+        state.streaks.prune(state.now_ms - state.policy.quarantine_window_ms)
+
+
+def note_failure(work: StepContext, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> EarlyError | None:
+    """Update the streaks for an attempt that is about to end without success. Return its early error, if it is one."""
+    if attempt.running_at_ms and work.now_ms - attempt.running_at_ms >= EARLY_MS:
+        note_working(work, attempt_id, attempt)
+        return None
+    node = cause._failed_node
+    if cause.kind not in ("error", "gpu-error") or node not in work.state.capacity.nodes:
+        return None
+    if not host_of(work.state.capacity, node) or not 0 <= cause.rank < len(attempt.places):
+        return None
+    _forget_quiet(work.state)
+    return EarlyError(work, attempt_id, attempt, cause)
+
+
+class EarlyError:
+    """One early error. Creating the object counts it, and `respond` acts on it once its resources are free."""
+
+    def __init__(self, work: StepContext, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> None:
+        state = work.state
+        self._work = work
+        self._attempt = attempt
+        self._cause = cause
+        self._live = state.workflows[attempt_id.workflow]
+        self._task = self._live.spec_of(attempt_id.task, attempt_id.item)
+        self._user = user_of(self._live.row)
+        self._node = cause.node
+        self._host = host_of(state.capacity, cause.node)
+        self._has_gpus = bool(attempt.places[cause.rank].gpus)
+        self._streaks: dict[int, Streak] = {}  # by GPU index, those that are long enough to act on
+        self._previous_users: dict[int, str] = {}  # by GPU index
+
+        ran_ms = max(0, work.now_ms - attempt.running_at_ms) if attempt.running_at_ms else 0
+        item = item_key(attempt_id)
+        state.streaks.error_at_ms[self._user] = work.now_ms
+        outages.count_error(work, self._live.row, item, attempt, self._host, ran_ms)
+        for slot in slots_of(state.capacity, [attempt.places[cause.rank]]):
+            streak = state.streaks.get(slot) or Streak(attempt.admitted_at_ms)
+            state.streaks.hosts.setdefault(self._host, {})[slot[1]] = streak
+            self._previous_users[slot[1]] = streak.last_user
+            if streak.add(self._live.row, item, self._host, ran_ms, work.now_ms) and streak.count >= SEVERAL:
+                self._streaks[slot[1]] = streak
+        self._is_due = any(streak.count >= streak.decide_at_count for streak in self._streaks.values())
+        if self._is_due:
+            self._check_active_attempts()
+
+    def _check_active_attempts(self) -> None:
+        """End the streaks that a running attempt disproves, and note which of the others point to the hardware."""
+        state = self._work.state
+        now_ms = self._work.now_ms
+        on_host: dict[int, list[Attempt]] = {}
+        own: list[Attempt] = []
+        for _, attempt, live in state.active_attempts():
+            if attempt is self._attempt:
+                continue
+            if user_of(live.row) == self._user:
+                own.append(attempt)
+            for host, gpu in slots_of(state.capacity, [p for p in attempt.places if p.node.startswith(self._host)]):
+                if host == self._host:
+                    on_host.setdefault(gpu, []).append(attempt)
+
+        for gpu, streak in list(self._streaks.items()):
+            # This visits every active attempt, so a long streak does it less and less often, until it has a rest.
+            streak.decide_at_count = streak.count + 1 + streak.count // 16
+            active = on_host.get(gpu, [])
+            if any(streak.is_ended_by(attempt, now_ms) for attempt in active):
+                rests.end_streak(self._work, (self._host, gpu))
+                del self._streaks[gpu]
+            elif not streak.has_mostly_failed(active):
+                del self._streaks[gpu]
+            else:
+                self._weigh_evidence(streak, own)
+
+    def _weigh_evidence(self, streak: Streak, own: list[Attempt]) -> None:
+        """Set `is_suspect` and `is_proven`, given the user's other active attempts."""
+        state = self._work.state
+        now_ms = self._work.now_ms
+        ended = state.streaks.worked.get(self._user, {})
+        good: dict[Slot, int] = {slot: at_ms for slot, at_ms in ended.items() if at_ms >= streak.since_ms}
+        newest_ms = max([at_ms for slot, at_ms in good.items() if (slot[1] != NO_GPU) == self._has_gpus], default=0)
+        for attempt in own:
+            place = attempt.places[0]
+            if 0 < attempt.running_at_ms < now_ms - 2 * streak.slowest_ms and bool(place.gpus) == self._has_gpus:
+                good[slots_of(state.capacity, [place])[0]] = attempt.admitted_at_ms
+                if attempt.running_at_ms <= now_ms - EARLY_MS:
+                    newest_ms = max(newest_ms, attempt.admitted_at_ms)
+
+        good_count = len({host for host, gpu in good if (gpu != NO_GPU) == self._has_gpus})
+        bad_count = sum(
+            any(other.last_user == self._user and other.error_at_ms > now_ms - EARLY_MS for other in by_gpu.values())
+            for by_gpu in state.streaks.hosts.values()
+        )
+        has_several_users = len(streak.users) >= SEVERAL
+        streak.is_suspect = has_several_users or (streak.is_reported and good_count >= bad_count)
+        streak.is_proven = streak.is_proven or has_several_users or 0 < streak.first_rest_at_ms <= newest_ms
+
+    def cause(self) -> Cause:
+        """Return the attempt's cause, with a description of the streak that it is part of."""
+        streaks = self._work.state.streaks
+        if streaks.is_outage and streaks.cluster is not None:
+            return replace(self._cause, streak=outage_text(streaks.cluster))
+        reported = {gpu: streak for gpu, streak in self._streaks.items() if streak.is_reported}
+        return replace(self._cause, streak=self._text(reported)) if reported else self._cause
+
+    def _text(self, streaks: dict[int, Streak]) -> str:
+        longest = max(streaks.values(), key=lambda streak: streak.count)
+        gpus = [gpu for gpu, streak in streaks.items() if streak.count == longest.count]
+        return streak_text(self._work.state.capacity, self._node, gpus, longest)
+
+    def respond(self) -> None:
+        """Let the hardware rest, or let another user try it, as the module's table says."""
+        state = self._work.state
+        retry = self._task.retry
+        is_retried = self._cause.kind != "error" or retry.max_count > 0 or retry.window_ms > 0
+        enough_count = state.policy.quarantine_failures_count
+        streaks = {gpu: streak for gpu, streak in self._streaks.items() if streak.count >= enough_count}
+        if not streaks or not self._is_due or is_retried or state.is_paced or not _first_rest_ms(state):
+            return
+        if not rests.may_rest(state, self._node, rests.extent(state, self._node, list(streaks))):
+            return
+
+        waiting = list(waiting_runs(state, lanes_that_fit(state, self._node, has_gpus=self._has_gpus)))
+        resting = {gpu: streak for gpu, streak in streaks.items() if self._previous_users[gpu] != self._user}
+        if not resting and not self._ask_another_user(list(streaks.values()), waiting):
+            resting = {gpu: streak for gpu, streak in streaks.items() if streak.is_suspect}
+        if resting:
+            self._rest(resting, waiting)
+
+    def _ask_another_user(self, streaks: list[Streak], waiting: list[WaitingRun]) -> bool:
+        """Let the most urgent run of another user go first, and return whether there is one.
+
+        Leave out the runs that the failing user's work could preempt right away.
+        """
+        state = self._work.state
+        if all(streak.has_probed for streak in streaks):
+            return False
+        for live, lane, _ in sorted(waiting, key=lambda run: run[2]):
+            if user_of(live.row) == self._user or live.row.id in state.streaks.probes:
+                continue
+            if live.tenant is self._live.tenant:
+                is_weaker = live.row.priority < self._live.row.priority
+            else:
+                shape = lane.kind.shape
+                has_claim = bool(best_claims(state, shape, self._live.tenant))
+                is_weaker = has_claim and not best_claims(state, shape, live.tenant)
+            if not is_weaker:
+                state.streaks.probes.append(live.row.id)
+                for streak in streaks:
+                    streak.has_probed = True
+                    streak.decide_at_count = 0
+                return True
+        return False
+
+    def _rest(self, resting: dict[int, Streak], waiting: list[WaitingRun]) -> None:
+        """Start a rest, unless it would serve no purpose or cost the waiting runs too much."""
+        work = self._work
+        state = work.state
+        streak = max(resting.values(), key=lambda each: each.rests_count)
+        kind = self._kind(streak, waiting)
+        if kind is None:
+            return
+        if (overdue := _first_overdue(state, waiting)) is not None:
+            if streak.is_proven:  # Let that run have the hardware, instead of all those ahead of it.
+                state.streaks.probes.append(overdue.row.id)
+                streak.decide_at_count = 0
+            return
+
+        most_doublings = MAX_DOUBLINGS if len(streak.users) >= SEVERAL else SHORT_RESTS_COUNT
+        length_ms = min(_first_rest_ms(state) << min(streak.rests_count, most_doublings), longest_ms(state.policy))
+        if kind != "optional" and not streak.is_proven:
+            length_ms = min(length_ms, self._unproven_left_ms(streak))
+            if length_ms <= 0 or _is_reserved(state, self._node):
+                return
+            period = work.now_ms, work.now_ms + length_ms
+            state.streaks.unproven_rests.append(UnprovenRest(period, self._host, self._user))
+
+        rest = Rest(kind, work.now_ms, work.now_ms + length_ms, self._text(resting))
+        rests.start_rest(work, self._node, rests.extent(state, self._node, list(resting)), rest)
+
+    def _kind(self, streak: Streak, waiting: list[WaitingRun]) -> RestKind | None:
+        """Return the kind of rest that protects other runs, or None if there are none to protect."""
+        state = self._work.state
+        # On a full cluster, a broken node can fail each new run before a queue forms.
+        fails_newcomers = len(streak.users) >= SEVERAL and streak.users[self._user] == 1
+        if fails_newcomers or not are_resubmissions(state, waiting):
+            return "long" if streak.rests_count >= SHORT_RESTS_COUNT and streak.is_proven else "short"
+        return "optional" if fits_now_without(state, self._task, len(self._attempt.places), [self._node]) else None
+
+    def _unproven_left_ms(self, streak: Streak) -> int:
+        """Return how much longer unproven rests may delay the runs that were submitted with this one, or after it."""
+        state = self._work.state
+        now_ms = self._work.now_ms
+        periods = [
+            (each.period[0], min(each.period[1], now_ms))
+            for each in state.streaks.unproven_rests
+            if each.host == self._host or each.user == self._user
+        ]
+        # A rest can empty the node. Large runs then go before the small ones that would have overtaken them.
+        queued = waiting_runs(state, state.ready_queue.lanes.values())
+        sizes = {lane.kind.shape.ask.gpu_count for live, lane, _ in queued if user_of(live.row) in streak.users}
+        rests_count = SHORT_RESTS_COUNT if sizes <= {self._task.resources.gpu_count} else SHORT_RESTS_COUNT - 1
+        allowed_ms = _first_rest_ms(state) * ((1 << rests_count) - 1)
+        return allowed_ms - covered_ms(periods, self._live.row.started_at_ms)
+
+
+def _first_rest_ms(state: State) -> int:
+    return min(FIRST_REST_MS, state.policy.quarantine_ms // 10)
+
+
+def _first_overdue(state: State, waiting: list[WaitingRun]) -> LiveWorkflow | None:
+    """Return a run that rests have delayed for as long as its time limits allow, or None."""
+    for live, _, entry in waiting:
+        if live.row.id in state.streaks.rest_delays and patience_left_ms(state, live, entry) <= 0:
+            return live
+    return None
+
+
+def _is_reserved(state: State, node: str) -> bool:
+    """Return whether a multi-node gang has reserved the node. A rest could cost it the nodes that it has collected."""
+    held = [hold.reservation for hold in state.ready_queue.holds.values()]
+    for reservation in (*state.reservations.values(), *held):
+        nodes = {place.node for place in reservation.places}
+        if node in nodes and len(nodes) > 1:
+            return True
+    return False

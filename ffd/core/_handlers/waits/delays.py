@@ -1,0 +1,97 @@
+"""Keep rests and paced starts from making a run miss its `timeout.queue` or its workflow's `timeout`.
+
+A rest ends early once it has delayed a run by half of the first, or by a tenth of the second. ffd cannot know whether
+the run could spare even that time, so the delay does not count toward these limits. Neither does a wait for pacing.
+
+    10:00  A run with `timeout.queue: 10m` would fit on a GPU that rests until 10:16.
+    10:05  The rest ends, and the GPU has no other while the run waits.
+    10:15  The run times out, if it is still queued.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ffd.core._cluster.failure_history import Device
+from ffd.core._cluster.streaks import Period, covered_ms
+from ffd.core._handlers.faults.rests import end_rests
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, Entry, Shape
+from ffd.core._scheduler.end_times import FOREVER_MS
+from ffd.core._scheduler.resting import rests_in_the_way, waiting_runs
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+
+MAX_PERIODS: Final = 100  # of one run; beyond that, its last period grows
+
+
+def excused_ms(work: StepContext, live: LiveWorkflow, since_ms: int) -> int:
+    """Return for how long rests and pacing have delayed a run since a time."""
+    state = work.state
+    streaks = state.streaks
+    if (state.health.resting or state.is_paced) and streaks.reviewed_at_ms != work.now_ms:
+        review_delays(work)
+    periods = [*streaks.rest_delays.get(live.row.id, ()), *streaks.pacing_delays.get(live.row.id, ())]
+    return covered_ms(sorted(periods), since_ms)
+
+
+def patience_left_ms(state: State, live: LiveWorkflow, entry: Entry) -> int:
+    """Return how much longer rests may delay the pending gang `entry` of a run."""
+    periods = state.streaks.rest_delays.get(live.row.id, ())
+    left_ms = FOREVER_MS
+    if live.dag.spec.timeout_ms:
+        left_ms = live.dag.spec.timeout_ms // 10 - covered_ms(periods, live.row.started_at_ms)
+    if queue_ms := live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]].timeouts.queue_ms:
+        left_ms = min(left_ms, queue_ms // 2 - covered_ms(periods, _waits_since_ms(live, entry)))
+    return left_ms
+
+
+def _waits_since_ms(live: LiveWorkflow, entry: Entry) -> int:
+    return live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM]) or 0
+
+
+def review_delays(work: StepContext) -> int:
+    """Record the delays since the last review, and end the rests that have caused enough. Return when the next will."""
+    state = work.state
+    streaks = state.streaks
+    for delays in (streaks.rest_delays, streaks.pacing_delays):
+        for workflow in [workflow for workflow in delays if workflow not in state.workflows]:
+            del delays[workflow]
+
+    limited = [live for live in state.workflows.values() if live.dag.has_wait_limit]
+    lanes = dict.fromkeys([lane for live in limited for lane in live.lanes if lane.count])
+    in_the_way: dict[Shape, list[Device]] = {}
+    for lane in lanes:
+        shape = lane.kind.shape
+        if shape not in in_the_way:
+            in_the_way[shape] = rests_in_the_way(state, shape, shape.sizes()[-1])
+
+    rests_since_ms = min([rest.since_at_ms for rest in state.health.rests()], default=0)
+    next_at_ms = FOREVER_MS
+    overdue: dict[Device, None] = {}
+    for live, lane, entry in waiting_runs(
+        state, [each for each in lanes if state.is_paced or in_the_way[each.kind.shape]]
+    ):
+        if not live.dag.has_wait_limit:
+            continue
+        since_ms = max(streaks.reviewed_at_ms, _waits_since_ms(live, entry))
+        if state.is_paced:
+            _add(streaks.pacing_delays.setdefault(live.row.id, []), since_ms, work.now_ms)
+            continue
+        devices = in_the_way[lane.kind.shape]
+        since_ms = max(since_ms, rests_since_ms)
+        _add(streaks.rest_delays.setdefault(live.row.id, []), since_ms, work.now_ms)
+        left_ms = patience_left_ms(state, live, entry)
+        if left_ms <= 0:
+            overdue.update(dict.fromkeys(devices))
+        next_at_ms = min(next_at_ms, work.now_ms + max(1, left_ms))
+    end_rests(work, overdue, "a run with a time limit needs the hardware")
+    streaks.reviewed_at_ms = work.now_ms
+    return next_at_ms
+
+
+def _add(periods: list[Period], start_ms: int, end_ms: int) -> None:
+    if periods and (start_ms <= periods[-1][1] or len(periods) >= MAX_PERIODS):
+        periods[-1] = periods[-1][0], max(periods[-1][1], end_ms)
+    else:
+        periods.append((min(start_ms, end_ms), end_ms))

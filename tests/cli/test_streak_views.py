@@ -1,0 +1,69 @@
+"""Check that every view names the node, the GPU and the streak, with real tasks on a GPU that fails them."""
+
+from __future__ import annotations
+
+import json
+
+import anyio
+import pytest
+from click.testing import CliRunner
+from support.waiting import eventually_async
+
+from ffd._cli import main
+from ffd._config import settings
+from ffd._daemon import bootstrap
+from ffd.client._client import Client
+from ffd.tui import _lists
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.process]
+
+
+@pytest.mark.parametrize(("nodes", "node"), [("1x2:A100", "node-0000"), ("1x1:A100,1x2:A100", "node-0001")])
+async def test_every_view_shows_a_streak_until_an_uncordon(tmp_path_factory, nodes, node):
+    home = tmp_path_factory.mktemp("s")
+    script = f"[ -e {home}/repaired ]"
+    job = json.dumps({"name": "job", "tasks": {"t": {"resources": {"gpus": 1}, "run": script}}}).encode()
+    gate = job.replace(script.encode(), b"exec sleep 600")
+    built = settings.build({"daemon": {"state_dir": str(home / "d"), "pretend": nodes}}, "")
+    async with bootstrap.running(built) as running, await Client.connect(running.address) as client:
+
+        async def ffd(line):
+            arguments = ["--address", running.address, *line.split()]
+            return (await anyio.to_thread.run_sync(CliRunner().invoke, main.main, arguments)).output
+
+        engine = running.daemon.engine
+        pages = await eventually_async(client.nodes)
+        has_rests = len(pages) > 1
+        gates_count = len(pages) + 1
+        try:
+            for document in [gate] * gates_count + [job] * 20:  # The last gate keeps GPU 1 until the queue is full.
+                await client.submit(document)
+            await anyio.sleep(2)  # The other gates must run well for longer than the jobs take to fail.
+            await ffd(f"cancel job.{gates_count}")
+            pages = await eventually_async(client.nodes, lambda all: all[-1].streak and all[-1].streak.is_suspect)
+            page = pages[-1]
+            assert (page.state, page.streak.gpus, page.streak.resting_gpus) == ("ready", (1,), (1,) * has_rests)
+
+            texts = [await ffd(line) for line in ("nodes", f"nodes {node}", "nodes --failures")]
+            texts.append(" ".join((await ffd(f"why job.{gates_count + 1}")).split()))
+            texts.append(" ".join(str(column.text(page, 0)) for column in _lists.NODES.columns))
+            texts += [alert.text for alert in (await engine.overview(bool)).alerts if alert.node == node] or [""]
+            for text in texts:
+                assert "tasks in a row failed within" in text and f"on GPU 1 of {node}" in text
+            assert f'ffd_early_errors{{gpus="1",node="{node}"}}' in engine.metrics()
+            assert not (await client.status()).degraded and not (await client.node_failures(0)).nodes
+            [gpus] = await client.gpus()
+            assert (gpus.resting_count, gpus.quarantined_count) == (has_rests, 0)
+            if has_rests:
+                assert "the free hardware rests" in await ffd("queue")
+                why = await ffd(f"why job.{gates_count + 20}")
+                assert "the rest ends in" in why and f"uncordon {node}" in why, why
+
+            (home / "repaired").touch()
+            await ffd(f"nodes uncordon {node}")
+            await eventually_async(client.nodes, lambda all: all[-1].streak is None)
+        finally:
+            (home / "repaired").touch()
+            await ffd("cancel " + " ".join(f"job.{number + 1}" for number in range(gates_count)))
+            state = engine.require_leader().state
+            await eventually_async(client.nodes, lambda _: not state.workflows)

@@ -1,0 +1,358 @@
+"""Test that one fault costs a few runs instead of the queue, and that rests spare healthy work."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from support import effort
+from support.core.faulty_cluster import BUG, GOOD, HOUR_MS, MINUTE_MS, USERS, FaultyCluster, with_one_free_node
+
+from ffd.core import events as ev
+from ffd.core._scheduler.demand import demand
+from ffd.core._views.why import explain
+from ffd.core.commands import Cancel, Cordon, Drain, Resume, SetQuota, Suspend, Uncordon
+from ffd.core.model import Node, _BatchPool
+from ffd.core.reports import InventoryReported, _BatchPoolsReported
+from ffd.core.spec import Gang, Timeouts
+from ffd.testing._builders import from_yaml, gpus, nodes, submit
+from ffd.testing._cluster import Behaviour
+
+# ------------------------------------------------------------------------------------------------------------- faults
+
+
+def test_a_broken_node_rests_ever_longer_and_returns_after_its_repair():
+    cluster = with_one_free_node()
+    cluster.add_many(30)
+    cluster.run(5 * HOUR_MS)
+    assert cluster.rest_minutes() == [1, 2, 4, 8, 16, 32, 64, 128, 128]
+    assert [event.rest.kind for event in cluster.of(ev.NodeRestStarted)] == ["short"] * 4 + ["long"] * 5
+    assert cluster.failed_count() <= 4 + 2 * 8
+
+    failed_count = cluster.failed_count()
+    cluster.is_broken_at = lambda place: False
+    cluster.run(3 * HOUR_MS)
+    assert (cluster.failed_count(), cluster.state.allocation_count) == (failed_count, 4)
+    assert not cluster.state.health.marks
+    assert not cluster.of(ev.NodeQuarantined) and not cluster.of(ev.NodeOnProbation)
+
+
+@pytest.mark.parametrize(("assigns_gpus", "resting", "place"), [(False, (1,), "GPU 1 of n2"), (True, (), "n2")])
+def test_one_users_runs_survive_a_broken_gpu_if_the_others_run_well(assigns_gpus, resting, place):
+    cluster = FaultyCluster(nodes(2, gpu_count=2, assigns_gpus=assigns_gpus))
+    cluster.is_broken_at = lambda place: place.node == "n2" and place.gpus == (1,)
+    cluster.add_many(40, ["ann"], Behaviour(run_ms=9 * MINUTE_MS))
+    cluster.run(HOUR_MS)
+    assert cluster.rest_minutes()[:6] == [1, 2, 4, 8, 16, 16]
+    assert {(event.node, event.gpus) for event in cluster.of(ev.NodeRestStarted)} == {("n2", resting)}
+    assert cluster.failed_count() <= 10
+    assert cluster.of(ev.WorkflowEnded)[2].cause.streak == f"3 tasks in a row failed within 5s on {place}"
+
+
+def test_another_user_tries_the_hardware_before_it_rests():
+    cluster = with_one_free_node(is_broken=False)
+    cluster.add_many(10, ["ann"], BUG, project="shared")
+    good = cluster.add("bob", project="shared")
+    cluster.run(HOUR_MS)
+    assert cluster.starts_ms(good) and cluster.failed_count() == 3
+    assert not cluster.rest_minutes()
+
+
+def test_a_run_that_would_be_preempted_does_not_go_first():
+    cluster = with_one_free_node(is_broken=False, patience_ms=0)
+    cluster.add_many(10, ["ann"], BUG, project="shared", priority=900)
+    cluster.add("bob", project="shared")
+    cluster.run(HOUR_MS)
+    assert cluster.failed_count() == 10 and not cluster.of(ev.AttemptStopping)
+
+
+def test_a_full_cluster_is_protected_before_a_queue_has_formed():
+    cluster = with_one_free_node()
+    for index in range(30):
+        cluster.add(f"user{index % 10}")
+        cluster.run(30_000)
+    assert cluster.failed_count() <= 8
+
+
+def test_a_rest_survives_a_restart_and_ends_at_an_uncordon():
+    cluster = with_one_free_node()
+    cluster.add_many(20)
+    cluster.run(10 * MINUTE_MS)
+    cluster.restart()
+    assert list(cluster.state.capacity.closed) == ["n4"]
+    cluster.run(10 * MINUTE_MS)
+    assert cluster.rest_minutes() == [1, 2, 4, 8, 1, 2, 4]
+    cluster.send(Uncordon(nodes=("n4",)))
+    assert cluster.state.allocation_count == 4 and not cluster.state.streaks.hosts
+
+
+def test_at_most_half_of_the_cluster_rests_and_a_quarantine_goes_first():
+    cluster = FaultyCluster(nodes(2, gpu_count=1))
+    cluster.is_broken_at = lambda place: True
+    cluster.add_many(12)
+    cluster.run(50_000)
+    assert len(cluster.state.health.resting) == 1
+    cluster.is_broken_at = lambda place: False
+    cluster.add_many(3, ["dee"], Behaviour(run_ms=100, exit_code=1, kind="gpu-error"))
+    cluster.run(2_000)
+    assert cluster.state.health.quarantined() and not cluster.state.health.resting
+
+
+# ------------------------------------------------------------------------------------------------------- healthy work
+
+
+def test_a_single_machine_only_reports_its_streak():
+    cluster = FaultyCluster(nodes(1, gpu_count=2, gpu_numbers=(4, 6)))
+    cluster.is_broken_at = lambda place: place.gpus == (1,)
+    cluster.add_many(10)
+    cluster.run(MINUTE_MS)
+    assert cluster.failed_count() == 9 and not cluster.rest_minutes()
+    streak = cluster.of(ev.WorkflowEnded)[-1].cause.streak
+    assert streak == "9 tasks in a row, of 3 users, failed within 5s on GPU 6 of n1"
+
+
+@pytest.mark.parametrize("free_count", [1, 2])
+@pytest.mark.parametrize("users_count", [1, 2, 3])
+def test_loops_of_editing_and_failing_never_wait(users_count, free_count):
+    def starts_ms(**policy):
+        cluster = FaultyCluster(**policy)
+        cluster.add_many(4 - free_count, ["ann"])
+        cluster.add("zed", size=2)  # It is queued, but could not use the free nodes.
+        rng = Random(users_count)
+        runs = []
+        for _ in range(6):
+            for user in USERS[:users_count]:
+                runs.append(cluster.add(user, BUG))
+                cluster.run(rng.choice((0, 8_000)))
+            cluster.run(20_000)
+        return [cluster.starts_ms(run) for run in runs]
+
+    assert starts_ms() == starts_ms(quarantine_ms=0)
+
+
+def test_a_rest_without_a_queue_ends_for_the_first_task_that_needs_the_node():
+    cluster = FaultyCluster()
+    for user in ("ann", "bob", "ann"):
+        cluster.add(user, BUG)
+        cluster.run(10_000)
+    assert [rest.kind for rest in cluster.state.health.rests()] == ["optional"]
+    assert cluster.starts_ms(cluster.add("cy", replicas=4))
+
+
+@pytest.mark.parametrize("users", [USERS[:1], USERS[:2]])
+@pytest.mark.parametrize("late_every_count", [7, 100])
+def test_a_good_run_behind_40_buggy_ones_starts_at_most_16_minutes_later(users, late_every_count):
+    def start_ms(**policy):
+        cluster = with_one_free_node(is_broken=False, owner="ann", is_checked=False, **policy)
+        for index in range(1, 41):  # A late error ends the streak, but must not allow more rests.
+            late_bug = Behaviour(run_ms=6 * MINUTE_MS, exit_code=1)
+            cluster.add(users[index % len(users)], BUG if index % late_every_count else late_bug, project="shared")
+        good = cluster.add("ann", project="shared")
+        cluster.run(10 * HOUR_MS)
+        return cluster.starts_ms(good)[0]
+
+    assert 0 < start_ms() - start_ms(quarantine_ms=0) <= 16 * MINUTE_MS
+
+
+def test_the_errors_of_one_sweep_cause_no_rest():
+    cluster = with_one_free_node(is_broken=False, owner="ann")
+    cluster.usual[4] = BUG
+    sweep = from_yaml("fail_fast: false\ntasks: {t: {foreach: range(12), resources: {gpus: 1}, run: x}}")
+    cluster.send(submit(sweep, by="ann"))
+    cluster.run(2 * MINUTE_MS)
+    assert cluster.failed_count() == 1 and not cluster.rest_minutes()
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("users", [USERS[:2], USERS])
+@pytest.mark.parametrize("limit", [{"timeouts": Timeouts(queue_ms=105_000)}, {"timeout_ms": 10 * MINUTE_MS + 105_000}])
+def test_a_rest_makes_no_run_miss_a_time_limit_that_it_barely_meets(limit, users):
+    cluster = with_one_free_node(is_broken=False)
+    cluster.add_many(20, users, BUG, project="shared")
+    run = cluster.add("ann", Behaviour(run_ms=10 * MINUTE_MS), project="shared", **limit)
+    cluster.run(HOUR_MS)
+    assert cluster.states(run)[""] == "succeeded"
+    assert "a run with a time limit needs the hardware" in [event.why for event in cluster.of(ev.NodeRestEnded)]
+
+
+def test_generous_time_limits_do_not_turn_rests_off():
+    cluster = with_one_free_node()
+    cluster.add_many(30, timeout_ms=24 * HOUR_MS, timeouts=Timeouts(queue_ms=4 * HOUR_MS))
+    cluster.run(HOUR_MS)
+    assert cluster.rest_minutes() == [1, 2, 4, 8, 16, 32]
+
+
+def test_a_run_that_does_not_wait_for_a_rest_times_out_as_usual():
+    cluster = with_one_free_node()
+    cluster.add_many(20)
+    gang = cluster.add("dee", replicas=2, timeouts=Timeouts(queue_ms=5 * MINUTE_MS))
+    cluster.run(5 * MINUTE_MS)
+    assert cluster.states(gang)[""] == "failed"
+
+
+def with_a_resting_node(behavior=GOOD, **fields):
+    """Return a healthy cluster without a queue, on which zed uses three nodes while n4 has just begun a short rest."""
+    cluster = FaultyCluster(patience_ms=0)
+    cluster.add_many(3, ["zed"], behavior, **fields)
+    cluster.add_many(3, USERS, BUG)
+    cluster.run(16_000)
+    assert [rest.kind for rest in cluster.state.health.rests()] == ["short"]
+    return cluster
+
+
+@pytest.mark.parametrize("wait_ms", [0, 10_000])
+def test_a_rest_shrinks_no_elastic_gang(wait_ms):
+    cluster = with_a_resting_node(Behaviour(run_ms=17_000))
+    cluster.run(2_000)
+    cluster.add("dee", gang=Gang(4, min_replicas=2, wait_ms=wait_ms))
+    assert len(cluster.of(ev.ItemAdmitted)[-1].places) == 4
+
+
+def test_nothing_is_preempted_in_place_of_a_node_in_a_short_rest():
+    cluster = with_a_resting_node()
+    urgent = cluster.add("zed", priority=900)
+    cluster.run(MINUTE_MS)
+    assert cluster.starts_ms(urgent) and not cluster.of(ev.AttemptStopping)
+
+
+def test_a_recovering_gang_keeps_a_node_that_other_tasks_have_closed():
+    cluster = FaultyCluster(nodes(2, gpu_count=1, cpu_millis=1_000))
+    gang = cluster.add("zed", Behaviour(run_ms=30_000, exit_code=1), replicas=2, retries=1)
+    cluster.add_many(12, USERS, BUG, resources=gpus(0, cpu_millis=1_000))
+    cluster.run(29_000)
+    assert cluster.state.health.resting
+    cluster.run(20_000)
+    assert len(cluster.starts_ms(gang)) == 2
+
+
+def test_only_a_long_rest_asks_for_more_nodes():
+    cluster = with_one_free_node()
+    cluster.add_many(20)
+    for minutes, spared_count in ((10, 1), (10, 0)):
+        cluster.run(minutes * MINUTE_MS)
+        assert sum(each.gang_count for each in demand(cluster.state)) == 20 - cluster.failed_count() - spared_count
+
+
+def test_a_host_rests_with_all_its_allocations_which_a_short_rest_keeps():
+    def allocations(*names):
+        return tuple(Node(name, gpu_count=1, ends_at_ms=25 * HOUR_MS) for name in names)
+
+    cluster = FaultyCluster(allocations("a.1"))
+    cluster.send(_BatchPoolsReported((_BatchPool("gpu", Node("gpu", gpu_count=1), 2, 24 * HOUR_MS),), ""))
+    cluster.is_broken_at = lambda place: place.node.startswith("a.")
+    cluster.add_many(2)
+    cluster.run(12_000)
+    cluster.send(InventoryReported(allocations("a.2")))
+    cluster.add_many(3, ["cy"])
+    cluster.run(6_000)
+    cluster.send(InventoryReported(allocations("a.2", "a.3")))
+    assert list(cluster.state.capacity.closed) == ["a.2", "a.3"]
+    assert [(each.gang_count, each.held_nodes) for each in demand(cluster.state)] == [(0, ("a.2",)), (0, ("a.3",))]
+    cluster.send(Uncordon(nodes=("a.3",)))
+    assert cluster.state.allocation_count == 2
+
+
+# ------------------------------------------------------------------------------------------------------------ outages
+
+
+def in_an_outage(runs_count=48, pace_outages=True, **fields):
+    cluster = FaultyCluster(pace_outages=pace_outages, is_checked=False)
+    cluster.is_broken_at = lambda place: True
+    cluster.add_many(runs_count, **fields)
+    cluster.run(MINUTE_MS)
+    assert cluster.state.streaks.is_outage
+    return cluster
+
+
+def test_pacing_starts_one_run_of_each_user_every_five_minutes_until_one_works():
+    cluster = in_an_outage(timeouts=Timeouts(queue_ms=10 * MINUTE_MS))
+    failed_count = cluster.failed_count()
+    cluster.run(30 * MINUTE_MS)
+    assert cluster.failed_count() == failed_count + 3 * 6
+    assert "check what they share" in cluster.of(ev.WorkflowEnded)[-1].cause.streak
+    assert sum(each.gang_count for each in demand(cluster.state)) == 0
+
+    cluster.is_broken_at = lambda place: False
+    cluster.run(6 * MINUTE_MS)
+    assert cluster.state.allocation_count == 4 and not cluster.state.streaks.is_outage
+    assert cluster.failed_count() == failed_count + 3 * 6
+
+
+def test_without_pacing_an_outage_is_only_reported_and_rests_continue():
+    cluster = in_an_outage(pace_outages=False)
+    assert len(cluster.state.health.resting) == 2
+    cluster.run(20 * MINUTE_MS)
+    assert cluster.failed_count() == 48 and not cluster.state.streaks.is_outage
+
+
+def test_a_bad_commit_of_three_users_does_not_hold_up_a_fourth():
+    cluster = in_an_outage(behavior=BUG)
+    cluster.is_broken_at = lambda place: False
+    first, second = cluster.add_many(2, ["dee"])
+    assert cluster.starts_ms(first) and not cluster.starts_ms(second)
+    cluster.run(41_000)
+    assert not cluster.state.is_paced
+
+
+def test_an_uncordon_ends_the_pacing():
+    cluster = in_an_outage()
+    cluster.send(Uncordon(nodes=("n1", "n2", "n3", "n4")))
+    assert cluster.state.allocation_count == 4
+
+
+# --------------------------------------------------------------------------------------------------- random workloads
+
+
+def add_random_batch(cluster, rng):
+    fields = rng.choice(
+        [{}] * 6
+        + [{"size": 2}, {"resources": gpus(0, cpu_millis=1_000)}, {"resources": gpus(1, gpu_millis=500)}]
+        + [{"retries": 2}, {"replicas": 3, "retries": 1}, {"gang": Gang(4, min_replicas=2)}, {"priority": 800}]
+        + [{"timeout_ms": HOUR_MS}, {"timeouts": Timeouts(queue_ms=10 * MINUTE_MS)}]
+    )
+    behavior = rng.choice((BUG, Behaviour(run_ms=20_000), Behaviour(run_ms=20 * MINUTE_MS)))
+    users = rng.sample(USERS, rng.randint(1, 3))
+    cluster.add_many(rng.choice((1, 4, 12)), users, behavior, project=rng.choice(("", "ann")), **fields)
+
+
+def play(seed):
+    """Mix early errors with other faults and commands. The cluster checks the invariants after every step."""
+    rng = Random(seed)
+    inventory = nodes(4, gpu_count=2, cpu_millis=2_000, assigns_gpus=rng.random() < 0.3)
+    order, backfill = rng.choice([("fair", True)] * 4 + [("fifo", True), ("fair", False)])
+    cluster = FaultyCluster(inventory, pace_outages=rng.random() < 0.6, order=order, backfill=backfill, patience_ms=0)
+    if rng.random() < 0.4:
+        cluster.send(SetQuota(tenant="ann", changes={"gpus": {"nominal": 4_000, "borrow_max": None}}))
+    faults = (lambda place: True, lambda place: place.node == "n2", lambda place: 1 in place.gpus)
+    cluster.is_broken_at = rng.choice(faults)
+    disturbances = [
+        cluster.restart,
+        lambda: cluster.jump_clock(rng.choice((-MINUTE_MS, HOUR_MS))),
+        lambda: cluster.lose("n2"),
+        lambda: cluster.send(InventoryReported(inventory)),
+        lambda: cluster.send(rng.choice((Cordon, Drain, Uncordon))(nodes=(rng.choice(inventory).name,))),
+        lambda: cluster.send(rng.choice((Cancel, Suspend))(workflow=rng.choice(list(cluster.usual)))),
+    ]
+    for _ in range(12):
+        add_random_batch(cluster, rng)
+        cluster.run(rng.choice((0, 0, 0, 6_000, 30_000, 5 * MINUTE_MS)))
+        if rng.random() < 0.3:
+            rng.choice(disturbances)()
+        for workflow in list(cluster.state.workflows)[-1:]:
+            assert explain(cluster.state, workflow, "", -1, cluster.now_ms).answer.summary
+        demand(cluster.state)
+
+    cluster.send(InventoryReported(inventory), *[Resume(workflow=workflow) for workflow in cluster.state.workflows])
+    cluster.send(*[Uncordon(nodes=(node,)) for node, mark in cluster.state.health.marks.items() if mark.cordoned])
+    cluster.run()
+    assert not cluster.state.workflows, seed
+    assert not cluster.state.health.resting and not cluster.state.streaks.is_outage, seed
+    assert not cluster.ledger.compare(cluster.state), seed
+    return len(cluster.rest_minutes())
+
+
+@pytest.mark.scaled
+@pytest.mark.slow
+def test_every_run_and_every_rest_ends_in_random_workloads_with_early_errors():
+    seeds = effort.seeds(range(6), fresh=100, quick=3)
+    assert sum(map(play, seeds)) >= len(seeds)
