@@ -163,7 +163,7 @@ class Engine(Protocol):
         ...
 
     async def disk_usage(self, project: str = "", workflow: int = 0) -> DiskUsage:
-        """Measure the files of the workflow with the ID `workflow`. If that is 0, measure all of `project`."""
+        """Measure the files of the workflow with the ID `workflow`. If that is 0, measure the scope `project`."""
         ...
 
     async def plan_removal(self, workflow: int, may_use: Callable[[str], bool]) -> Removal:

@@ -24,6 +24,16 @@ async def fetch_disk_usage(client: Client, ref: str = "") -> DiskUsage | None:
     return None
 
 
+async def fetch_total_disk_usage(client: Client) -> DiskUsage | None:
+    """Fetch the disk usage of all readable projects. A daemon before 0.9.0 reports only the client's project."""
+    try:
+        return await client.disk_usage(project="*")
+    except Refusal as error:
+        if error.code not in ("invalid", *IGNORED_CODES):
+            raise
+    return await fetch_disk_usage(client)
+
+
 async def fetch_run_files(client: Client, ref: str) -> RunFiles | None:
     """Fetch the location and size of a run's files. Return None if the daemon cannot report them."""
     usage = await fetch_disk_usage(client, ref)

@@ -31,7 +31,7 @@ class StorageCalls:
         return from_proto(StoragePage, await self._connection.call(StorageStub, "Get", request))
 
     async def disk_usage(self, ref: str = "", *, project: str = "") -> DiskUsage:
-        """Report the directories and size of the run `ref`, or else of a project's runs."""
+        """Report the directories and size of the run `ref`, or else of a project's runs (`*` for all projects)."""
         request = pb.DiskUsageRequest(project=project or self._project, ref=ref)
         return from_proto(DiskUsage, await self._connection.call(StorageStub, "GetDiskUsage", request))
 

@@ -33,6 +33,7 @@ class RunFiles(msgspec.Struct, frozen=True):
         volume_claim: The Kubernetes volume claim for checkpoints. ffd does not measure the files on it.
         cleaned_claims: The claims on which the run's directory, which is named after its ID, is deleted with the run.
         kept: On Kubernetes, the directories of its kept checkpoints. `size_bytes` does not include them.
+        project: The run's project, or "" if the request named the run.
     """
 
     workflow: int
@@ -43,6 +44,7 @@ class RunFiles(msgspec.Struct, frozen=True):
     volume_claim: str = ""
     cleaned_claims: tuple[str, ...] = ()
     kept: tuple[KeptOnClaim, ...] = ()
+    project: str = ""
 
 
 class DiskUsage(msgspec.Struct, frozen=True):

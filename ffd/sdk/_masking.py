@@ -30,8 +30,7 @@ def mask_output(text: str) -> str:
         return text
     strings = json.loads(f"[{','.join(re.findall(_JSON_STRING, text))}]")
     joined, whole_strings = "\0".join(strings), {string.strip() for string in strings}
-    lines = {line.strip() for secret in secrets for line in secret.splitlines()}
-    for part in {*secrets, *(line for line in lines if len(line) >= MIN_SECRET_CHARS)}:
+    for part in _secrets_and_lines():
         if part not in secrets and re.fullmatch(_GENERIC_LINE, part):
             is_exposed = part in whole_strings
         elif re.fullmatch(ORDINARY_WORD, part):
@@ -60,9 +59,17 @@ def _has_number(text: str, secret: str) -> bool:
 
 def mask_names(metrics: Mapping[str, object]) -> Mapping[str, object]:
     """Replace the task's secrets in the names of progress metrics."""
-    for secret in _secrets().values() if metrics else ():
+    for secret in sorted(_secrets().values(), key=len, reverse=True) if metrics else ():
         metrics = {name.replace(secret, "***"): value for name, value in metrics.items()}
     return metrics
+
+
+def mask_for_display(text: str) -> str:
+    """Replace the task's secrets and their lines in the strings of the JSON `text`. This cannot be undone."""
+    names = _secrets_and_lines()
+    for part in sorted(names, key=len, reverse=True):  # A secret may contain another.
+        text = _replace_in_strings(text, part, f"***SECRET:{names[part]}***")
+    return text
 
 
 def hide_secrets(text: str) -> str:
@@ -85,6 +92,13 @@ def _secrets() -> dict[str, str]:
         return {}
     values = {name: os.environ.get(name, "").strip() for name in names.split(",")}
     return {name: value for name, value in values.items() if len(value) >= MIN_SECRET_CHARS}
+
+
+def _secrets_and_lines() -> dict[str, str]:
+    """Map each secret, and each of its lines that is long enough to be detected, to the name of its variable."""
+    whole = {secret: name for name, secret in _secrets().items()}
+    lines = {line.strip(): name for secret, name in whole.items() for line in secret.splitlines()}
+    return {line: name for line, name in lines.items() if len(line) >= MIN_SECRET_CHARS} | whole
 
 
 def _replace_in_strings(text: str, old: str, new: str) -> str:

@@ -30,7 +30,7 @@ from ffd._portable.work_queue import (
     TakenValue,
 )
 from ffd.errors import FfdError, Refusal
-from ffd.sdk._masking import hide_secrets
+from ffd.sdk._masking import mask_for_display
 from ffd.sdk._reporting.lead_role import require_lead_role
 from ffd.sdk._reporting.local_rank import is_first_process
 from ffd.sdk.context import TaskEnv
@@ -162,7 +162,7 @@ class Worker(Generic[T]):
 
     def _make_label(self, position: int) -> str:
         text = json.dumps(json.loads(self._entries[position][0]), ensure_ascii=False)
-        text = hide_secrets(text).encode(errors="backslashreplace").decode()
+        text = mask_for_display(text).encode(errors="backslashreplace").decode()
         if len(text) <= LABEL_CHARS:
             return text
         return f"{text[: LABEL_CHARS // 2]}...{text[-LABEL_CHARS // 2 :]}"

@@ -141,3 +141,14 @@ async def test_every_view_shows_a_problem_from_its_start_to_its_end(case, home, 
 def test_every_kind_is_tested_and_documented():
     page = (ROOT / "docs/how-to/node-maintenance.md").read_text()
     assert {case.kind for case in CASES.values() if f"`{case.kind}`" in page} == set(get_args(ProblemKind))
+
+
+@pytest.mark.anyio
+@pytest.mark.slow
+async def test_a_lost_node_says_how_to_remove_its_pods(home, monkeypatch):
+    site = Site(home, monkeypatch)
+    async with site.daemon():
+        await site.report(replace(CASES["lost pod"].node, conditions={"held": "lost: not responding"}))
+        arguments = ["--address", site.running.address, "nodes"]
+        result = await anyio.to_thread.run_sync(CliRunner().invoke, main.main, arguments)
+    assert "kubectl delete node" in result.stderr

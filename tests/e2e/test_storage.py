@@ -97,8 +97,12 @@ def test_a_sweep_and_describe_and_storage_show_where_the_files_are(daemon, tmp_p
     call("run", "--", "echo", "hello")
     call("run", "--project", "lab", "--", "echo", "hello")
     assert f"{directory} (4" in call("describe", "train.1").stdout
-    assert [line.split()[0] for line in call("storage").stdout.splitlines()[3:]] == ["RUN", "train.1", "echo.1"]
+    chosen = call("storage", "--project", "default").stdout.splitlines()[3:]
+    assert [line.split()[0] for line in chosen] == ["RUN", "train.1", "echo.1"]
+    everywhere = call("storage").stdout.splitlines()[3:]
+    assert sorted(line.split()[-1] for line in everywhere) == ["PROJECT", "default", "default", "lab"]
     (page,) = json.loads(call("storage", "-o", "json").stdout)
+    assert {run["project"] for run in page["disk"]["runs"]} == {"default"}
     assert 4 << 20 < page["disk"]["size_bytes"] < 5 << 20
 
     daemon.stop()

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from ffd._api.access import Access
+from ffd._api.auth.permissions import ALL
 from ffd._api.auth.request_context import DEFAULT_PROJECT
 from ffd._api.limits import check_name
 from ffd.core._cache.entries import CacheEntry
@@ -44,10 +47,27 @@ async def storage(access: Access, project: str) -> StoragePage:
 
 
 async def disk_usage(access: Access, project: str, ref: str) -> DiskUsage:
-    """Measure the files of the run `ref`, or of all runs of the project if `ref` is empty."""
+    """Measure the files of the run `ref`, or else of the project's runs. `*` stands for all readable projects."""
     if ref:
         return await access.engine.disk_usage(workflow=await access.locate(ref, project))
+    if project == ALL:
+        scopes = [""] if access.sees_all else access.scopes
+        return _total(await asyncio.gather(*(access.engine.disk_usage(project=scope) for scope in scopes)))
     return await access.engine.disk_usage(project=access.check_project(project or DEFAULT_PROJECT))
+
+
+def _total(parts: Sequence[DiskUsage]) -> DiskUsage:
+    runs = [run for part in parts for run in part.runs]
+    runs.sort(key=lambda run: run.size_bytes + sum(kept.size_bytes for kept in run.kept), reverse=True)
+    return DiskUsage(
+        runs=tuple(runs[:LISTED_COUNT]),
+        run_count=sum(part.run_count for part in parts),
+        size_bytes=sum(part.size_bytes for part in parts),
+        is_partial=any(part.is_partial for part in parts),
+        has_claims=any(part.has_claims for part in parts),
+        kept_bytes=sum(part.kept_bytes for part in parts),
+        is_kept_partial=any(part.is_kept_partial for part in parts),
+    )
 
 
 async def drop_cache(access: Access, project: str, workflow: str, task: str) -> CacheDropped:

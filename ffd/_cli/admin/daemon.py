@@ -219,3 +219,9 @@ def token(
     from ffd.plugins._auth.tokens import add_token
 
     output.write(add_token(Path(path), name, projects, admin, permissions, groups) + "\n")
+    if (admin or "admin" in permissions) and projects and "*" not in projects:
+        terminal.say(
+            "warning: --project does not limit an admin token, so this one manages all projects and quotas; "
+            "for an administrator of one project, revoke it, create a token without admin, and run "
+            "`ffd role grant user:NAME admin --project PROJECT`"
+        )

@@ -96,6 +96,15 @@ def nodes(ctx: click.Context, form: str, failures: bool = False, since_at_ms: in
         notice = "no daemon is running, so these are the nodes that the last one saw; they may be gone"
         pages = ctx.ensure_object(Session).read(lambda client: client.nodes(), notice)
         output.emit_list(pages, node_columns(), form, lambda page: str(page.name), "no nodes")
+        if form in ("table", "wide") and any(map(_holds_lost_pods, pages)):
+            terminal.say(
+                "hint: a lost node keeps its pods; if it is powered off, run `kubectl delete node NODE`, "
+                "or give it the taint node.kubernetes.io/out-of-service"
+            )
+
+
+def _holds_lost_pods(node: NodePage) -> bool:
+    return node.state == "lost" and any(problem.kind == "lost-replica" for problem in node.problems)
 
 
 nodes.params.extend(shared_options())

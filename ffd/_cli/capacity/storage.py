@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ffd._cli import output
-from ffd._cli.disk_usage import fetch_disk_usage
+from ffd._cli.disk_usage import fetch_disk_usage, fetch_total_disk_usage
 from ffd._cli.output import Column
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._view import terminal
@@ -32,13 +32,16 @@ def storage(session: Session, form: str) -> None:
     The first table is about the blob store. CACHED is the size of the artifacts that cached results keep. UNUSED is
     waiting to be deleted. The second table lists the 10 runs with the largest directories, or 1,000 with `-o wide`.
     On Kubernetes, a third table lists the checkpoints that `checkpoint.each` keeps on volume claims.
+    If no project is chosen, these two tables cover all projects that you may read, but `-o json` does not.
     """
+    is_table = form in ("table", "wide")
+    fetch_runs = fetch_total_disk_usage if is_table and not session.config.project.text else fetch_disk_usage
 
     async def fetch(client: Client) -> tuple[StoragePage, DiskUsage | None]:
-        return await client.storage(), await fetch_disk_usage(client)
+        return await client.storage(), await fetch_runs(client)
 
     blobs, disk = session.change(fetch, may_create=True)
-    if form not in ("table", "wide"):
+    if not is_table:
         output.emit_list([{**output.plain(blobs), "disk": disk}], [], form, lambda _: blobs.project)
         return
     columns = [
@@ -51,12 +54,13 @@ def storage(session: Session, form: str) -> None:
     ]
     output.emit_list([blobs], columns, form, lambda page: page.project)
     if disk is not None:
-        _print_runs(disk, is_wide=form == "wide")
+        shows_projects = any(run.project not in ("", blobs.project) for run in disk.runs)
+        _print_runs(disk, is_wide=form == "wide", shows_projects=shows_projects)
         if disk.has_claims:
-            _print_kept(disk, is_wide=form == "wide")
+            _print_kept(disk, is_wide=form == "wide", shows_projects=shows_projects)
 
 
-def _print_runs(disk: DiskUsage, *, is_wide: bool) -> None:
+def _print_runs(disk: DiskUsage, *, is_wide: bool, shows_projects: bool) -> None:
     runs = [run for run in disk.runs if run.directories]
     if not runs and not disk.is_partial:
         return
@@ -67,22 +71,28 @@ def _print_runs(disk: DiskUsage, *, is_wide: bool) -> None:
         Column("SIZE", size_text, right=True),
         Column("DIRECTORY", lambda run: ", ".join(run.directories)),
     ]
+    remove = "ffd rm RUN"
+    if shows_projects:
+        columns.append(Column("PROJECT", lambda run: run.project))
+        remove += " --project PROJECT"
     output.write("\n" + output.table(runs, columns, is_whole=True))
-    terminal.say(f"the files of {counted(disk.run_count, 'run')} take {size_text(disk)}; to delete a run: ffd rm RUN")
+    terminal.say(f"the files of {counted(disk.run_count, 'run')} take {size_text(disk)}; to delete a run: {remove}")
     if disk.is_partial:
         terminal.say("some files were not counted, because that took too long or they are unreadable")
 
 
-def _print_kept(disk: DiskUsage, *, is_wide: bool) -> None:
-    rows = [(run.handle, directory) for run in disk.runs for directory in run.kept if directory.size_bytes]
+def _print_kept(disk: DiskUsage, *, is_wide: bool, shows_projects: bool) -> None:
+    rows = [(run, directory) for run in disk.runs for directory in run.kept if directory.size_bytes]
     if not is_wide:
         rows = rows[:RUNS_SHOWN]
     columns = [
-        Column("RUN", lambda row: row[0]),
+        Column("RUN", lambda row: row[0].handle),
         Column("KEPT", lambda row: terminal.size(row[1].size_bytes), right=True),
         Column("CLAIM", lambda row: row[1].claim),
         Column("DIRECTORY", lambda row: row[1].path),
     ]
+    if shows_projects:
+        columns.append(Column("PROJECT", lambda row: row[0].project))
     if rows:
         output.write("\n" + output.table(rows, columns, is_whole=True))
     note = "files on volume claims are not counted"

@@ -63,7 +63,9 @@ class DiskMeter:
         usage = DiskUsage()
         claims = ClaimUsage(self._deps, term)
         while listings := await self._deps.store.list_workflows(query):
-            runs = [self._locate(periods, each.workflow, f"{each.name}.{each.number}") for each in listings]
+            runs = [
+                self._locate(periods, each.workflow, f"{each.name}.{each.number}", each.project) for each in listings
+            ]
             measured = await self._measure_in(self._project_threads, runs, deadline_s)
             usage = _add_runs(usage, await claims.add_to(measured), claims)
             if len(measured) < len(runs):
@@ -71,8 +73,8 @@ class DiskMeter:
             query = replace(query, before=listings[-1].workflow)
         return usage
 
-    def _locate(self, periods: Sequence[Period], workflow: int, handle: str) -> RunFiles:
-        return RunFiles(workflow, handle, directories_of(self._deps, periods, workflow))
+    def _locate(self, periods: Sequence[Period], workflow: int, handle: str, project: str = "") -> RunFiles:
+        return RunFiles(workflow, handle, directories_of(self._deps, periods, workflow), project=project)
 
     async def _measure_in(
         self, threads: ThreadPoolExecutor, runs: Sequence[RunFiles], deadline_s: float

@@ -25,7 +25,7 @@ import sys
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn
 
-from ffd.sdk._masking import hide_secrets
+from ffd.sdk._masking import mask_for_display
 
 MAX_DUMP_BYTES = 64 << 20  # The default of 2,000 entries takes about 1 MiB.
 MAX_MEMORY_BYTES = 1 << 30
@@ -154,5 +154,5 @@ def _place(frames: list[dict[str, Any]]) -> str:
 
 
 def _clean(text: str, limit_chars: int) -> str:
-    text = json.loads(hide_secrets(json.dumps(text)))
+    text = json.loads(mask_for_display(json.dumps(text)))
     return "".join(char if char.isprintable() else "?" for char in text[:limit_chars])

@@ -107,6 +107,7 @@ SETUP = "the init container setup, which the cluster added to the pod,"
     ("outcome", "stage", "kind", "message"),
     [
         (with_init("Failed", exited(1, message="no vault")), "ended", "error", f"{SETUP} exited with code 1: no vault"),
+        (with_init("Failed", exited(137, reason="OOMKilled")), "ended", "error", "exited with code 137: OOMKilled"),
         (with_init("Failed", exited(143), TERMINATING), "ended", "evicted", "deleted outside of ffd before it started"),
         (with_init("Pending", RUNNING), "waiting", "", f"{SETUP} is still running"),
         (with_init("Pending", {"waiting": {"reason": "ErrImagePull"}}), "waiting", "image-pull", SETUP),

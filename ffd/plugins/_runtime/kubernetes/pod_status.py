@@ -253,7 +253,8 @@ def _classify_failed(pod: Pod, deleted_by_ffd: bool) -> PodOutcome:
             if terminated.reason in (NODE_RESTARTED, UNKNOWN):
                 return PodOutcome("ended", kind="node-lost", message=LOST_CONTAINER)
             summary = f"{_init_container(status.name)} exited with code {terminated.exit_code}"
-            message = _join_message(summary, "", terminated.message)
+            reason = "" if terminated.reason == "Error" else terminated.reason  # such as OOMKilled
+            message = _join_message(summary, reason, terminated.message)
             return PodOutcome("ended", has_failed=True, kind="error", message=message)
     if pod.metadata.deletion_timestamp and not pod.status.reason:
         return _unstarted(deleted_by_ffd)

@@ -88,7 +88,7 @@ class KeptOnClaim(_message.Message):
     def __init__(self, claim: _Optional[str] = ..., path: _Optional[str] = ..., size_bytes: _Optional[int] = ..., is_deleted_with_run: bool = ...) -> None: ...
 
 class RunFiles(_message.Message):
-    __slots__ = ("workflow", "handle", "directories", "size_bytes", "is_partial", "volume_claim", "cleaned_claims", "kept")
+    __slots__ = ("workflow", "handle", "directories", "size_bytes", "is_partial", "volume_claim", "cleaned_claims", "kept", "project")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     HANDLE_FIELD_NUMBER: _ClassVar[int]
     DIRECTORIES_FIELD_NUMBER: _ClassVar[int]
@@ -97,6 +97,7 @@ class RunFiles(_message.Message):
     VOLUME_CLAIM_FIELD_NUMBER: _ClassVar[int]
     CLEANED_CLAIMS_FIELD_NUMBER: _ClassVar[int]
     KEPT_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
     workflow: int
     handle: str
     directories: _containers.RepeatedScalarFieldContainer[str]
@@ -105,7 +106,8 @@ class RunFiles(_message.Message):
     volume_claim: str
     cleaned_claims: _containers.RepeatedScalarFieldContainer[str]
     kept: _containers.RepeatedCompositeFieldContainer[KeptOnClaim]
-    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., directories: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_partial: bool = ..., volume_claim: _Optional[str] = ..., cleaned_claims: _Optional[_Iterable[str]] = ..., kept: _Optional[_Iterable[_Union[KeptOnClaim, _Mapping]]] = ...) -> None: ...
+    project: str
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., directories: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., is_partial: bool = ..., volume_claim: _Optional[str] = ..., cleaned_claims: _Optional[_Iterable[str]] = ..., kept: _Optional[_Iterable[_Union[KeptOnClaim, _Mapping]]] = ..., project: _Optional[str] = ...) -> None: ...
 
 class DiskUsage(_message.Message):
     __slots__ = ("runs", "run_count", "size_bytes", "is_partial", "has_claims", "kept_bytes", "is_kept_partial")

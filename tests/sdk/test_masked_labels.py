@@ -1,0 +1,30 @@
+"""Secrets in the texts that the SDK shows to a project's readers, such as the values of a work queue."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from ffd.sdk._masking import hide_secrets, mask_for_display, mask_names, restore_secrets
+
+LINES = ["https://store.example/a?sig=madeup111", 'https://store.example/"b"?sig=madeup222']
+SECRETS = {"URLS": "\r\n".join(LINES), "SHORT": "hunter22", "LONG": "hunter22-madeup333"}
+
+
+@pytest.fixture(autouse=True, params=[list, reversed])
+def secrets(request, monkeypatch):
+    monkeypatch.setenv("FFD_SECRET_NAMES", ",".join(request.param(SECRETS)))
+    for name, value in SECRETS.items():
+        monkeypatch.setenv(name, value)
+
+
+@pytest.mark.parametrize(("name", "part"), [*SECRETS.items(), *(("URLS", line) for line in LINES)])
+def test_no_part_of_a_secret_is_shown_and_a_checkpoint_stays_whole(name, part):
+    value = {"url": f"get {part} now"}
+    assert json.loads(mask_for_display(json.dumps(value))) == {"url": f"get ***SECRET:{name}*** now"}
+    assert restore_secrets(json.loads(hide_secrets(json.dumps(value)))) == value
+
+
+def test_a_metrics_name_hides_a_secret_that_contains_another():
+    assert mask_names({f"loss/{SECRETS['LONG']}": 1}) == {"loss/***": 1}
