@@ -43,7 +43,7 @@ _NCCL_ABORT: Final = re.compile(r"Aborting process on rank \d+ due to .*")
 _NAME_AFTER_FRAMES: Final = re.compile(r"(?:\w+\.)*+[A-Z]++[a-z]++(?:\w*: |[A-Z]\w*:?$)")
 _LOST_PEER: Final = re.compile(
     r"(?i:connection (?:closed|reset) by peer|remote process exited|ncclRemoteError|NCCL communicator was aborted"
-    r"|watchdog detected operation timeout"
+    r"|Aborting process on rank \d+ due to timeout|NCCL operation timed out"
     r"|collective operation timeout|timed out waiting \d+ms for)|DistNetworkError|RendezvousConnectionError"
 )
 # Exceptions that only say that another process has failed, or that this one was told to stop.
@@ -196,7 +196,7 @@ def has_lost_peer(tail: str) -> bool:
 
 def has_aborted_on_nccl_error(tail: str) -> bool:
     """Return whether PyTorch 2.15 or later ended a rank because NCCL reported an error, and not for a timeout."""
-    return "nccl hit async error" in tail
+    return any(" due to error" in abort for abort in _NCCL_ABORT.findall(tail))
 
 
 def has_crashed(tail: str) -> bool:

@@ -22,6 +22,7 @@ from ffd.tui._screens.describe import Describe
 
 NODES = [f"n{number}" for number in range(1, 513)]
 TIMED_OUT = "RuntimeError: Timed out waiting 6000ms for recv operation"
+ABORTING = "[rank0]:[E102 14:50:02.8 ProcessGroupNCCL.cpp:720] [TC][rank=0][name=0] Aborting process on rank 0 due to"
 STATES = {
     "w": RankState("waiting", "0", 7, "all_reduce", "train.py:26 in step"),
     "b": RankState("waiting", "0", 7, "broadcast"),
@@ -256,6 +257,9 @@ def test_only_the_exception_of_the_awaited_replica_replaces_the_log(printer: int
     [
         ("ww ww --", [(0, TIMED_OUT)], "awaited 4 n3"),
         ("ww ww wi", [(0, "failed (exitcode: -6) local_rank: 0")], "awaited 5 n3"),
+        ("ww ww --", [(0, f"{ABORTING} timeout - collective operation timed out")], "awaited 4 n3"),
+        ("ww ww --", [(0, f"{ABORTING} error - remote process exited or there was a network error")], "unknown -1"),
+        ("ww ww --", [(0, f"{ABORTING} error - timeout watchdog detected operation error")], None),
         ("ww ww --", [(2, TIMED_OUT)], "unknown -1"),
         ("ww ww --", [(0, TIMED_OUT), (2, TIMED_OUT)], "unknown -1"),
         ("ww ww wi", [(0, "KeyError: 'labels'")], None),

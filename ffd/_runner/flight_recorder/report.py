@@ -17,7 +17,8 @@ from ffd.errors import FfdError
 from ffd.sdk.lines import notice
 
 PREFIX_VARIABLES = ("TORCH_FR_DUMP_TEMP_FILE", "TORCH_NCCL_DEBUG_INFO_TEMP_FILE")  # The first that is set applies.
-OLD_PREFIX = "/tmp/nccl_trace_rank_"  # the default of older PyTorch versions
+OLD_PREFIX = "/tmp/nccl_trace_rank_"  # the default before PyTorch 2.7
+CACHED_NAMES = ("nccl_trace_rank_", "comm_lib_trace_rank_")  # the default of 2.7 and 2.8, and that of later versions
 MAX_AGE_S = 300.0  # PyTorch aborts about a minute after it has written the dumps.
 START_MARGIN_S = 0.05  # File times come from a coarser clock.
 MAX_LOCAL_RANKS_COUNT = 256
@@ -81,7 +82,7 @@ def dump_prefixes(env: Mapping[str, str]) -> list[str]:
         if env.get(name):
             return [env[name]]
     caches = [env.get("HOME", "/tmp") + "/.cache", env.get("XDG_CACHE_HOME")]
-    return [OLD_PREFIX, *(f"{cache}/torch/comm_lib_trace_rank_" for cache in caches if cache)]
+    return [OLD_PREFIX, *(f"{cache}/torch/{name}" for name in CACHED_NAMES for cache in caches if cache)]
 
 
 def _is_new(path: str, since_s: float) -> bool:
