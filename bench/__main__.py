@@ -67,7 +67,7 @@ BENCHES = (
     "scheduling",  # Eight scheduler benchmarks. `scheduling 3 4` runs only numbers 3 and 4.
     "goodput",  # The share of 14 days that a large gang runs on a busy cluster whose nodes fail.
     "broken_gpu",  # How often sweeps blame a broken GPU, and how often a healthy one for their bad parameters.
-    "hangs",  # How often the verdict names the hung rank of real PyTorch. `hangs only=fsdp,dumps` runs fewer cases.
+    "hangs",  # How often a failure of each PyTorch version gets the right cause. `hangs only=2.8` runs fewer cases.
     "item_requests",  # A sweep of 100,000 items with 4 resource requests, against 4 plain fan-outs.
     "scale",  # Scheduler speed with 10,000 nodes and up to 1,000,000 pending gangs.
     "day",  # 30,000 simulated workflows on 1,000 nodes, under three policies. `day 10` runs a tenth.

@@ -42,7 +42,7 @@ NOT_SHOWN = """The stand-ins cannot show:
 * that the real NVML reports a program's load and memory
 * that GPU memory can still be read during a stop
 * that NCCL works, because the all-reduce uses gloo on CPUs
-* that ffd can read the dumps of NCCL's watchdog, because a thread writes those of gloo"""
+* that ffd can read the dumps of NCCL's watchdog on real GPUs"""
 
 
 class Failed(Exception):
@@ -108,7 +108,17 @@ class Session:
         if not self.gpu_count:
             raise Failed("all GPUs are lost or filled by other programs; see `ffd doctor` and `nvidia-smi`")
         driver = versions.partition("\n")[0]
-        return f"ffd can use {self.gpu_count} of these GPUs (driver: {driver})\n{listing}"
+        return f"ffd can use {self.gpu_count} of these GPUs (driver: {driver})\n{listing}\n{self.time_cuda_probe()}"
+
+    def time_cuda_probe(self) -> str:
+        """Run the probe that a GPU task may have to wait for, and describe its duration."""
+        started_s = time.monotonic()
+        try:
+            error = Driver(self.deadline_s - started_s).start_cuda(list(self.uuids.values()))
+        except Unavailable as silence:
+            error = silence.message
+        text = f"the CUDA probe of all these GPUs took {time.monotonic() - started_s:.2f} s"
+        return f"{text}, and failed: {error}" if error else text
 
     def submit(self, name: str, command: list[str], gpus: int, **fields: Any) -> None:
         task = {"command": command, "resources": {"gpus": gpus}, "timeout": {"run": f"{STEP_S}s"}, **fields}
@@ -232,9 +242,13 @@ def check_all_reduce(session: Session) -> str:
 
 def check_hang(session: Session) -> str:
     """Let rank 1 hang until PyTorch's watchdog ends the gang, and check the verdict from the flight recorder."""
-    command = [session.python, HANGING_PROGRAM, "--backend", gang_backend(session), "--rank", "1", "--watchdog", "15"]
+    if gang_backend(session) != "nccl":
+        raise Skipped("needs real GPUs; `python -m bench hangs` runs the watchdog over a stand-in")
+    command = [session.python, HANGING_PROGRAM, "--backend", "nccl", "--rank", "1", "--watchdog", "15"]
     env = {
         **LOOPBACK,
+        "TORCH_NCCL_TRACE_BUFFER_SIZE": "2000",  # PyTorch needs these two before 2.11.
+        "TORCH_NCCL_DUMP_ON_TIMEOUT": "1",
         "XDG_CACHE_HOME": str(session.home / "cache"),  # for the dumps
         "TORCH_NCCL_WAIT_TIMEOUT_DUMP_MILSEC": "4000",  # shortens the minute between the timeout and the abort
     }
@@ -247,7 +261,7 @@ def check_hang(session: Session) -> str:
     cause = session.until("the watchdog to end the gang", failure)
     hang = cause.get("hang") or {}
     if (cause["kind"], hang.get("kind"), hang.get("rank")) != ("error", "awaited", 1):
-        hint = "with an older PyTorch, see `ffd docs stacks`"
+        hint = "see `ffd docs stacks`"
         raise Failed(f"expected a verdict that names rank 1, but got: {cause['message']}; {hint}")
     return hang["text"]
 

@@ -126,5 +126,6 @@ def test_two_deepspeed_launchers_each_get_their_own_gpus(user, gpus):
 def test_the_gpu_check_passes_on_the_stand_ins():
     command = [sys.executable, ROOT / "tests/gpu_check.py", "--stand-ins", "--python", programs() / "python"]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode == 0 and result.stdout.count("\nok ") == 6, result.stdout + result.stderr
+    assert result.returncode == 0 and result.stdout.count("\nok ") == 5, result.stdout + result.stderr
+    assert "the CUDA probe of all these GPUs took" in result.stdout and "and failed" not in result.stdout
     assert "The stand-ins cannot show" in result.stdout

@@ -1,42 +1,39 @@
 """A real PyTorch training that hangs in a chosen way. It does not import ffd, and runs with or without torchrun.
 
-    python hanging_training.py --hang data --rank 2                   hangs until it is stopped
-    python hanging_training.py --hang data --rank 2 --watchdog 3      the waiting ranks abort after about 3 seconds
+    python hanging_training.py --hang data --rank 2                                 hangs until it is stopped
+    python hanging_training.py --hang data --rank 2 --backend nccl --watchdog 15    PyTorch aborts the waiting ranks
 
 Rank 0 prints `step N loss X`, and at the end `weights DIGEST`. With DDP and `checkpoint`, it saves and resumes.
-
-Gloo fills PyTorch's flight recorder, but writes no dumps. A thread therefore stands in for NCCL's watchdog: when a
-collective times out, it asks all ranks for their dumps through the store, and then aborts its process. With
-`--backend nccl`, PyTorch's own watchdog does that.
+NCCL needs GPUs, or `gpus.nccl_pytorch`. The model has no matrix products, because that stand-in lacks cuBLAS.
 """
 
 from __future__ import annotations
 
 import argparse
+import atexit
 import ctypes
 import gc
 import hashlib
-import json
+import importlib
 import os
 import resource
 import signal
 import socket
 import struct
-import sys
-import threading
 import time
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
-import torch
-import torch.distributed as dist
+gc.disable()  # Collections would only slow down PyTorch's imports.
+
+import torch  # noqa: E402
+import torch.distributed as dist  # noqa: E402
 
 RANK = int(os.environ["RANK"])
 STORE_PORT = int(os.environ["MASTER_PORT"])
 WIDTH = 24
-POLL_S = 0.2
-DUMP_WAIT_S = 2  # between a timeout and the abort; NCCL's watchdog waits for a minute
+SLOW_IMPORTS = {"none": (), "ddp": ("torch._dynamo",), "fsdp": ("torch._dynamo", "torch.distributed.fsdp")}
 SO_ATTACH_FILTER = 26
 BPF_RETURN = 6
 
@@ -51,11 +48,8 @@ def freeze() -> None:
 
 
 def fail_and_block() -> None:
-    try:
-        {}["labels"]
-    except KeyError:
-        sys.excepthook(*sys.exc_info())
-        block()
+    atexit.register(block)
+    raise KeyError("labels")
 
 
 def cut_link() -> None:
@@ -68,6 +62,16 @@ def cut_link() -> None:
                 connection.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
 
 
+def inject(fault: str) -> None:
+    """Call a function of `nccl_stand_in.c` once the earlier collectives have ended."""
+    torch.cuda.synchronize()
+    ctypes.CDLL("libcuda.so.1")[f"stand_in_{fault}"]()
+
+
+def hang_in_fsync() -> None:
+    os.fsync = ctypes.CDLL(None).pause
+
+
 HANGS = {  # the place in a step, and what the chosen rank does there
     "data": ("data", block),
     "forward": ("forward", block),
@@ -76,50 +80,42 @@ HANGS = {  # the place in a step, and what the chosen rank does there
     "frozen": ("data", freeze),
     "exception": ("data", fail_and_block),
     "link": ("data", cut_link),
-    "mismatch": ("metrics", lambda: dist.broadcast(torch.zeros(1), src=0)),
+    "mismatch": ("metrics", lambda: dist.broadcast(torch.zeros(1).to(device()), src=0)),
+    "mount": ("save", hang_in_fsync),
+    "killed": ("data", lambda: os.kill(os.getpid(), signal.SIGSEGV)),
+    "memory": ("data", lambda: torch.empty(1 << 40, device=device())),
+    "kernel": ("metrics", lambda: inject("hang_device")),
+    "network": ("metrics", lambda: inject("break_link")),
+    "ecc": ("data", lambda: inject("fail_memory")),
 }
 
 
-def write_dump() -> None:
-    cache = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
-    prefix = os.environ.get("TORCH_FR_DUMP_TEMP_FILE") or os.environ.get("TORCH_NCCL_DEBUG_INFO_TEMP_FILE")
-    path = Path(f"{prefix or f'{cache}/torch/comm_lib_trace_rank_'}{RANK}")
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(torch._C._distributed_c10d._dump_fr_trace())
+def device() -> torch.device:
+    return torch.device("cuda", torch.cuda.current_device()) if torch.cuda.is_initialized() else torch.device("cpu")
 
 
-def longest_wait_s() -> float:
-    entries = json.loads(torch._C._distributed_c10d._dump_fr_trace_json()).get("entries", [])
-    return max((time.time() - each["time_created_ns"] / 1e9 for each in entries if not each["retired"]), default=0)
+class Scale(torch.nn.Module):
+    def __init__(self) -> None:
+        super().__init__()
+        self.weight = torch.nn.Parameter(torch.rand(WIDTH))
 
-
-def watchdog(timeout_s: float) -> None:
-    store = dist.TCPStore(os.environ["MASTER_ADDR"], STORE_PORT)
-    while not store.check(["dump"]):
-        if longest_wait_s() > timeout_s:
-            store.set("dump", "1")
-        time.sleep(POLL_S)
-    write_dump()
-    time.sleep(DUMP_WAIT_S)
-    if longest_wait_s():
-        print(f"  what():  [Rank {RANK}] Watchdog caught collective operation timeout", file=sys.stderr, flush=True)
-        os.abort()
+    def forward(self, batch: torch.Tensor) -> torch.Tensor:
+        return batch * self.weight
 
 
 class Training:
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
         self.step = 0
-        self.device = torch.device("cpu")
         if options.backend == "nccl":
-            self.device = torch.device("cuda", int(os.environ.get("LOCAL_RANK", 0)))
-            torch.cuda.set_device(self.device)
+            torch.cuda.set_device(int(os.environ.get("LOCAL_RANK", 0)))
+        self.device = device()
         directory = os.environ.get("FFD_CHECKPOINT_DIR", "")
         can_save = os.path.isdir(directory) and options.parallel == "ddp"
         self.checkpoint = Path(directory, "state.pt") if can_save else None
 
         torch.manual_seed(0)
-        self.layers = torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(3))).to(self.device)
+        self.layers = torch.nn.Sequential(*(Scale() for _ in range(3))).to(self.device)
         self.layers[1].register_forward_pre_hook(lambda *_: self.reach("forward"))
         self.layers[1].register_full_backward_pre_hook(lambda *_: self.reach("backward"))
         if self.checkpoint and self.checkpoint.exists():
@@ -128,15 +124,23 @@ class Training:
 
     def reach(self, place: str) -> None:
         hang_place, action = HANGS[self.options.hang]
-        if (RANK, self.step, place) == (self.options.rank, self.options.at_step, hang_place):
-            if self.options.note:
-                self.options.note.write_text(os.environ["FFD_RANK"])
+        if (self.step, place) != (self.options.at_step, hang_place):
+            return
+        print(f"rank {RANK} of PyTorch {torch.__version__} has reached the fault's step\n", end="", flush=True)
+        if RANK in self.options.rank:
             action()
+        elif RANK == 0:
+            time.sleep(self.options.delay)
 
     def parallelize(self) -> torch.nn.Module:
+        if self.options.parallel == "none":
+            return self.layers
         if self.options.parallel == "ddp":
             # DDP otherwise reorders its buckets after a step, so a resumed run would round differently.
-            return torch.nn.parallel.DistributedDataParallel(self.layers, find_unused_parameters=bool(self.checkpoint))
+            # Its initial comparison of the ranks' models needs kernels that compute.
+            return torch.nn.parallel.DistributedDataParallel(
+                self.layers, find_unused_parameters=bool(self.checkpoint), init_sync=False
+            )
         from torch.distributed.fsdp import fully_shard  # slow import
 
         mesh = dist.init_device_mesh(self.device.type, (dist.get_world_size(),))
@@ -158,9 +162,12 @@ class Training:
         self.reach("metrics")
         total = loss.detach()
         dist.all_reduce(total)
+        value = total.item()
         if RANK == 0:
-            print(f"step {self.step} loss {total.item():.6f}", flush=True)
+            print(f"step {self.step} loss {value:.6f}", flush=True)
         self.reach("save")
+        if self.options.hang == "mount":
+            dist.checkpoint.save(self.layers.state_dict(), checkpoint_id=f"{os.environ['FFD_RUN_DIR']}/{self.step}")
         if RANK == 0 and self.checkpoint:
             torch.save((self.step, self.layers.state_dict()), self.checkpoint.with_suffix(".tmp"))
             self.checkpoint.with_suffix(".tmp").replace(self.checkpoint)
@@ -171,36 +178,41 @@ class Training:
         return hashlib.sha256(repr([each.tolist() for each in weights]).encode()).hexdigest()
 
 
+def join_group(backend: str, timeout_s: float) -> None:
+    """Create the process group once all ranks are ready, because their start can outlast a short timeout."""
+    store, _, size = next(dist.rendezvous("env://"))
+    store.set(f"ready-{RANK}", "1")
+    store.wait([f"ready-{rank}" for rank in range(size)])
+    dist.init_process_group(backend, store=store, rank=RANK, world_size=size, timeout=timedelta(seconds=timeout_s))
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--parallel", choices=["ddp", "fsdp"], default="ddp")
+    parser.add_argument("--parallel", choices=SLOW_IMPORTS, default="ddp")
     parser.add_argument("--backend", choices=["gloo", "nccl"], default="gloo")
     parser.add_argument("--hang", choices=HANGS, default="data")
-    parser.add_argument("--rank", type=int, help="the global rank that hangs")
-    parser.add_argument("--note", type=Path, help="a file in which that rank notes its replica as it hangs")
+    parser.add_argument("--rank", type=int, nargs="+", default=[], help="the global ranks that meet the fault")
+    parser.add_argument("--delay", type=float, default=0, metavar="SECONDS", help="how late rank 0 is in that step")
     parser.add_argument("--at-step", type=int, default=3)
     parser.add_argument("--steps", type=int, default=6)
-    parser.add_argument("--watchdog", type=float, default=0, metavar="SECONDS", help="the timeout of a collective")
+    parser.add_argument("--watchdog", type=float, default=600, metavar="SECONDS", help="the timeout of a collective")
     options = parser.parse_args()
 
-    gc.disable()  # Collections would only slow down PyTorch's lazy imports.
+    for name in SLOW_IMPORTS[options.parallel]:
+        importlib.import_module(name)
+    if options.hang == "mount":
+        importlib.import_module("torch.distributed.checkpoint")
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     training = Training(options)
-    has_real_watchdog = options.watchdog and options.backend == "nccl"
-    dist.init_process_group(options.backend, timeout=timedelta(seconds=options.watchdog if has_real_watchdog else 600))
+    join_group(options.backend, options.watchdog)
     model = training.parallelize()
-    needs_watchdog = options.watchdog and not has_real_watchdog
     while training.step < options.steps:
-        if needs_watchdog and training.step + 1 >= options.at_step:
-            needs_watchdog = False
-            dist.barrier()  # A slow start is no hang.
-            threading.Thread(target=watchdog, args=[options.watchdog], daemon=True).start()
         training.run_step(model)
     digest = training.digest()
     if RANK == 0:
         print(f"weights {digest}", flush=True)
     dist.barrier()
-    os._exit(0)  # The watchdog's thread would crash in the interpreter's shutdown.
+    dist.destroy_process_group()
 
 
 if __name__ == "__main__":

@@ -30,9 +30,9 @@ MESSAGES = {
 }
 
 
-def message_classes() -> dict[str, Any]:
+def message_classes(messages: dict[str, str]) -> dict[str, Any]:
     file, field = descriptor_pb2.FileDescriptorProto(name="dra", syntax="proto3"), descriptor_pb2.FieldDescriptorProto
-    for name, fields in MESSAGES.items():
+    for name, fields in messages.items():
         message = file.message_type.add(name=name)
         for number, text in enumerate(fields.split(), 1):
             field_name, is_list, kind = text.partition(":")
@@ -41,7 +41,7 @@ def message_classes() -> dict[str, Any]:
             message.field.add(name=field_name, number=number, label=label, **kinds)
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
-    return {name: message_factory.GetMessageClass(pool.FindMessageTypeByName(name)) for name in MESSAGES}
+    return {name: message_factory.GetMessageClass(pool.FindMessageTypeByName(name)) for name in messages}
 
 
 class Plugin:
@@ -49,7 +49,7 @@ class Plugin:
         self._driver = driver
 
     def __mapping__(self) -> dict[str, Handler]:
-        classes = message_classes()
+        classes = message_classes(MESSAGES)
 
         def unary(request: str, response: str, answer: Callable[[Any], dict[str, Any]]) -> Handler:
             async def serve(stream: Any) -> None:
