@@ -48,6 +48,7 @@ class RankState(NamedTuple):
 
     Attributes:
         status: "waiting" in a call, "idle" outside any, "missing" without a dump, or "unknown" with an unusable one.
+            It is "off" if nothing was recorded, which the daemon receives as "unknown".
         group: The process group of the oldest unfinished call, or of an idle rank's last call.
         number: The call's sequence number in that group, or 0 for a point-to-point call.
         operation: Its name, such as `all_reduce`.
@@ -68,12 +69,13 @@ class RankState(NamedTuple):
         return {
             "waiting": f"waited in {call}",
             "idle": f"had made no call since {call}" if self.operation else "had made no call",
+            "off": "recorded nothing, because the recorder is off; set TORCH_NCCL_TRACE_BUFFER_SIZE=2000",
             "missing": "wrote no dump",
             "unknown": "had a dump that is damaged, too large or from another run",
         }[self.status]
 
 
-MISSING, UNKNOWN = RankState("missing"), RankState("unknown")
+MISSING, UNKNOWN, RECORDER_OFF = RankState("missing"), RankState("unknown"), RankState("off")
 
 
 class _DataUnpickler(pickle.Unpickler):
@@ -100,6 +102,8 @@ def read_dump(path: str, job: Job) -> RankState:
             if not stat.S_ISREG(status.st_mode) or status.st_size > MAX_DUMP_BYTES:
                 return UNKNOWN
             dump = _DataUnpickler(file).load()
+        if not dump["entries"] and not dump.get("pg_config"):
+            return RECORDER_OFF
         return UNKNOWN if _is_foreign(dump, job) else _state(dump["entries"])
     except Exception:  # noqa: BLE001  # A damaged pickle can raise anything.
         return UNKNOWN

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from ffd._runner.daemon_link import DaemonLink
-from ffd._runner.flight_recorder.dumps import MISSING, UNKNOWN, Job, RankState
+from ffd._runner.flight_recorder.dumps import MISSING, RECORDER_OFF, UNKNOWN, Job, RankState
 from ffd._runner.setup import Setup
 from ffd.errors import FfdError
 from ffd.sdk.lines import notice
@@ -59,7 +59,8 @@ class DumpReporter:
         self._reported = states
         with suppress(OSError):
             notice(_log_line(states, paths))
-        parts = {str(rank): json.dumps(state, ensure_ascii=False) for rank, state in states.items()}
+        sent = {rank: UNKNOWN if state == RECORDER_OFF else state for rank, state in states.items()}
+        parts = {str(rank): json.dumps(state, ensure_ascii=False) for rank, state in sent.items()}
         parts["world_size"] = str(world_size)
         with suppress(FfdError):
             DaemonLink().post("phase", {"rank": int(self._setup.env["FFD_RANK"]), "phase": "dumps", "parts": parts})

@@ -1,0 +1,65 @@
+"""Replay what real PyTorch wrote, through the task wrapper's reader and the core.
+
+To record it again, run `python -m bench hangs record=yes`.
+"""
+
+from __future__ import annotations
+
+import pickle
+from functools import cache
+from pathlib import Path
+from unittest.mock import Mock, patch
+
+import pytest
+from support import recorded_hangs
+from support.hang_cases import CASES, Case, Outcome, ranks_in
+
+from ffd._daemon.backend.staging import parse_dumps
+from ffd._runner.flight_recorder import report
+from ffd._runner.flight_recorder.dumps import read_dump
+from ffd.core import events as ev
+from ffd.core._program_error import excerpt
+from ffd.core._row_parts.rank_states import ReplicaDumps
+from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead
+from ffd.testing._builders import attempt, from_yaml, nodes, submit
+from ffd.testing._cluster import Behaviour, Cluster
+
+load = cache(recorded_hangs.load)
+
+
+def reported_dumps(home: Path, node_rank: int, ranks_per_node: int, world_size: int) -> list[ReplicaDumps]:
+    """Return what a replica's task wrapper sends to the daemon."""
+    values = {"HOME": home, "NODE_RANK": node_rank, "NPROC_PER_NODE": ranks_per_node, "WORLD_SIZE": world_size}
+    setup = Mock(env={"FFD_RANK": "0"}, directory="", plan={"sdk": ""})
+    with (
+        patch.object(report, "DaemonLink") as link,
+        patch.object(report, "read_in_subprocess", lambda paths, job, _: [read_dump(path, job) for path in paths]),
+    ):
+        report.DumpReporter(setup, started_s=0).report({name: str(value) for name, value in values.items()}, "")
+    return [parse_dumps(call.args[1]["parts"]) for call in link().post.call_args_list]
+
+
+@pytest.mark.parametrize("case", [case for case in CASES if case.fault.kind != "timeout"], ids=str)
+def test_the_cause(case: Case, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    recording = load(case.version)[str(case)]
+    for name, dump in recording.dumps.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_bytes(pickle.dumps(dump))
+    count, size, gang = len(recording.logs), case.ranks_per_node, attempt("t")
+    cluster = Cluster(nodes(count, gpu_count=size), lambda *_: Behaviour(start_ms=None, run_ms=1 << 40))
+    cluster.send(submit(from_yaml(f"tasks: {{t: {{run: x, gang: {count}, resources: {{gpus: {size}}}}}}}")))
+    cluster.send(*(ReplicaStarted(gang, replica) for replica in range(count)))
+    used = [place.node for place in cluster.launch_requests[gang].places]
+
+    for replica in sorted(range(count), key=lambda each: each != recording.first_replica):
+        log = recording.logs[replica]
+        for dumps in reported_dumps(tmp_path, ranks_in(log)[0] // size, size, count * size):
+            cluster.send(_DumpsRead(gang, replica, dumps))
+        code, signal = (recording.exit_code, recording.signal) if replica == recording.first_replica else (-1, 15)
+        tail = excerpt(log.encode(), cluster.state.limits.tail_bytes)
+        cluster.send(ReplicaExited(gang, replica, exit_code=code, signal=signal, tail=tail))
+
+    cause = cluster.of(ev.AttemptEnded)[0].cause
+    assert Outcome(case, cause, used, recording.logs).is_right, cause
+    assert (cause.exit_code, cause.signal) == (recording.exit_code, recording.signal)
+    assert ("the recorder is off" in "".join(capfd.readouterr())) == (case.name == "no-variables")
