@@ -37,7 +37,7 @@ from ffd.core._workflow.expr_context import output_values
 from ffd.core._workflow.subworkflows import run_subdir
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
-from ffd.core.events import PriorityChanged, SchedulePaused
+from ffd.core.events import NodeAwaited, PriorityChanged, SchedulePaused, WorkflowEnded
 from ffd.core.model import Rows
 from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CommitsLost
 from ffd.plugins._secrets.keys import Keyring, Sealed
@@ -599,5 +599,20 @@ def test_format_14_stores_failed_values_extra_hours_and_a_paused_window(tmp_path
             assert gangs.items[1].live.first_started_at_ms == 10_100
             budgets = [page for page in quota_pages(state, 670_000) if page.period_end_at_ms]
             assert [(page.used, page.nominal, page.extra) for page in budgets] == [(2.8, 1.5, 0.5)]
+
+    asyncio.run(job())
+
+
+def test_format_15_stores_a_rest_and_the_streak_of_a_cause(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 15)) as store:
+            assert await check(store) == []
+            state = State.load((await store.load(None)).rows)
+            [rest] = state.health.rests()
+            assert (rest.kind, rest.until_at_ms - rest.since_at_ms) == ("short", 120_000)
+            assert state.capacity.withheld == {"n2": (1,)}
+            events = [event for entry in await store.read_story((0, 0), 0, 1_000) for event in entry.events]
+            assert [event.cause.streak for event in events if type(event) is WorkflowEnded][-1] == rest.evidence
+            assert [event.node for event in events if type(event) is NodeAwaited] == ["n1"]
 
     asyncio.run(job())
