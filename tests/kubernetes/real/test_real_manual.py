@@ -9,6 +9,7 @@ import os
 import re
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -181,7 +182,8 @@ def compare_page(
     for old, new in EDITS.get(name, {}).items():
         assert old in text, old
         text = text.replace(old, new)
-    observed = follow(text, directory / "remote" / name, remote | common | {"FFD_PROJECT": f"page-{name}"}, project)
+    own_project = f"p{zlib.crc32(name.encode()):08x}"[: len("default")]  # The columns of tables keep their widths.
+    observed = follow(text, directory / "remote" / name, remote | common | {"FFD_PROJECT": own_project}, project)
     assert any(not key.startswith("$") for key in expected) or name == "scripts", expected  # That page deletes its run.
     return differences(expected, observed)
 

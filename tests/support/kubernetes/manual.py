@@ -57,6 +57,7 @@ class Reader(PageRunner):
             transcript.write(f"$ {command}\n{result.stdout}")
         output = result.stdout.replace(self.environment.get("FFD_PROJECT", "default"), "default")
         missing = first_missing([LOCAL_DETAILS.sub("...", line) for line in expected], output.splitlines())
+        assert self.is_remote or missing is None, (command, missing, output)  # Two equal failures would prove nothing.
         name = f"$ {command}"
         while name in self.observations:
             name += " (again)"
@@ -96,10 +97,11 @@ def _without_locations(value: Any) -> Any:
 
 
 def follow(text: str, home: Path, variables: Mapping[str, str], project: Path | None = None) -> Observations:
-    """Run a page's commands in a new directory, which starts with the program files of `project`."""
+    """Run a page's commands in a new git repository, which starts with the program files of `project`."""
     with closing(Reader(home, variables)) as reader:
         if project:
             shutil.copytree(project, home / "work", dirs_exist_ok=True, ignore=shutil.ignore_patterns("workflow.yaml"))
+        subprocess.run(["git", "init", "--quiet"], cwd=home / "work", check=True)
         reader.run(text)
         reader.observe_runs()
         return reader.observations
