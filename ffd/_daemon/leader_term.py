@@ -20,6 +20,7 @@ from ffd._daemon.write_path import recovery
 from ffd._daemon.write_path.inbox import Entry
 from ffd._daemon.write_path.poison import CommitRejected, Poison
 from ffd._daemon.write_path.restores import Restores
+from ffd.core._scheduler.resting import nodes_of_resting_hosts
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Runtime
@@ -85,7 +86,7 @@ class TermRunner:
         restores = Restores(parts, runtime)
         inputs = await recovery.initial_inputs(parts, state, head, runtime, restores, self.is_startup)
         if batch_system := optional.batch_system_of(runtime):
-            batch_system.attach(self._address, partial(current_demand, state))
+            batch_system.attach(self._address, partial(current_demand, state), partial(nodes_of_resting_hosts, state))
             inputs.insert(0, Entry(batch_system.batch_pools(), None))
         found = Recovery(state, head.number, runtime, restores, inputs, started_at_ms)
         term = RunningTerm(parts, found, self._lease_guard, self._poison, self._metrics, self._address)

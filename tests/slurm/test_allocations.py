@@ -235,3 +235,60 @@ def test_a_node_with_a_stuck_replica_is_released_only_if_slurm_withholds_it(scri
     worker.stuck = "rank 0 of a stopped task cannot be killed"
     asyncio.run(jobs._close_draining_nodes(0.0))
     assert jobs._is_needed(worker, job, jobs._plan(())) == is_kept
+
+
+@pytest.mark.parametrize(
+    ("resting", "cordoned_later", "updates"),
+    [
+        (["n0.a"], (), ["n0,n3", "n3"]),
+        (["n0.a"], ("n0.a",), ["n0,n3"]),
+        (["n3.a"], (), []),
+        (["n0.a", "n1.a", "n2.a"], (), []),  # The job would have no host left.
+    ],
+)
+def test_a_queued_job_excludes_a_host_only_during_its_rest(scripts, resting, cordoned_later, updates):
+    def sent():
+        return [call[2].removeprefix("ExcNodeList=") for call in scripts.calls("scontrol")]
+
+    def step(jobs, resting, closed):
+        excluded = ["n3", *sent()][-1]
+        listing = f"*%x) echo 'ffd-{token}|7|{excluded}';; *) echo 'ffd-{token}|7|PENDING|1:00:00|N/A|1|Priority';;"
+        scripts.set("squeue", f'case "$*" in {listing} esac')
+        jobs.resting_nodes = lambda: resting
+        jobs.demand = [replace(waiting, closed_nodes=closed)]
+        asyncio.run(jobs._step())
+
+    def new_daemon():
+        jobs = allocations.Allocations(SlurmSettings(), [pool], str(scripts.directory / "jobs"), "ffd-", lambda: None)
+        jobs.load()
+        return jobs
+
+    (scripts.directory / "jobs").mkdir()
+    [pool] = pools_of(SlurmSettings(), commands.parse_nodes(NODES))
+    waiting = _BatchWaiting(Resources(gpu_count=8), Gang(), 1, 0, "main", ("n3.old",), node_kind=pool.kind)
+    first = new_daemon()
+    first.demand = [waiting]
+    asyncio.run(first._step())
+    [token] = first.jobs
+
+    step(first, resting, ())
+    step(new_daemon(), [], cordoned_later)
+    assert sent() == updates
+    assert [call[-1] for call in scripts.calls("sbatch")] == ["--exclude=n3"] and not scripts.calls("scancel")
+
+
+def test_a_gang_that_waits_for_a_short_rest_gets_no_job(scripts):
+    jobs = request_a_node(scripts, lambda jobs: jobs._held_nodes, gang_count=0, held_nodes=("n0.a",))
+    plan = jobs._plan(jobs.demand)
+    assert plan.next_job is None and plan.claimed == {"n0.a"}
+
+
+@pytest.mark.parametrize(("resting", "failures_count"), [("n0.a", 0), ("n1.a", 1)])
+def test_an_unused_job_on_a_resting_host_is_no_failure_of_its_pool(scripts, resting, failures_count):
+    scripts.set("squeue", """ls "${0%/*}/jobs" | sed 's/.*/ffd-&|7|PENDING|1:00:00|N\\/A|1|Priority/'""")
+    jobs = request_a_node(scripts, lambda jobs: any(job.status for job in jobs.jobs.values()))
+    [job] = jobs.jobs.values()
+    job.workers["n0"] = Worker(job.token, "n0", f"{job.directory}/n0", None)
+    jobs.resting_nodes = lambda: [resting]
+    asyncio.run(jobs._judge(job))
+    assert len(jobs.health.failures(only_paused=False)) == failures_count

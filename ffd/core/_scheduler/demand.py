@@ -40,7 +40,7 @@ from ffd.core._scheduler.node_expiry import accepts_substitutes, estimate_ms, ex
 from ffd.core._scheduler.pending_item import PendingItem
 from ffd.core._scheduler.queue_order import head_of, in_order
 from ffd.core._scheduler.recovery_holds import RecoveryHold, active_holds
-from ffd.core._scheduler.resting import BRIEF_KINDS, rests_at, rests_lifted
+from ffd.core._scheduler.resting import BRIEF_KINDS, nodes_of_resting_hosts, rests_at, rests_lifted
 from ffd.core._scheduler.retry_placement import listed_nodes
 from ffd.core._state.apply import State
 from ffd.core._text import counted, some
@@ -160,13 +160,14 @@ def _waiting_for(state: State, live: LiveWorkflow, task: Task, count: int, is_sm
     needed_ms, _, fit = node_needs(state, live, task)
     if fit is None:
         return None
+    back_soon = set(nodes_of_resting_hosts(state, BRIEF_KINDS))  # A gang that needs more nodes still counts on these.
     return _BatchWaiting(
         ask_of(task),
         replace(fit.gang, min_replicas=task.gang.min_replicas) if is_small else fit.gang,
         count,
         estimate_ms(state, live, task),
         fit.pool.name,
-        tuple(state.capacity.closed),
+        tuple([node for node in state.capacity.closed if node not in back_soon]),
         node_kind=fit.pool.node.name,
         needed_ms=needed_ms,
         images=tuple([each.image for each in role_tasks(task) if each.image]),
@@ -190,7 +191,13 @@ def _hold_demand(state: State, hold: RecoveryHold, pending: _BatchWaiting | None
     needs_new_job = hold.missing_count > len(suspects) and not is_divisible(waiting.resources, waiting.gang)
     return replace(
         waiting,
-        closed_nodes=(*waiting.closed_nodes, *hold.avoided, *listed, *suspects),
+        closed_nodes=(
+            *waiting.closed_nodes,
+            *nodes_of_resting_hosts(state, ("short",)),
+            *hold.avoided,
+            *listed,
+            *suspects,
+        ),
         held_nodes=() if needs_new_job else (*hold.by_node, *suspects),
     )
 

@@ -60,6 +60,19 @@ def rests_at(state: State, places: Sequence[Place]) -> list[Device]:
     return found
 
 
+def nodes_of_resting_hosts(state: State, kinds: Sequence[str] = ("short", "long")) -> list[str]:
+    """Return a batch system's present and past nodes that only a rest of these kinds closes.
+
+    By default, those are the nodes whose hosts the jobs exclude. No job may wait for an optional rest.
+    """
+    marks = {node: state.health.mark(node) for node in state.health.resting if state.capacity.batch_pools}
+    return [
+        node
+        for node, mark in marks.items()
+        if not mark.is_out_of_service and any(rest.kind in kinds for rest in mark.rests.values())
+    ]
+
+
 def rests_in_the_way(
     state: State,
     shape: Shape,

@@ -197,7 +197,8 @@ def _idle_resting_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
 
 def _lost_page(state: State, name: str) -> NodePage:
     mark = state.health.mark(name)
-    return NodePage(name=name, state="lost", why=_mark_reason(mark), until_at_ms=mark.until_at_ms)
+    why = _mark_reason(mark) or ("its allocation has ended" if mark.rests and state.capacity.batch_pools else "")
+    return NodePage(name=name, state="lost", why=why, until_at_ms=mark.until_at_ms)
 
 
 def node_state(mark: NodeMark, is_used: bool, node: Node) -> str:

@@ -32,8 +32,13 @@ class SupportsBatchSystem(Protocol):
     def batch_pools(self) -> _BatchPoolsReported:
         """Return the pools, which the core must know before it accepts a workflow. `watch` reports later changes."""
 
-    def attach(self, task_address: str, current_demand: Callable[[], tuple[Waiting, ...]]) -> None:
-        """Learn where the daemon listens for tasks, and how to get the demand without the delay of `demand`."""
+    def attach(
+        self,
+        task_address: str,
+        current_demand: Callable[[], tuple[Waiting, ...]],
+        resting_nodes: Callable[[], Sequence[str]],
+    ) -> None:
+        """Learn where the daemon listens for tasks, and how to get the current demand and the nodes that rest."""
 
 
 class BuildsEnvironmentsEarly(Protocol):

@@ -13,12 +13,13 @@ from __future__ import annotations
 from typing import Final
 
 from ffd.core._cluster.failure_history import Device
+from ffd.core._cluster.node_health import NO_GPU
 from ffd.core._cluster.streaks import Period, covered_ms
 from ffd.core._handlers.faults.rests import end_rests
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, Entry, Shape
 from ffd.core._scheduler.end_times import FOREVER_MS
-from ffd.core._scheduler.resting import rests_in_the_way, waiting_runs
+from ffd.core._scheduler.resting import nodes_of_resting_hosts, rests_in_the_way, waiting_runs
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 
@@ -61,10 +62,12 @@ def review_delays(work: StepContext) -> int:
     limited = [live for live in state.workflows.values() if live.dag.has_wait_limit]
     lanes = dict.fromkeys([lane for live in limited for lane in live.lanes if lane.count])
     in_the_way: dict[Shape, list[Device]] = {}
+    # Only the batch system knows whether a queued job could start on a host that it excludes, so assume that it could.
+    excluded: list[Device] = [(node, (NO_GPU,)) for node in nodes_of_resting_hosts(state)]
     for lane in lanes:
         shape = lane.kind.shape
         if shape not in in_the_way:
-            in_the_way[shape] = rests_in_the_way(state, shape, shape.sizes()[-1])
+            in_the_way[shape] = rests_in_the_way(state, shape, shape.sizes()[-1]) or excluded
 
     rests_since_ms = min([rest.since_at_ms for rest in state.health.rests()], default=0)
     next_at_ms = FOREVER_MS

@@ -14,7 +14,7 @@ import math
 import os
 import shutil
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,7 +26,7 @@ from ffd.core._cluster.batch_pools import usable_ms
 from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._text import some
 from ffd.core.effects import Waiting, _BatchWaiting
-from ffd.plugins._runtime.slurm import commands, layout, login_node, planner, protocol, sbatch
+from ffd.plugins._runtime.slurm import commands, layout, login_node, planner, protocol, resting_hosts, sbatch
 from ffd.plugins._runtime.slurm.commands import JobStatus, SlurmError
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.planner import Holding
@@ -66,13 +66,14 @@ class Allocations:
         self.demand: Sequence[_BatchWaiting] | None = None  # None until the core has sent it
         self.problem = ""  # why the latest command failed
         self.current_demand: Callable[[], Sequence[Waiting]] | None = None
+        self.resting_nodes: Callable[[], Sequence[str]] = tuple
         self.is_prepared: Callable[[Sequence[str]], bool] = lambda images: True
         self.promised_nodes: Callable[[], set[str]] = set
         self.scripts_count: Callable[[], int] = lambda: 0  # the jobs of `sbatch` tasks
         self._limit = ""
         self._slurm_withholds = False  # whether Slurm is known to withhold the node of a stuck replica by itself
         self._any_model: set[planner.GroupKey] = set()
-        self._held_nodes: set[str] = set()  # those of recovering gangs, and of launches that wait for an image
+        self._held_nodes: set[str] = set()  # for gangs that recover, or wait for a short rest or an image
         self._is_blocked = False  # whether the demand waits for something that an idle node may hold
         self._polled_at_s = self._hosts_polled_at_s = -math.inf
         self._poll_at_s = 0.0
@@ -91,6 +92,7 @@ class Allocations:
             workers = {each.host: each for each in load_workers(token, directory)}
             self.jobs[token] = Job(token, directory, request, workers, submitted_at_s=-math.inf, is_judged=True)
         for job in self.jobs.values():
+            resting_hosts.load(job)
             if job.request.follows in self.jobs:
                 self.jobs[job.request.follows].is_followed = True
 
@@ -153,6 +155,9 @@ class Allocations:
         if self.demand is None or self.problem:
             return
         self.health.expire_refusals()
+        # This comes before the release of a resting host, which Slurm would give to the next queued job.
+        resting, closed = self._resting_and_closed_hosts(self.demand)
+        await resting_hosts.update_queued(self._active_jobs(), self._pools, self._prefix, resting, closed)
         plan = self._plan(self.demand)
         self._limit = plan.limit
         self._any_model = plan.any_model
@@ -194,6 +199,12 @@ class Allocations:
         refusals = dataclasses.replace(self.health.refusals, groups=self.health.refusals.groups | unprepared)
         refusals.any_model = self._any_model
         return planner.plan(groups, self.health.usable_pools(), held, self._free_jobs_count(), refusals)
+
+    def _resting_and_closed_hosts(self, demand: Iterable[Waiting]) -> tuple[set[str], set[str]]:
+        """Return the hosts that rest, and those that these gangs must avoid for another reason, such as a cordon."""
+        resting = self.resting_nodes()
+        closed = {name for each in demand for name in each.closed_nodes}.difference(resting)
+        return _hosts_of(resting), _hosts_of(closed)
 
     def _count_call(self) -> None:
         """Count a submission or cancellation against the rate limit, which is a token bucket."""
@@ -296,6 +307,8 @@ class Allocations:
         if job.is_judged:
             return
         job.is_judged = True
+        if not job.needs_resting_host and not _hosts_of(self.resting_nodes()).isdisjoint(job.workers):
+            return  # The pool is not at fault, and the next job excludes the host.
         pending = [each for each in self.demand or () if each.gang_count]
         if job.request.size.takes_any_model:
             pending = [each for each in pending if each.accepts_substitutes]
@@ -314,18 +327,19 @@ class Allocations:
         if size.takes_any_model:
             request = replace(request, host_groups=pool.any_model.groups)
         job = Job(token, f"{self._directory}/{token}", request, waiting=waiting, is_optimistic=is_optimistic)
+        # A node's name is new in every job, so its host is excluded to honor a cordon or quarantine.
+        resting, closed = self._resting_and_closed_hosts([waiting] if waiting else self.demand or ())
+        avoided = closed, self.health.failed_hosts()
         await on_shared_disk(_save_request, job)
         self.jobs[token] = job
-        # A node's name is new in every job, so its host is excluded to honor a cordon or quarantine.
-        groups = [waiting] if waiting else self.demand or ()
-        closed = {name.rpartition(".")[0] for each in groups for name in each.closed_nodes}
-        options = sbatch.options(job, pool, f"{self._prefix}{token}", closed, self.health.failed_hosts())
         self._count_call()
         try:
             if job.is_on_login_node:
                 await on_shared_disk(login_node.start_worker, job)
             else:
                 await commands.check_cluster()
+                resting = await resting_hosts.for_new_job(job, pool, sbatch.exclusions(size, pool, *avoided), resting)
+                options = sbatch.options(job, pool, f"{self._prefix}{token}", *avoided, resting)
                 await commands.run("sbatch", *options, stdin=sbatch.script(job))
         except SlurmError as error:
             job.is_judged = True
@@ -477,6 +491,10 @@ class Allocations:
         if size.node.name not in self._pools:
             return "nodes of an earlier daemon's pool"
         return sbatch.request_text(size, self._pools[size.node.name])
+
+
+def _hosts_of(nodes: Iterable[str]) -> set[str]:
+    return {name.rpartition(".")[0] for name in nodes}
 
 
 def _describe(job: Job, request: str) -> str:

@@ -156,6 +156,22 @@ async def active_jobs(prefix: str) -> dict[str, JobStatus]:
     return jobs
 
 
+async def pending_exclusions(prefix: str) -> dict[str, tuple[str, set[str]]]:
+    """Return the ID and the excluded hosts of each pending job, with the same keys as `active_jobs`."""
+    options = "--noheader", "--all", f"--user={os.getuid()}", "--states=PENDING", "--format=%j|%i|%x"
+    rows = [line.strip().split("|") for line in (await run("squeue", *options)).splitlines()]
+    rows = [row for row in rows if len(row) == 3 and row[0].startswith(prefix)]
+    hosts = {host_list: await host_names(host_list) for host_list in {row[2] for row in rows}}
+    return {name.removeprefix(prefix): (job_id, hosts[host_list]) for name, job_id, host_list in rows}
+
+
+async def host_names(host_list: str) -> set[str]:
+    """Expand a list such as `a1,n[0-3]`."""
+    if "[" in host_list:
+        return set((await run("scontrol", "show", "hostnames", host_list)).split())
+    return set(host_list.split(",")) - {"", "(null)"}
+
+
 async def check_cluster() -> None:
     """Raise SlurmError if the user's variables exclude this machine's default cluster, where ffd's allocations run."""
     name = next((name for name in ("SBATCH_CLUSTERS", "SLURM_CLUSTERS") if os.environ.get(name)), "")

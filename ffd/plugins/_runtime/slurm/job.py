@@ -35,6 +35,9 @@ class Job:
         is_optimistic: Whether a smaller job replaces it if it has to wait.
         pending_at_s: The last time at which it had certainly not started.
         process: Its worker on the login node, if this daemon has started one.
+        rested_hosts: The hosts that it excludes, or once excluded, only because they rested.
+        known_rests: The resting hosts when its exclusions were last decided, or None if that is unknown.
+        needs_resting_host: Whether it could not exclude those.
     """
 
     token: str
@@ -56,6 +59,9 @@ class Job:
     is_optimistic: bool = False
     pending_at_s: float = field(default_factory=time.monotonic)
     process: subprocess.Popen[bytes] | None = None
+    rested_hosts: set[str] = field(default_factory=set)
+    known_rests: set[str] | None = field(default_factory=set)
+    needs_resting_host: bool = False
 
     @property
     def is_on_login_node(self) -> bool:

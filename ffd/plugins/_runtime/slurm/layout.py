@@ -6,6 +6,7 @@
     cuda/<host>.worked          exists once CUDA has worked on that host (`local.gpus.cuda_health`)
     runs/                       the tasks' files, as on the local runtime
     jobs/<token>/request        what the job was asked to do, written before it is submitted
+    jobs/<token>/rested         the hosts that the job has excluded because they rested (`resting_hosts`)
     jobs/<token>/slurm.out      the workers' own output
     jobs/<token>/<host>.lease   a worker's description; the daemon deletes it to make the worker kill its tasks
     jobs/<token>/<host>.exits   the exits that the daemon has not stored yet (`journal`)
@@ -17,5 +18,5 @@ The guard imports this module, so it uses only the standard library.
 
 KEY, ADDRESS, RUNS, JOBS = "key.pem", "address", "runs", "jobs"
 SBATCH = "sbatch"
-REQUEST, OUTPUT = "request", "slurm.out"
+REQUEST, RESTED, OUTPUT = "request", "rested", "slurm.out"
 LEASE, EXITS, NOTICE, ENDED = ".lease", ".exits", ".notice", ".ended"

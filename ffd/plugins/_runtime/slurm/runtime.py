@@ -232,9 +232,15 @@ class SlurmRuntime:
 
     # --------------------------------------------------------------------------------------------- nodes and reports
 
-    def attach(self, task_address: str, current_demand: Callable[[], tuple[Waiting, ...]]) -> None:
+    def attach(
+        self,
+        task_address: str,
+        current_demand: Callable[[], tuple[Waiting, ...]],
+        resting_nodes: Callable[[], Sequence[str]],
+    ) -> None:
         allocations, replicas, listener = self._open_parts
         allocations.current_demand = lambda: _for_allocations(current_demand())
+        allocations.resting_nodes = resting_nodes
         replicas.is_tunnelled = task_address.startswith("unix:")
         listener.api_path = task_address.removeprefix("unix:") if replicas.is_tunnelled else ""
 

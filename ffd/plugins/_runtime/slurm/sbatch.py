@@ -19,8 +19,7 @@ from ffd.plugins._runtime.slurm.protocol import Size
 def options(job: Job, pool: Pool, name: str, *avoided: set[str]) -> list[str]:
     """Return the options of sbatch. Each set of `avoided` hosts in turn is excluded if the pool has enough others."""
     size, node = job.request.size, job.request.size.node
-    excluded = sorted(_excluded_hosts(size, pool, avoided))
-    excluded += [each.partition("=")[2] for each in pool.options if each.startswith("--exclude=")]
+    excluded = exclusions(size, pool, *avoided)
     memory_mib = _memory_mib(size, pool)
     return [
         "--parsable",
@@ -38,7 +37,7 @@ def options(job: Job, pool: Pool, name: str, *avoided: set[str]) -> list[str]:
         *([f"--mem={memory_mib}M"] if memory_mib else ()),
         *([f"--gres={_gres(size, pool)}"] if node.gpu_count else ()),
         *pool.options,
-        *([f"--exclude={','.join(excluded)}"] if excluded else ()),
+        *([f"--exclude={excluded}"] if excluded else ()),
     ]
 
 
@@ -68,17 +67,22 @@ def _memory_mib(size: Size, pool: Pool) -> int:
     return min(size.node.memory_bytes + WORKER_BYTES, pool.offer.node.memory_bytes) >> 20
 
 
-def _excluded_hosts(size: Size, pool: Pool, avoided: tuple[set[str], ...]) -> frozenset[str]:
-    hosts = pool.hosts
-    excluded = frozenset[str]()
+def possible_hosts(size: Size, pool: Pool) -> frozenset[str]:
     if size.takes_any_model:
-        hosts = frozenset(host for group in pool.any_model.groups for host in group.hosts)
-        excluded = pool.any_model.excluded
+        return frozenset(host for group in pool.any_model.groups for host in group.hosts)
+    return pool.hosts
+
+
+def exclusions(size: Size, pool: Pool, *avoided: set[str]) -> str:
+    """Return the value of --exclude, or "" if the job does not have that option."""
+    hosts = possible_hosts(size, pool)
+    excluded = pool.any_model.excluded if size.takes_any_model else frozenset[str]()
     for closed in avoided:
         if len(hosts - closed) >= size.nodes_count:
             excluded |= hosts & closed
             hosts -= closed
-    return excluded
+    configured = [each.partition("=")[2] for each in pool.options if each.startswith("--exclude=")]
+    return ",".join([*sorted(excluded), *configured])
 
 
 def guard_command(job: Job) -> tuple[str, ...]:
