@@ -423,6 +423,8 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     Only a decision to preempt has a `reservation`. The attempt is then admitted later, once the victims have ended.
     """
     state = work.state
+    if state.streaks.probes or state.streaks.is_outage:
+        take_turn(work, proposal)
     if proposal.reservation is not None:
         _preempt_victims(work, proposal, proposal.reservation)
         return
@@ -439,8 +441,6 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
         attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
     work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms))
-    if state.streaks.probes or state.streaks.is_outage:
-        take_turn(work, proposal)
 
 
 def _preempt_victims(work: StepContext, proposal: Proposal, reservation: Reservation) -> None:

@@ -15,7 +15,7 @@ from ffd.core.commands import Cancel, Cordon, Drain, Resume, SetQuota, Suspend, 
 from ffd.core.model import Node, _BatchPool
 from ffd.core.reports import InventoryReported, _BatchPoolsReported
 from ffd.core.spec import Gang, Timeouts
-from ffd.testing._builders import from_yaml, gpus, nodes, submit
+from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing._cluster import Behaviour
 
 # ------------------------------------------------------------------------------------------------------------- faults
@@ -72,6 +72,22 @@ def test_a_full_cluster_is_protected_before_a_queue_has_formed():
         cluster.add(f"user{index % 10}")
         cluster.run(30_000)
     assert cluster.failed_count() <= 8
+
+
+def test_runs_with_one_retry_are_protected_at_their_last_attempt():
+    cluster = with_one_free_node(is_checked=False)
+    cluster.add_many(45, retries=1)
+    cluster.run(3 * HOUR_MS)
+    assert cluster.failed_count() <= 15
+
+
+def test_runs_that_one_account_submits_singly_move_to_a_healthy_node():
+    cluster = FaultyCluster(is_checked=False)
+    cluster.is_broken_at = lambda place: place.node == "n1"
+    for _ in range(40):
+        cluster.add("ci", Behaviour(run_ms=2 * MINUTE_MS))
+        cluster.run(MINUTE_MS)
+    assert cluster.failed_count() <= 12
 
 
 def test_a_rest_survives_a_restart_and_ends_at_an_uncordon():
@@ -294,6 +310,55 @@ def test_a_bad_commit_of_three_users_does_not_hold_up_a_fourth():
     assert not cluster.state.is_paced
 
 
+@pytest.mark.parametrize("size", [0, 1])
+def test_finally_tasks_neither_hide_an_outage_nor_wait_for_it(size):
+    cluster = FaultyCluster(nodes(4, gpu_count=1, cpu_millis=1_000), pace_outages=True, is_checked=False)
+    cluster.behaviours = {"t": BUG}
+    document = spec(task("t", resources=gpus(size, cpu_millis=1_000)), finally_tasks=[task("mail"), task("clean")])
+    cluster.send(*[submit(document, by=user, project=user) for user in USERS * 15])
+    cluster.run(6 * MINUTE_MS)
+    assert cluster.failed_count() == sum(event.attempt.task == "t" for event in cluster.of(ev.ItemAdmitted)) <= 20
+
+
+def test_a_cpu_task_does_not_end_an_outage_of_gpu_tasks():
+    cluster = in_an_outage()
+    cluster.is_broken_at = lambda place: bool(place.gpus)
+    run = cluster.add("cron", Behaviour(), size=0)
+    cluster.run(MINUTE_MS)
+    assert cluster.states(run)[""] == "succeeded" and cluster.state.is_paced
+
+
+def test_a_corrected_run_gets_its_users_next_turn():
+    cluster = in_an_outage(behavior=BUG)
+    cluster.is_broken_at = lambda place: False
+    run = cluster.add("ann")
+    cluster.run(6 * MINUTE_MS)
+    assert cluster.starts_ms(run)
+
+
+@pytest.mark.parametrize(("user", "preempts"), [("dee", True), ("ann", False)])
+def test_only_a_user_without_errors_preempts_while_starts_are_paced(user, preempts):
+    cluster = FaultyCluster(nodes(4, gpu_count=1, cpu_millis=1_000), pace_outages=True)
+    cluster.add_many(4, ["zed"])
+    cluster.run(HOUR_MS)
+    cluster.add_many(30, USERS, BUG, resources=gpus(0, cpu_millis=1_000))
+    cluster.run(MINUTE_MS)
+    assert cluster.state.is_paced
+    run = cluster.add(user, project="zed", priority=900)
+    cluster.run(6 * MINUTE_MS)
+    assert bool(cluster.starts_ms(run)) == preempts
+
+
+def test_a_minority_of_broken_nodes_rests_despite_pacing():
+    cluster = FaultyCluster(nodes(8, gpu_count=1), pace_outages=True, is_checked=False)
+    cluster.add_many(5, ["zed"])
+    cluster.run(HOUR_MS)
+    cluster.is_broken_at = lambda place: True
+    cluster.add_many(70)
+    cluster.run(3 * HOUR_MS)
+    assert cluster.failed_count() <= 50
+
+
 def test_an_uncordon_ends_the_pacing():
     cluster = in_an_outage()
     cluster.send(Uncordon(nodes=("n1", "n2", "n3", "n4")))
@@ -320,7 +385,8 @@ def play(seed):
     rng = Random(seed)
     inventory = nodes(4, gpu_count=2, cpu_millis=2_000, assigns_gpus=rng.random() < 0.3)
     order, backfill = rng.choice([("fair", True)] * 4 + [("fifo", True), ("fair", False)])
-    cluster = FaultyCluster(inventory, pace_outages=rng.random() < 0.6, order=order, backfill=backfill, patience_ms=0)
+    policy = {"order": order, "backfill": backfill, "patience_ms": rng.choice((0, 10 * MINUTE_MS))}
+    cluster = FaultyCluster(inventory, pace_outages=rng.random() < 0.6, **policy)
     if rng.random() < 0.4:
         cluster.send(SetQuota(tenant="ann", changes={"gpus": {"nominal": 4_000, "borrow_max": None}}))
     faults = (lambda place: True, lambda place: place.node == "n2", lambda place: 1 in place.gpus)

@@ -45,9 +45,9 @@ def print_failures(session: Session, since_at_ms: int | None, form: str) -> None
     if report.omitted_count:
         summary += f"; the {report.omitted_count:,} with the fewest failures are not shown"
     streaks = dict.fromkeys(page.streak.text for page in nodes if page.streak is not None)
-    terminal.say(summary + (", not counting the current streaks of early errors:" if streaks else ""))
     for text in streaks:
-        terminal.say(f"  {text}")
+        terminal.say(text)
+    terminal.say(f"apart from these early errors, {summary}" if streaks else summary)
     if report.awaited and form in ("table", "wide"):  # A script may drain every node that the other formats list.
         _print_awaited(report.awaited, states, form)
 

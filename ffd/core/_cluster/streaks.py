@@ -8,6 +8,8 @@ a host, or the host's tasks without GPUs. A *host* is a node, except on Slurm, w
     10:05:00  She submits run 3, which does the same.             This does not count, because she is editing her code.
     10:06:00  Bob's run starts there, and runs for 40s.           The streak ends: that is twice its slowest error.
 
+`finally` tasks do not count either way, because the one that reports a failure needs little of what has broken.
+
 Nothing here is stored, so a new leader counts from zero. `_handlers.faults.early_errors` acts on the streaks.
 """
 
@@ -40,12 +42,14 @@ class Streak:
     def __init__(self, since_ms: int) -> None:
         self.since_ms = since_ms  # when its first attempt was admitted
         self.count = 0  # the errors that count
+        self.gpu_count = 0  # those of attempts with GPUs; kept only for the cluster
+        self.edits_count = 0
         self.users: Counter[str] = Counter()  # the same errors by user
         self.hosts: dict[str, None] = {}
         self.runs: dict[int, None] = {}  # the latest workflows with an error
         self.slowest_ms = 0  # the longest time that an attempt took to fail
         self.last_user = ""
-        self.last_item: ItemKey = (0, "", 0)
+        self.last_item: ItemKey | None = None
         self.error_at_ms = 0
         self.active_at_ms = 0  # its last error, or the end of its last rest
         self.decide_at_count = 0  # the count at which ffd next considers what to do
@@ -55,17 +59,22 @@ class Streak:
         self.first_rest_at_ms = 0
         self.rests_count = 0  # the rests that ran to their end
 
-    def add(self, row: Workflow, item: ItemKey, host: str, ran_ms: int, now_ms: int) -> bool:
-        """Record an error, and return whether it counts. That of a retry or of an edited run does not."""
+    def add(self, row: Workflow, item: ItemKey | None, host: str, ran_ms: int, now_ms: int) -> bool:
+        """Record an error, and return whether it counts. `item` is the item if it will be retried.
+
+        A crash loop counts only at its start and its end. The first three edited runs do not count. Later ones do,
+        because a script that submits one run at a time looks the same.
+        """
         user = user_of(row)
         is_edit = user == self.last_user and row.started_at_ms > self.error_at_ms + MIN_EDIT_MS
-        is_retry = item == self.last_item
+        is_retry = item is not None and item == self.last_item
         self.last_user = user
         self.last_item = item
         self.error_at_ms = now_ms
         self.active_at_ms = max(self.active_at_ms, now_ms)
         self.slowest_ms = max(self.slowest_ms, ran_ms)
-        if is_edit or is_retry:
+        self.edits_count += is_edit
+        if is_retry or (is_edit and self.edits_count <= SEVERAL):
             return False
 
         self.count += 1
@@ -88,13 +97,18 @@ class Streak:
         """How long an attempt must run to count as working."""
         return min(EARLY_MS, max(MIN_PROOF_MS, 2 * self.slowest_ms))
 
+    def is_tested_by(self, attempt: Attempt) -> bool:
+        """Return whether an attempt began in the streak, and has GPUs if most of the failed ones had."""
+        needs_gpus = 2 * self.gpu_count > self.count
+        return attempt.admitted_at_ms >= self.since_ms and (bool(attempt.models) or not needs_gpus)
+
     def is_ended_by(self, attempt: Attempt, now_ms: int) -> bool:
         """Return whether an active attempt on the streak's hardware shows that it works."""
-        return attempt.admitted_at_ms >= self.since_ms and 0 < attempt.running_at_ms <= now_ms - self.proof_ms
+        return self.is_tested_by(attempt) and 0 < attempt.running_at_ms <= now_ms - self.proof_ms
 
     def has_mostly_failed(self, active: Iterable[Attempt]) -> bool:
         """Return whether three quarters of the streak's attempts have failed. Errors arrive before successes."""
-        return self.count >= 3 * sum(attempt.admitted_at_ms >= self.since_ms for attempt in active)
+        return self.count >= 3 * sum(map(self.is_tested_by, active))
 
 
 class UnprovenRest(NamedTuple):

@@ -16,7 +16,7 @@ IS_PACED = "starts are paced, because tasks fail early all over the cluster"
 def outage_checks(exam: Examination) -> list[Check]:
     """Return the check `outage` if the item waits for its user's next turn, or else no check."""
     turn_at_ms = exam.state.streaks.turn_at_ms.get(user_of(exam.live.row))
-    if turn_at_ms is None or exam.recovery is not None:
+    if turn_at_ms is None or exam.recovery is not None or exam.subject.name in exam.live.dag.finally_names:
         return []
     turn = f"its user may start one task {time_until_text(turn_at_ms, exam.now_ms)}"
     exam.findings.note("outage", turn)

@@ -231,7 +231,7 @@ class Cycle:
             if proposal is not None:
                 return proposal
             if self._probes is not None:
-                proposal = self._probes.next()
+                proposal = self._probes.next(self._try_preempt)
                 if proposal is not None or self._state.is_paced:
                     return proposal
             candidate = self._candidates.next(self._skipped_shapes)

@@ -2,23 +2,28 @@
 
 * Fair share gives a broken GPU all runs of one project before any other's. So after a streak of one user's errors, one
   gang of another user goes first (`Streaks.probes`).
-* During an outage with `pace_outages`, only such *probes* and recovering gangs start: one gang of each user every five
-  minutes, preferably on a node that has had no error.
+* During an outage with `pace_outages`, each user starts one such *probe* every five minutes, preferably on a node that
+  has had no error. The newest run goes first, because it may have a fix. Recovering gangs and `finally` tasks are
+  exempt, and only users without errors preempt.
 
-A probe respects quotas and all reservations, and preempts nothing. The other gangs keep their places in the queue.
+A probe respects quotas and all reservations. The other gangs keep their places in the queue.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ffd.core._cluster.streaks import host_of, user_of
-from ffd.core._queue.groups import ENTRY_RANK, ENTRY_WORKFLOW, Lane
+from ffd.core._queue.groups import ENTRY_RANK, ENTRY_TASK, ENTRY_WORKFLOW, Entry, Lane
 from ffd.core._scheduler.backfill import conflicts
-from ffd.core._scheduler.gang_admission import GangAdmitter
+from ffd.core._scheduler.gang_admission import NO_CAPACITY, GangAdmitter
 from ffd.core._scheduler.proposal import Proposal
-from ffd.core._scheduler.queue_order import Candidate
+from ffd.core._scheduler.queue_order import Candidate, head_of
 from ffd.core._scheduler.resting import waiting_runs
 from ffd.core._scheduler.retry_placement import move_retry
 from ffd.core._state.apply import State
+
+_Owner = str | int  # a user, or the ID of a workflow
 
 
 class Probes:
@@ -27,37 +32,53 @@ class Probes:
     def __init__(self, state: State, admitter: GangAdmitter) -> None:
         self._state = state
         self._admitter = admitter
-        self._started: set[str | int] = set()  # membership tests only
+        self._started: set[_Owner] = set()  # membership tests only
 
-        first: dict[tuple[str | int, Lane], Candidate] = {}
-        streaks = state.streaks
-        lanes = state.ready_queue.lanes.values() if state.is_paced else _lanes_of(state, streaks.probes)
-        for live, lane, entry in sorted(waiting_runs(state, lanes), key=lambda waiting: waiting[2]):
-            has_turn = user_of(live.row) not in streaks.turn_at_ms if state.is_paced else live.row.id in streaks.probes
-            if has_turn and lane.kind.shape.owner is None:
-                first.setdefault((self._owner(live.row.id), lane), Candidate((), entry[ENTRY_RANK], entry, 0, lane))
-        self._untried = list(first.values())[::-1]  # The most urgent is last.
+        first: dict[tuple[_Owner, Lane], Candidate] = {}
+        lanes = state.ready_queue.lanes.values() if state.is_paced else _lanes_of(state, state.streaks.probes)
+        waiting = sorted(waiting_runs(state, lanes), key=lambda run: (-run[0].row.priority, -run[0].row.id, run[2]))
+        for _, lane, entry in waiting:
+            owner = self._owner_with_turn(entry)
+            if owner is not None and lane.kind.shape.owner is None:
+                first.setdefault((owner, lane), Candidate((), entry[ENTRY_RANK], entry, 0, lane))
+        self._untried = [(owner, candidate) for (owner, _), candidate in reversed(first.items())]
 
-    def _owner(self, workflow: int) -> str | int:
-        """Return the user or the run whose one start a gang of this workflow uses."""
-        return user_of(self._state.workflows[workflow].row) if self._state.is_paced else workflow
+    def _owner_with_turn(self, entry: Entry) -> _Owner | None:
+        """Return the user or the run whose one start a gang may use, or None if the gang must wait."""
+        streaks = self._state.streaks
+        live = self._state.workflows[entry[ENTRY_WORKFLOW]]
+        if not self._state.is_paced:
+            return live.row.id if live.row.id in streaks.probes else None
+        if live.dag.names[entry[ENTRY_TASK]] in live.dag.finally_names:
+            return live.row.id
+        return None if user_of(live.row) in streaks.turn_at_ms else user_of(live.row)
 
-    def next(self) -> Proposal | None:
-        """Propose the start of the next probe that fits, or return None."""
-        state = self._state
+    def next(self, try_preempt: Callable[[Candidate, None], Proposal | None]) -> Proposal | None:
+        """Propose the start of the next probe that fits, or a preemption for it. Return None if there is none."""
         while self._untried:
-            candidate = self._untried.pop()
-            owner = self._owner(candidate.entry[ENTRY_WORKFLOW])
-            if owner in self._started or not state.is_eligible(candidate.entry, candidate.lane):
+            owner, candidate = self._untried.pop()
+            if owner in self._started or not self._state.is_eligible(candidate.entry, candidate.lane):
                 continue
+            proposal = None
             with self._admitter.usable_nodes_only(candidate):
-                proposal = self._admitter.try_admit(candidate)
-                if proposal is not None:
-                    proposal = self._beside_reservations(proposal)
+                result = self._admitter.admit_or_explain(candidate)
+                if isinstance(result, Proposal):
+                    proposal = self._beside_reservations(result)
+            if result == NO_CAPACITY and (head := self._preemptor(owner, candidate.lane)) is not None:
+                with self._admitter.usable_nodes_only(head):
+                    proposal = try_preempt(head, None)
             if proposal is not None:
                 self._started.add(owner)
                 return proposal
         return None
+
+    def _preemptor(self, owner: _Owner, lane: Lane) -> Candidate | None:
+        """Return the lane's first gang, if it belongs to `owner` and that is a user without errors in the outage."""
+        cluster = self._state.streaks.cluster
+        if not isinstance(owner, str) or cluster is None or owner in cluster.users:
+            return None
+        head = head_of(self._state, lane)
+        return head if head is not None and self._owner_with_turn(head.entry) == owner else None
 
     def _beside_reservations(self, proposal: Proposal) -> Proposal | None:
         """Move a probe off the reserved nodes and those of an outage. Return None if it would delay another gang."""

@@ -308,6 +308,10 @@ class IndexedState(EligibilitySource):
             if running is not None:
                 yield attempt, running, live
 
+    def main_attempts(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
+        """Yield the active attempts, except those of `finally` tasks."""
+        return (each for each in self.active_attempts() if each[0].task not in each[2].dag.finally_names)
+
     # --------------------------------------------------------------------------------------------------- indexes
 
     def _add_waiter(self, live: LiveWorkflow) -> None:

@@ -32,7 +32,7 @@ def _current_streaks(state: State, now_ms: int) -> dict[str, dict[int, Streak]]:
         for gpu, streak in by_gpu.items():
             if streak.is_reported and streak.active_at_ms >= oldest_ms:
                 found.setdefault(host, {})[gpu] = streak
-    for _, attempt, _ in state.active_attempts() if found else ():
+    for _, attempt, _ in state.main_attempts() if found else ():
         for host, gpu in slots_of(state.capacity, attempt.places):
             if gpu in found.get(host, ()) and found[host][gpu].is_ended_by(attempt, now_ms):
                 del found[host][gpu]
@@ -50,6 +50,8 @@ def _page(state: State, node: str, streaks: dict[int, Streak]) -> StreakPage:
             text += f", and at least {SEVERAL} on {gpus_text(others)}"
     else:
         text = next(iter(rests.values())).evidence
+    if state.streaks.is_outage:
+        text += ", during an outage of several nodes"
     return StreakPage(
         text=text,
         error_count=count,

@@ -1,11 +1,12 @@
 """Keep hardware that fails every task from using up the queue. It is always free, so it would get every task.
 
-From the third error of a streak (`_cluster.streaks`) on, when a task without `retry` fails:
+From the third error of a streak (`_cluster.streaks`) on, when a task fails and has no retry left:
 
     the error before was                               action
     another user's                                     The hardware rests (`rests`).
     the same user's, and another user's run waits      That run goes first, once (`_scheduler.probes`).
     the same user's, whose work runs well elsewhere    The hardware rests.
+    the same user's, and nothing waits                 The hardware rests until a task needs it.
 
 The first rest lasts a minute, and each further one twice as long, up to 128 minutes, or 16 with fewer than three users.
 The bugs of one or two users look like a fault, so such rests delay no run by more than 15 minutes in all, unless the
@@ -44,6 +45,7 @@ from ffd.core._scheduler.retry_placement import fits_now_without
 from ffd.core._scheduler.victim_rules import best_claims
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.retry_rules import is_retryable
 from ffd.core.model import Attempt, AttemptId, Cause
 
 FIRST_REST_MS: Final = 60_000  # or a tenth of the first quarantine, if that is less
@@ -55,12 +57,15 @@ def note_working(work: StepContext, attempt_id: AttemptId, attempt: Attempt) -> 
     """End the streaks in which an attempt began, because it has succeeded or outlasted an early error."""
     state = work.state
     streaks = state.streaks
-    if streaks.cluster is not None and attempt.admitted_at_ms >= streaks.cluster.since_ms:
+    live = state.workflows[attempt_id.workflow]
+    if attempt_id.task in live.dag.finally_names:
+        return
+    if streaks.cluster is not None and streaks.cluster.is_tested_by(attempt):
         outages.end_streak(work, attempt)
-    user = user_of(state.workflows[attempt_id.workflow].row)
+    user = user_of(live.row)
     for slot in slots_of(state.capacity, attempt.places):
         streak = streaks.get(slot)
-        if streak is not None and attempt.admitted_at_ms >= streak.since_ms:
+        if streak is not None and streak.is_tested_by(attempt):
             rests.end_streak(work, slot)
         if user in streaks.error_at_ms:
             streaks.worked.setdefault(user, {})[slot] = attempt.admitted_at_ms
@@ -77,6 +82,8 @@ def note_failure(work: StepContext, attempt_id: AttemptId, attempt: Attempt, cau
     """Update the streaks for an attempt that is about to end without success. Return its early error, if it is one."""
     if attempt.running_at_ms and work.now_ms - attempt.running_at_ms >= EARLY_MS:
         note_working(work, attempt_id, attempt)
+        return None
+    if attempt_id.task in work.state.workflows[attempt_id.workflow].dag.finally_names:
         return None
     node = cause._failed_node
     if cause.kind not in ("error", "gpu-error") or node not in work.state.capacity.nodes:
@@ -105,7 +112,11 @@ class EarlyError:
         self._previous_users: dict[int, str] = {}  # by GPU index
 
         ran_ms = max(0, work.now_ms - attempt.running_at_ms) if attempt.running_at_ms else 0
-        item = item_key(attempt_id)
+        retry = self._task.retry
+        failures_count = self._live.tasks[attempt_id.task].items[attempt_id.item].user_failures
+        has_retry = is_retryable(self._task, cause) and (failures_count < retry.max_count or retry.window_ms > 0)
+        self._is_retried = has_retry or cause.kind == "gpu-error"
+        item = item_key(attempt_id) if self._is_retried else None
         state.streaks.error_at_ms[self._user] = work.now_ms
         outages.count_error(work, self._live.row, item, attempt, self._host, ran_ms)
         for slot in slots_of(state.capacity, [attempt.places[cause.rank]]):
@@ -124,7 +135,7 @@ class EarlyError:
         now_ms = self._work.now_ms
         on_host: dict[int, list[Attempt]] = {}
         own: list[Attempt] = []
-        for _, attempt, live in state.active_attempts():
+        for _, attempt, live in state.main_attempts():
             if attempt is self._attempt:
                 continue
             if user_of(live.row) == self._user:
@@ -184,11 +195,9 @@ class EarlyError:
     def respond(self) -> None:
         """Let the hardware rest, or let another user try it, as the module's table says."""
         state = self._work.state
-        retry = self._task.retry
-        is_retried = self._cause.kind != "error" or retry.max_count > 0 or retry.window_ms > 0
         enough_count = state.policy.quarantine_failures_count
         streaks = {gpu: streak for gpu, streak in self._streaks.items() if streak.count >= enough_count}
-        if not streaks or not self._is_due or is_retried or state.is_paced or not _first_rest_ms(state):
+        if not streaks or not self._is_due or self._is_retried or not _first_rest_ms(state):
             return
         if not rests.may_rest(state, self._node, rests.extent(state, self._node, list(streaks))):
             return
@@ -196,7 +205,9 @@ class EarlyError:
         waiting = list(waiting_runs(state, lanes_that_fit(state, self._node, has_gpus=self._has_gpus)))
         resting = {gpu: streak for gpu, streak in streaks.items() if self._previous_users[gpu] != self._user}
         if not resting and not self._ask_another_user(list(streaks.values()), waiting):
-            resting = {gpu: streak for gpu, streak in streaks.items() if streak.is_suspect}
+            resting = {
+                gpu: each for gpu, each in streaks.items() if each.is_suspect or (each.is_reported and not waiting)
+            }
         if resting:
             self._rest(resting, waiting)
 
@@ -206,7 +217,7 @@ class EarlyError:
         Leave out the runs that the failing user's work could preempt right away.
         """
         state = self._work.state
-        if all(streak.has_probed for streak in streaks):
+        if state.is_paced or all(streak.has_probed for streak in streaks):
             return False
         for live, lane, _ in sorted(waiting, key=lambda run: run[2]):
             if user_of(live.row) == self._user or live.row.id in state.streaks.probes:

@@ -22,14 +22,19 @@ TURN_MS: Final = EARLY_MS  # between two starts of one user, or half of the firs
 QUIET_MS: Final = 900_000  # The cluster's streak ends after this long without an error.
 
 
-def count_error(work: StepContext, row: Workflow, item: ItemKey, attempt: Attempt, host: str, ran_ms: int) -> None:
+def count_error(
+    work: StepContext, row: Workflow, item: ItemKey | None, attempt: Attempt, host: str, ran_ms: int
+) -> None:
     """Add an early error to the cluster's streak, and decide whether that is an outage."""
     state = work.state
     streaks = state.streaks
     if streaks.cluster is not None and _is_quiet(work, streaks.cluster):
         end_streak(work, None)
     streak = streaks.cluster = streaks.cluster or Streak(attempt.admitted_at_ms)
-    if not streak.add(row, item, host, ran_ms, work.now_ms) or streaks.is_outage:
+    if not streak.add(row, item, host, ran_ms, work.now_ms):
+        return
+    streak.gpu_count += bool(attempt.models)
+    if streaks.is_outage:
         return
     enough_count = max(SEVERAL, state.policy.quarantine_failures_count)
     if len(streak.hosts) < SEVERAL or sum(count >= enough_count for count in streak.users.values()) < SEVERAL:
@@ -38,7 +43,7 @@ def count_error(work: StepContext, row: Workflow, item: ItemKey, attempt: Attemp
         return
 
     streak.decide_at_count = streak.count + 1 + streak.count // 16  # The rest visits every active attempt.
-    active = [other for _, other, _ in state.active_attempts() if other is not attempt]
+    active = [other for _, other, _ in state.main_attempts() if other is not attempt]
     if any(streak.is_ended_by(other, work.now_ms) for other in active):
         streaks.cluster = None
     elif streak.has_mostly_failed(active):
@@ -73,12 +78,15 @@ def end_streak(work: StepContext, proof: Attempt | None) -> None:
 
 
 def take_turn(work: StepContext, admitted: Proposal) -> None:
-    """Record that a run has started its probe, and that its user must now wait if starts are paced."""
+    """Record that a run has started or preempted out of turn. Its user must now wait if starts are paced."""
     state = work.state
     workflow = admitted.attempt.workflow
     state.streaks.probes = [other for other in state.streaks.probes if other != workflow]
     is_recovering = admitted.lane.kind.shape.owner is not None
     if not state.is_paced or is_recovering:
+        return
+    if admitted.attempt.task in state.workflows[workflow].dag.finally_names:
+        state.ready_queue.mark_dirty()  # The next cycle starts the run's next such task.
         return
     user = user_of(state.workflows[workflow].row)
     state.streaks.turn_at_ms[user] = work.now_ms + min(TURN_MS, state.policy.quarantine_ms // 2 or TURN_MS)
@@ -90,7 +98,7 @@ def review_outage(work: StepContext) -> int:
     streaks = state.streaks
     streak = streaks.cluster
     assert streak is not None
-    proof = next((each for _, each, _ in state.active_attempts() if streak.is_ended_by(each, work.now_ms)), None)
+    proof = next((each for _, each, _ in state.main_attempts() if streak.is_ended_by(each, work.now_ms)), None)
     if proof is not None or _is_quiet(work, streak):
         end_streak(work, proof)
     for user, at_ms in list(streaks.turn_at_ms.items()):

@@ -39,14 +39,21 @@ def may_rest(state: State, node: str, gpus: tuple[int, ...]) -> bool:
     mark = state.health.mark(node)
     if mark.is_closed or any(gpu in mark.withheld_gpus for gpu in gpus) or node in _kept_nodes(state):
         return False
+    if state.is_paced and state.streaks.cluster and 2 * len(state.streaks.cluster.hosts) > _hosts_count(state):
+        return False  # Most hosts fail, so the hardware is not at fault, and the probes need it.
     return _is_within_limit(state, (node, gpus))
+
+
+def _hosts_count(state: State) -> int:
+    """Count the machines that tasks can use, including those that a batch system has yet to lend."""
+    hosts = {host_of(state.capacity, node) for node in state.capacity.nodes} - {""}
+    return max([len(hosts), *[pool.max_nodes_count for pool in state.capacity.batch_pools]])
 
 
 def _is_within_limit(state: State, added: Device) -> bool:
     """Return whether the quarantines and the rests, with the `added` one, leave enough hosts and GPUs in service."""
     capacity = state.capacity
-    hosts = {host_of(capacity, node) for node in capacity.nodes} - {""}
-    hosts_count = max([len(hosts), *[pool.max_nodes_count for pool in capacity.batch_pools]])
+    hosts_count = _hosts_count(state)
     closed_hosts = set()
     gpus_count = 0
     for node in {**state.health.marks, added[0]: None}:
@@ -136,7 +143,7 @@ def end_streak(work: StepContext, slot: Slot) -> None:
 def end_disproved_rests(work: StepContext) -> None:
     """End the streaks of the resting nodes on which an attempt from before the rest has turned out to work."""
     state = work.state
-    for _, attempt, _ in state.active_attempts():
+    for _, attempt, _ in state.main_attempts():
         for slot in slots_of(state.capacity, [place for place in attempt.places if place.node in state.health.resting]):
             streak = state.streaks.get(slot)
             if streak is not None and streak.is_ended_by(attempt, work.now_ms):

@@ -9,6 +9,8 @@ from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.waits.delays import review_delays
 
 INTERVAL_MS: Final = 1_000  # A review visits every run, so steps in quick succession share one.
+INTERVAL_PER_RUN_MS: Final = 10
+MAX_INTERVAL_MS: Final = 30_000
 
 
 def review_streaks(work: StepContext) -> None:
@@ -16,7 +18,8 @@ def review_streaks(work: StepContext) -> None:
     state = work.state
     streaks = state.streaks
     rests.end_for_recovering_gangs(work)
-    streaks.review_at_ms = min(streaks.review_at_ms, streaks.reviewed_at_ms + INTERVAL_MS)
+    interval_ms = min(max(INTERVAL_MS, INTERVAL_PER_RUN_MS * len(state.workflows)), MAX_INTERVAL_MS)
+    streaks.review_at_ms = min(streaks.review_at_ms, streaks.reviewed_at_ms + interval_ms)
     if streaks.reviewed_at_ms <= work.now_ms < streaks.review_at_ms:
         return
 
