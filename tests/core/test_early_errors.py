@@ -193,7 +193,7 @@ def test_a_rest_makes_no_run_miss_a_time_limit_that_it_barely_meets(limit, users
 
 def test_generous_time_limits_do_not_turn_rests_off():
     cluster = with_one_free_node()
-    cluster.add_many(30, timeout_ms=24 * HOUR_MS, timeouts=Timeouts(queue_ms=4 * HOUR_MS))
+    cluster.add_many(30, timeout_ms=4 * HOUR_MS, timeouts=Timeouts(queue_ms=4 * HOUR_MS))
     cluster.run(HOUR_MS)
     assert cluster.rest_minutes() == [1, 2, 4, 8, 16, 32]
 
@@ -238,6 +238,17 @@ def test_a_recovering_gang_keeps_a_node_that_other_tasks_have_closed():
     cluster.run(29_000)
     assert cluster.state.health.resting
     cluster.run(20_000)
+    assert len(cluster.starts_ms(gang)) == 2
+
+
+def test_a_recovering_gang_takes_a_node_in_a_short_rest_as_its_replacement():
+    cluster = FaultyCluster()
+    gang = cluster.add("zed", replicas=3)
+    cluster.add_many(12, USERS, BUG)
+    cluster.run(4 * MINUTE_MS)
+    assert list(cluster.state.health.resting) == ["n4"]
+    cluster.lose("n1")
+    cluster.run(MINUTE_MS)
     assert len(cluster.starts_ms(gang)) == 2
 
 

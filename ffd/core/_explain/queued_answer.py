@@ -290,11 +290,8 @@ def queued_answer(
     if not any(check.verdict == "fail" and check.name == results.reason for check in results.checks):
         details += _other_checks(state, it, results)
     actions = [_suggestion(page) if is_suggested else _outcome(page, results, now_ms) for page in what_ifs]
-    if (
-        not actions
-        or _waits_for_rest(results)
-        or (blocker.when == NEEDS_ACTION and results.reason in ("workflow", "tenant"))
-    ):
+    needs_person = blocker.when == NEEDS_ACTION and results.reason in ("workflow", "tenant")
+    if not actions or needs_person or _waits_for_rest(results) or results.reason == "outage":
         actions.append(blocker.action)
     if results.reason == "space":
         advice = preemption_advice(state, hold_of(state, it.live, it.name, it.number), now_ms)

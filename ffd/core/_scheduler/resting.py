@@ -3,7 +3,7 @@
 A resting GPU counts as used, and a resting node as closed, so the rest of the scheduler needs no rule for them. A gang
 that does not fit ends the rests that are in its way if
 
-* they are optional;
+* they are optional, or they are short and the gang's other nodes idle in a recovery hold;
 * the gang is elastic, and would otherwise start with fewer replicas; or
 * all runs that wait for this hardware are *resubmissions*: each is its user's only one, and was submitted after that
   user's last early error. So a loop of editing and failing never waits.
@@ -93,8 +93,9 @@ def rests_to_end(
     in_the_way = rests_in_the_way(state, shape, size, ALL_KINDS, domains, models)
     if not in_the_way:
         return []
-    if optional := rests_in_the_way(state, shape, size, ("optional",), domains, models):
-        return optional
+    yielding_kinds = ("optional",) if shape.owner is None else BRIEF_KINDS
+    if yielding := rests_in_the_way(state, shape, size, yielding_kinds, domains, models):
+        return yielding
     if 0 < shape.gang.min_replicas < size:
         return in_the_way
     if not _is_after_error(state, live):

@@ -244,7 +244,7 @@ class EarlyError:
         kind = self._kind(streak, waiting)
         if kind is None:
             return
-        if (overdue := _first_overdue(state, waiting)) is not None:
+        if (overdue := _first_overdue(state, waiting, streak)) is not None:
             if streak.is_proven:  # Let that run have the hardware, instead of all those ahead of it.
                 state.streaks.probes.append(overdue.row.id)
                 streak.decide_at_count = 0
@@ -292,10 +292,11 @@ def _first_rest_ms(state: State) -> int:
     return min(FIRST_REST_MS, state.policy.quarantine_ms // 10)
 
 
-def _first_overdue(state: State, waiting: list[WaitingRun]) -> LiveWorkflow | None:
+def _first_overdue(state: State, waiting: list[WaitingRun], streak: Streak) -> LiveWorkflow | None:
     """Return a run that rests have delayed for as long as its time limits allow, or None."""
     for live, _, entry in waiting:
-        if live.row.id in state.streaks.rest_delays and patience_left_ms(state, live, entry) <= 0:
+        is_delayed = live.row.id in state.streaks.rest_delays
+        if is_delayed and patience_left_ms(state, live, entry, is_proven=streak.is_proven) <= 0:
             return live
     return None
 

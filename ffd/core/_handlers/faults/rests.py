@@ -5,7 +5,7 @@ But healthy hardware rests too, so no probation follows, and a rest ends early f
 
     a quarantine that needs its share of the limit      `end_due_rests`
     a recovering gang that has kept the node            `end_for_recovering_gangs`
-    an elastic gang or an edited run                    `_scheduler.resting`
+    an elastic or recovering gang, or an edited run     `_scheduler.resting`
     a run with a time limit                             `waits.delays`
     a task that works there after all                   `end_streak`
     the end of an outage                                `outages`
@@ -99,6 +99,11 @@ def extend_to_hosts(work: StepContext) -> None:
 def _streaks_of(state: State, node: str, gpus: Sequence[int]) -> list[Streak]:
     by_gpu = state.streaks.hosts.get(host_of(state.capacity, node), {})
     return [streak for gpu, streak in by_gpu.items() if NO_GPU in gpus or gpu in gpus]
+
+
+def are_proven(state: State, devices: Iterable[Device]) -> bool:
+    """Return whether each of these rests has a streak that the bugs of one or two users cannot explain."""
+    return all(any(streak.is_proven for streak in _streaks_of(state, node, gpus)) for node, gpus in devices)
 
 
 def end_rests(work: StepContext, devices: Iterable[Device], why: str) -> None:

@@ -1,7 +1,8 @@
 """Keep rests and paced starts from making a run miss its `timeout.queue` or its workflow's `timeout`.
 
-A rest ends early once it has delayed a run by half of the first, or by a tenth of the second. ffd cannot know whether
-the run could spare even that time, so the delay does not count toward these limits. Neither does a wait for pacing.
+A rest ends early once it has delayed a run by half of either, or by a tenth of `timeout` if its streak is not proven.
+ffd cannot know whether the run could spare even that time, so the delay does not count toward these limits. Neither
+does a wait for pacing.
 
     10:00  A run with `timeout.queue: 10m` would fit on a GPU that rests until 10:16.
     10:05  The rest ends, and the GPU has no other while the run waits.
@@ -15,7 +16,7 @@ from typing import Final
 from ffd.core._cluster.failure_history import Device
 from ffd.core._cluster.node_health import NO_GPU
 from ffd.core._cluster.streaks import Period, covered_ms
-from ffd.core._handlers.faults.rests import end_rests
+from ffd.core._handlers.faults.rests import are_proven, end_rests
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, Entry, Shape
 from ffd.core._scheduler.end_times import FOREVER_MS
@@ -36,12 +37,12 @@ def excused_ms(work: StepContext, live: LiveWorkflow, since_ms: int) -> int:
     return covered_ms(sorted(periods), since_ms)
 
 
-def patience_left_ms(state: State, live: LiveWorkflow, entry: Entry) -> int:
+def patience_left_ms(state: State, live: LiveWorkflow, entry: Entry, *, is_proven: bool) -> int:
     """Return how much longer rests may delay the pending gang `entry` of a run."""
     periods = state.streaks.rest_delays.get(live.row.id, ())
     left_ms = FOREVER_MS
     if live.dag.spec.timeout_ms:
-        left_ms = live.dag.spec.timeout_ms // 10 - covered_ms(periods, live.row.started_at_ms)
+        left_ms = live.dag.spec.timeout_ms // (2 if is_proven else 10) - covered_ms(periods, live.row.started_at_ms)
     if queue_ms := live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]].timeouts.queue_ms:
         left_ms = min(left_ms, queue_ms // 2 - covered_ms(periods, _waits_since_ms(live, entry)))
     return left_ms
@@ -72,9 +73,9 @@ def review_delays(work: StepContext) -> int:
     rests_since_ms = min([rest.since_at_ms for rest in state.health.rests()], default=0)
     next_at_ms = FOREVER_MS
     overdue: dict[Device, None] = {}
-    for live, lane, entry in waiting_runs(
-        state, [each for each in lanes if state.is_paced or in_the_way[each.kind.shape]]
-    ):
+    is_proven = {shape: are_proven(state, devices) for shape, devices in in_the_way.items()}
+    delayed_lanes = [lane for lane in lanes if state.is_paced or in_the_way[lane.kind.shape]]
+    for live, lane, entry in waiting_runs(state, delayed_lanes):
         if not live.dag.has_wait_limit:
             continue
         since_ms = max(streaks.reviewed_at_ms, _waits_since_ms(live, entry))
@@ -84,7 +85,7 @@ def review_delays(work: StepContext) -> int:
         devices = in_the_way[lane.kind.shape]
         since_ms = max(since_ms, rests_since_ms)
         _add(streaks.rest_delays.setdefault(live.row.id, []), since_ms, work.now_ms)
-        left_ms = patience_left_ms(state, live, entry)
+        left_ms = patience_left_ms(state, live, entry, is_proven=is_proven[lane.kind.shape])
         if left_ms <= 0:
             overdue.update(dict.fromkeys(devices))
         next_at_ms = min(next_at_ms, work.now_ms + max(1, left_ms))
