@@ -162,6 +162,7 @@ class Cluster:
         self.broken: dict[str, str] = {}  # node -> kind of incident
         self.replicas: dict[AttemptId, dict[int, str]] = {}  # the node of each running rank
         self.inputs: list[Any] = []
+        self._timers: dict[Timer, effects.SetTimer] = {}  # the latest request for each timer
         job = spec(task("job", resources=gpus(8)), name="job")
         self._jobs = [submit(job, project="others", by=f"user{k}") for k in range(setup.user_count)]
         self._user_rng = Random(f"users {seed}")
@@ -213,6 +214,12 @@ class Cluster:
             self.now_ms, _, action = heappop(self._agenda)
             action()
 
+    def _fire(self, request: effects.SetTimer) -> None:
+        """Report a timer, unless a later request has replaced it, as in the daemon."""
+        if self._timers.get(request.timer) is request:
+            del self._timers[request.timer]
+            self.send(TimerFired(request.timer))
+
     def _execute(self, effect: Any) -> None:
         match effect:
             case effects.Launch(attempt=attempt, places=places):
@@ -225,7 +232,8 @@ class Cluster:
             case effects.Stop() | effects.SetTimer(timer=Timer(kind="idle")):
                 self._on_gang(effect)
             case effects.SetTimer(timer=timer) if timer.kind != "start":  # Replicas start at once.
-                self.after(effect.at_ms - self.now_ms, self.send, TimerFired(timer))
+                self._timers[timer] = effect
+                self.after(effect.at_ms - self.now_ms, self._fire, effect)
             case effects.Again():
                 self.send(Poke())
 
