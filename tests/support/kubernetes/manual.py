@@ -85,6 +85,8 @@ def _result_of(task: dict[str, Any]) -> dict[str, Any]:
     outputs = dict(task["outputs"])
     if task["name"] == ONE_LINE_TASK:  # A local job leaves its files in place.
         outputs.pop(ONE_LINE_ARTIFACT, None)
+    if isinstance(outputs.get("data"), dict):  # The tutorial's ZIP files have headers that depend on Python's version.
+        del outputs["data"]["sha256"]
     result = {name: task[name] for name in ("state", "counts", "reused_count", "warning")}
     return result | {"outputs": _without_locations(outputs)}
 
