@@ -82,7 +82,7 @@ EXCEPTIONS = [
 EXCEPTIONS_WITHOUT_CLAIM = [
     Excepted("basics", "outputs", RUN_DIR, NO_RUN_DIR),
     Excepted("shared-artifacts", "release", RUN_DIR, NO_RUN_DIR),
-    Excepted("sub-workflows", "sweep|search", RUN_DIR, NO_RUN_DIR),
+    Excepted("sub-workflows", "sweep", RUN_DIR, NO_RUN_DIR),
     Excepted("restart", "--pause", CHECKPOINTS, "are deleted with the pod"),
     Excepted("resume", "train", CHECKPOINTS, "are deleted with the pod"),
     Excepted("path-variables", "^plain", CHECKPOINTS, "loses progress: the program wrote /ffd/checkpoint/step"),
