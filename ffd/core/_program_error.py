@@ -57,6 +57,11 @@ _NOISE: Final = re.compile(
     r"|^frame #\d+: "  # PyTorch's native stack
     r"|^\[\S+:\d+\] \[ ?\d+\] "  # Open MPI's native stack
 )
+# Each rank that times out prints 15 or more such lines, often after the exception of the rank that it waited for.
+_WATCHDOG_REPORT: Final = re.compile(
+    r"\[[EWI][\d :.]*(?:ProcessGroupNCCL|WorkNCCL|FlightRecorder)\w*\.[ch]pp:\d+\] "
+    r"|#\d+ \S+ from |Exception raised from |terminate called "
+)
 _KILLED_WORKER: Final = re.compile(r"failed \(exitcode: -\d+\) local_rank: \d+|process rank \d+ .*exited on signal .*")
 _ABORTED_WORKER: Final = re.compile(r"exitcode: -6\)|on signal 6\b")  # as PyTorch's watchdog ends it
 _TORCHRUN_TABLE: Final = re.compile(r"(?<=ChildFailedError: \n)=+\n((?:[^=\n].*\n|\n)*)=+$", re.MULTILINE)
@@ -254,24 +259,38 @@ def _parse(text: str, reach: int = LAST_LINES_COUNT) -> list[_Line]:
         elif _FRAME.match(line.text) or (frames and line.text.startswith("  ")):
             frames.append(line)
             tracebacks[line.process] = frames
-    distance, has_uncaught = 0, False
+    _measure_distances(lines)
+    return [line for line in lines if line.kind != "noise"]
+
+
+def _measure_distances(lines: list[_Line]) -> None:
+    """Set each line's distance from the end, and mark the exceptions that were handled.
+
+    The watchdog's reports extend the reach of a rank's uncaught exception, however many ranks have waited for it.
+    """
+    distance, watchdog_lines_count, has_uncaught = 0, 0, False
     for line in reversed(lines):
         if line.kind in ("error", "symptom"):  # PyTorch prefixes only uncaught exceptions, so the others were handled.
             has_uncaught = has_uncaught or "[rank" in line.process
             if has_uncaught and "[rank" not in line.process and not line.text.startswith(_NATIVE):
                 line.is_handled_error = line.kind == "error"
                 line.kind = "output"
+        if "[rank" in line.process and line.reach == UNCAUGHT_DISTANCE:
+            line.reach += watchdog_lines_count
         line.distance = distance
         if line.kind == "output" and line.text.strip() not in ("", GAP):
             distance += 1
-    return [line for line in lines if line.kind != "noise"]
+            if _WATCHDOG_REPORT.match(line.text):
+                watchdog_lines_count += 1
 
 
 def _exceptions(lines: list[_Line], kind: str) -> list[_Line]:
     """Return the last group of nearby exceptions of this kind, in log order. The group must be near the log's end."""
     found: list[_Line] = []
     for line in reversed(lines):
-        reach = min(found[-1].distance + RELATED_DISTANCE, UNCAUGHT_DISTANCE) if found else line.reach
+        reach = line.reach
+        if found:
+            reach = min(found[-1].distance + RELATED_DISTANCE, max(reach, UNCAUGHT_DISTANCE))
         if line.kind == kind and line.distance < reach:
             found.append(line)
     return found[::-1]

@@ -6,19 +6,21 @@ To record it again, run `python -m bench hangs record=yes`.
 from __future__ import annotations
 
 import pickle
+import re
 from functools import cache
 from pathlib import Path
 from unittest.mock import Mock, patch
 
 import pytest
 from support import recorded_hangs
+from support.gpus.nccl_pytorch import VERSIONS
 from support.hang_cases import CASES, Case, Outcome, ranks_in
 
 from ffd._daemon.backend.staging import parse_dumps
 from ffd._runner.flight_recorder import report
 from ffd._runner.flight_recorder.dumps import read_dump
 from ffd.core import events as ev
-from ffd.core._program_error import excerpt
+from ffd.core._program_error import error_line, excerpt, has_lost_peer
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead
 from ffd.testing._builders import attempt, from_yaml, nodes, submit
@@ -63,3 +65,33 @@ def test_the_cause(case: Case, tmp_path: Path, capfd: pytest.CaptureFixture[str]
     assert Outcome(case, cause, used, recording.logs).is_right, cause
     assert (cause.exit_code, cause.signal) == (recording.exit_code, recording.signal)
     assert ("the recorder is off" in "".join(capfd.readouterr())) == (case.name == "no-variables")
+
+
+def with_more_waiting_ranks(log: str, count: int, depth: int) -> str:
+    """Repeat the watchdog's report in a torchrun log for `count` ranks, with `depth` more frames in their stacks."""
+    found = re.search(r"^\[rank\d\]:\[E.*?(?=^[WE]\d{4} )", log, re.MULTILINE | re.DOTALL)
+    assert found is not None
+    deeper = re.sub(r"(?m)^#0 .*\n", lambda frame: frame[0] * (1 + depth), found[0])
+    reports = [re.sub(r"(?i)(rank[ =]?)\d", rf"\g<1>{rank}", deeper) for rank in range(2, 2 + count)]
+    return log.replace(found[0], "".join(reports))
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize(("count", "depth"), [(3, 0), (7, 0), (3, 40), (15, 40)])
+def test_waiting_ranks_do_not_hide_the_exception_of_their_neighbor(version: str, count: int, depth: int) -> None:
+    (log,) = [log for log in load(version)[f"{version}-torchrun-exception"].logs if "KeyError" in log]
+    tail = excerpt(with_more_waiting_ranks(log, count, depth).encode(), 4096)
+    assert error_line(tail) == "KeyError: 'labels'"
+    assert "in fail_and_block" in tail
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_an_exception_that_the_training_survived_does_not_explain_a_timeout(version: str) -> None:
+    (log,) = [log for log in load(version)[f"{version}-torchrun-exception"].logs if "KeyError" in log]
+    log = with_more_waiting_ranks(log, 7, 0)
+    restarted = log.replace("KeyError: 'labels'\n", "KeyError: 'labels'\n" + "step 1 loss 0.5\n" * 100)
+    handled = log.replace("[rank1]: ", "").replace(", in <module>", ", in load")
+    for text in (restarted, handled):
+        tail = excerpt(text.encode(), 4096)
+        assert has_lost_peer(tail)
+        assert "operation timeout" in error_line(tail)
