@@ -62,6 +62,7 @@ _WATCHDOG_REPORT: Final = re.compile(
     r"\[[EWI][\d :.]*(?:ProcessGroupNCCL|WorkNCCL|FlightRecorder)\w*\.[ch]pp:\d+\] "
     r"|#\d+ \S+ from |Exception raised from |terminate called "
 )
+_WATCHDOG_PREAMBLE: Final = re.compile(r"^\[.* watchdog thread terminated with exception: (?:\[Rank \d+\] )?")
 _KILLED_WORKER: Final = re.compile(r"failed \(exitcode: -\d+\) local_rank: \d+|process rank \d+ .*exited on signal .*")
 _ABORTED_WORKER: Final = re.compile(r"exitcode: -6\)|on signal 6\b")  # as PyTorch's watchdog ends it
 _TORCHRUN_TABLE: Final = re.compile(r"(?<=ChildFailedError: \n)=+\n((?:[^=\n].*\n|\n)*)=+$", re.MULTILINE)
@@ -132,6 +133,11 @@ def error_line(tail: str) -> str:
             return _message(killed[0])
     text = _first_failure(found).text.removeprefix(_NATIVE) if found else ""
     return _message(text)
+
+
+def without_preamble(error: str) -> str:
+    """Remove the words that PyTorch's watchdog puts before an error, which alone would fill a summary."""
+    return _WATCHDOG_PREAMBLE.sub("", error)
 
 
 def uncaught_exception(log: bytes) -> tuple[str, str] | None:

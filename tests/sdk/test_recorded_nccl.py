@@ -22,6 +22,7 @@ from ffd._runner.flight_recorder.dumps import read_dump
 from ffd.core import events as ev
 from ffd.core._program_error import error_line, excerpt, has_lost_peer
 from ffd.core._row_parts.rank_states import ReplicaDumps
+from ffd.core._views.why import explain
 from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead
 from ffd.testing._builders import attempt, from_yaml, nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster
@@ -65,6 +66,9 @@ def test_the_cause(case: Case, tmp_path: Path, capfd: pytest.CaptureFixture[str]
     assert Outcome(case, cause, used, recording.logs).is_right, cause
     assert (cause.exit_code, cause.signal) == (recording.exit_code, recording.signal)
     assert ("the recorder is off" in "".join(capfd.readouterr())) == (case.name == "no-variables")
+    if case.name == "no-variables":
+        answer = explain(cluster.state, gang.workflow, "t", 0, cluster.now_ms).answer
+        assert "failed: Watchdog caught collective operation timeout" in answer.summary
 
 
 def with_more_waiting_ranks(log: str, count: int, depth: int) -> str:

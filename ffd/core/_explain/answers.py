@@ -14,7 +14,7 @@ from ffd.core._explain.queued_answer import BASES, NEEDS_ACTION
 from ffd.core._explain.recovery import hold_of, own_hold_notes, own_hold_text, stall_notes
 from ffd.core._explain.sentences import LINE_COLUMNS, clauses, sentence, shell_ref
 from ffd.core._explain.shortfall import basis_of
-from ffd.core._program_error import error_line, own_exception
+from ffd.core._program_error import error_line, own_exception, without_preamble
 from ffd.core._scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core._scheduler.pending_item import label, time_until_text
 from ffd.core._scheduler.recovery_holds import active_holds
@@ -120,6 +120,7 @@ def _error_texts(cause: Cause) -> list[str]:
         error = f"rank {cause.rank} was late; rank {cause.tail_rank}: {line}"
     elif not error or cause.kind not in ("error", "gpu-error") or not code.startswith(("exit code", "killed by")):
         return []
+    error = without_preamble(error)
     return [error, *(f"{error[:end].rstrip()}..." for end in range(min(len(error), LINE_COLUMNS), MIN_ERROR_CHARS, -1))]
 
 
