@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core._program_error import excerpt
 from ffd.core._views.why import explain
-from ffd.core.model import Cause, Timer
-from ffd.core.reports import ReplicaExited, ReplicaStarted, TimerFired
+from ffd.core.model import Cause, Hang, Timer
+from ffd.core.reports import ReplicaExited, ReplicaStarted, TimerFired, _StacksJudged
 from ffd.testing._builders import attempt, from_yaml, nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster
 
@@ -103,3 +103,12 @@ def test_a_rank_that_ran_out_of_data_is_mentioned_unless_the_stop_ended_it() -> 
     for order in itertools.permutations([finished, WAITED, replace(WAITED, rank=2, at_ms=11)]):
         assert cause_of(order).message == f"exit code 1: {SYMPTOM}; rank 1 had already exited with code 0"
     assert cause_of([WAITED, replace(finished, at_ms=20)]).message == f"exit code 1: {SYMPTOM}"
+
+
+def test_a_timeout_on_one_node_suggests_no_failure_elsewhere() -> None:
+    note = _StacksJudged(T, Hang("unknown", "see the stacks"))
+    cluster = run(
+        [TimerFired(Timer("idle", T)), note, ReplicaExited(T, 0, exit_code=-1, signal=15)], "timeout: {idle: 1s}"
+    )
+    answer = explain(cluster.state, T.workflow, "t", 0, cluster.now_ms).answer
+    assert {"see the stacks", "it happened on n1"} <= set(answer.details)

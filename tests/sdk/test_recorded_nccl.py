@@ -50,7 +50,8 @@ def test_the_cause(case: Case, tmp_path: Path, capfd: pytest.CaptureFixture[str]
         (tmp_path / name).write_bytes(pickle.dumps(dump))
     count, size, gang = len(recording.logs), case.ranks_per_node, attempt("t")
     cluster = Cluster(nodes(count, gpu_count=size), lambda *_: Behaviour(start_ms=None, run_ms=1 << 40))
-    cluster.send(submit(from_yaml(f"tasks: {{t: {{run: x, gang: {count}, resources: {{gpus: {size}}}}}}}")))
+    task = f"{{run: x, gang: {count}, resources: {{gpus: {size}}}}}"
+    cluster.send(submit(from_yaml(f"tasks: {{t: {task}, keeps_the_run_in_memory: {{run: x}}}}")))
     cluster.send(*(ReplicaStarted(gang, replica) for replica in range(count)))
     used = [place.node for place in cluster.launch_requests[gang].places]
 

@@ -25,3 +25,19 @@ def test_the_run_and_its_task_name_the_awaited_rank(page):
         page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/train?tab=attempts")
         page.locator("td", has_text=VERDICT).first.wait_for()
         page.goto("about:blank")
+
+
+def test_a_timeout_without_a_verdict_hides_neither_its_node_nor_an_earlier_verdict(page):
+    program = PROGRAM.replace("== '2'", "== '2' and os.environ['FFD_ATTEMPT'] == '1'")
+    rank = f"{sys.executable} -c 'import time; print(flush=True); time.sleep(600)'"
+    one_node = {"run": f"for n in 0 1; do RANK=$n LOCAL_RANK=$n {rank} & done; wait", "timeout": {"idle": "5s"}}
+    retried = {**TRAIN, "command": [sys.executable, "-c", program], "retry": 1}
+    with web_daemon.running({"local": {"slot_count": 4}}, runtime="local", pretend="3x1:H100") as daemon:
+        for task in (one_node, retried):
+            run = daemon.submit({"name": "hung", "tasks": {"train": task}})
+            request(daemon.port, f"/api/v1/workflows/{run}/events", Accept="text/event-stream")
+        page.goto(f"{daemon.url}/ui/#/runs")
+        page.get_by_text("the stacks are in the log of rank 0 (on node-").wait_for()
+        page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/train?tab=details")
+        page.get_by_text("Last hang").wait_for()
+        page.goto("about:blank")

@@ -121,7 +121,8 @@ function reasonOf(run, reasons) {
   const item = (cause.item ?? 0) > 0 ? `[${cause.item}]` : "";
   const subject = cause.task && (item || run.task_count !== 1) ? `${cause.task}${item}: ` : "";
   const node = cause.node ? ` (on ${cause.node})` : ""; // It comes last, because a narrow list cuts the text.
-  return subject + format.causeText({ ...cause, node: "" }) + (cause.hang ? "" : node);
+  const mayHaveWaited = cause.hang && (cause.hang.kind !== "unknown" || cause.kind === "error");
+  return subject + format.causeText({ ...cause, node: "" }) + (mayHaveWaited ? "" : node);
 }
 
 function listParams() {

@@ -120,6 +120,7 @@ function details({ run, task, item }, program, trackers) {
   const page = item ?? task;
   const { approval } = task;
   const hung = item?.attempts?.filter(({ cause }) => cause?.hang && cause.hang.kind !== "unknown").at(-1);
+  const hasVerdict = page.cause?.hang && page.cause.hang.kind !== "unknown";
   const time = page.time;
   const parts = time && { running: time.running_ms, starting: time.starting_ms, waiting: time.waiting_ms, lost: time.lost_ms };
   const roles = (page.roles ?? []).map(({ name, replicas = 1, request, is_service, is_per_item }) =>
@@ -129,7 +130,7 @@ function details({ run, task, item }, program, trackers) {
     card("Details", facts([
       ["Reason", task.reason],
       ["Cause", format.causeText(page.cause)],
-      ["Last hang", hung && !page.cause?.hang && `in attempt ${hung.attempt}, ${hung.cause?.hang?.text}`],
+      ["Last hang", hung && !hasVerdict && `in attempt ${hung.attempt}, ${hung.cause?.hang?.text}`],
       ["Command", command && h("pre", {}, command)],
       ["Tracker", trackers.length > 0 && trackers.map((each) => h("div", {}, h("a", { href: each, target: "_blank", rel: "noreferrer" }, each)))],
       ["Needs", format.some(task.needs, 50)],

@@ -134,7 +134,8 @@ def _cause_details(cause: Cause) -> Iterator[str]:
     where += [f"in rank {cause.rank}"] if cause.rank > 0 else []
     where += [f"on {cause.node}"] if cause.node else []
     if where:
-        verb = "happened" if cause.hang is None or cause.rank < 0 else "was first noticed"
+        may_have_waited = cause.hang is not None and (cause.hang.kind != "unknown" or cause.kind == "error")
+        verb = "was first noticed" if may_have_waited and cause.rank >= 0 else "happened"
         yield f"it {verb} {', '.join(where)}"
     if cause.streak:
         yield cause.streak
