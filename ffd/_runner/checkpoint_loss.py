@@ -14,7 +14,6 @@ from itertools import islice
 
 from ffd.errors import FfdError
 
-POD_DIRECTORY = "/ffd/checkpoint"  # deleted with the pod, unless it is on the checkpoint claim
 INTERVAL_S = 300.0
 MAX_FILES_COUNT = 100_000  # files examined in one directory tree
 NAME_CHARS = 100
@@ -44,10 +43,15 @@ class LossWatch:
                 DaemonLink(SILENCE_S)._warn_of_lost_progress(text, is_directory_lost=True)
 
 
+def is_pod_directory(path: str) -> bool:
+    """Return whether ffd chose a pod's checkpoint directory, which then lasts only if it is on the checkpoint claim."""
+    return path == "/ffd/checkpoint" or path.startswith("/ffd/saved/")
+
+
 def lost_directory_warning(path: str, directory: str) -> str:
     """Return the warning about a file in a checkpoint directory that is deleted with the pod."""
     hint = "put `checkpoint.path` on a volume"
-    if directory == POD_DIRECTORY:
+    if is_pod_directory(directory):
         hint = "the operator must set kubernetes.checkpoint_claim, and the task may need `checkpoint: true`"
     name = path.encode(errors="replace").decode()[-NAME_CHARS:]
     return f"the program wrote {name}, which is deleted with the pod; {hint}"

@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from ffd._portable.checkpoint_dir import is_inside
-from ffd._runner.checkpoint_loss import POD_DIRECTORY
+from ffd._runner.checkpoint_loss import is_pod_directory
 
 if TYPE_CHECKING:
     from ffd._runner.setup import Setup
@@ -86,7 +86,7 @@ def reporting_checkpoints(setup: Setup) -> Iterator[None]:
 def _lasting_directory(setup: Setup) -> str:
     """Return the checkpoint directory, or "" if it is remote or the next attempt does not get it."""
     path, shared = setup.env.get("FFD_CHECKPOINT_DIR", ""), setup.plan["shared"]
-    if not path or "://" in path or (path == POD_DIRECTORY and shared is not None and path not in shared):
+    if not path or "://" in path or (is_pod_directory(path) and shared is not None and path not in shared):
         return ""
     path = os.path.realpath(path)
     return "" if setup.directory and is_inside(path, setup.directory) else path

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,8 @@ from support.kubernetes.launches import make_launch
 from support.kubernetes.pod_settings import request_of, settings_of
 from support.kubernetes.sidecar_checks import CREDENTIALS, SETTINGS
 
+from ffd._portable.checkpoint_dir import is_inside
+from ffd._runner.checkpoint_loss import is_pod_directory
 from ffd._runner.sidecar.environment import WATCHING_RANK
 from ffd.core.effects import Staging
 from ffd.core.spec import Volume
@@ -36,7 +39,9 @@ class Pod:
         env = {each["name"]: each.get("value") for each in task["env"]}
         self.volumes = claim_of
         self.claims = set(claim_of.values()) - {None}
-        self.mounts = [claim_of[each["name"]] for each in task["volumeMounts"] if each["mountPath"] == CHECKPOINTS]
+        self.directory = env["FFD_CHECKPOINT_DIR"]
+        self.around = [each for each in task["volumeMounts"] if is_inside(self.directory, each["mountPath"])]
+        self.mounts = [claim_of[each["name"]] for each in self.around]
         self.plan = json.loads(env.get("FFD_STAGING_0", "{}"))
         watchers = ("loses_checkpoint" in self.plan, WATCHING_RANK in env, LOSS_TRAP in "".join(task["command"]))
         self.watchers_count = sum(watchers)
@@ -56,7 +61,7 @@ def test_a_task_without_the_field_loses_no_checkpoint_silently_and_gets_no_other
         else:
             assert pod.mounts == []
         if pod.plan:  # The wrapper would rescue artifacts to any shared directory.
-            assert (CHECKPOINTS in pod.plan["shared"]) == (pod.mounts == ["runs"])
+            assert (pod.directory in pod.plan["shared"]) == (pod.mounts == ["runs"])
 
 
 @pytest.mark.parametrize("claims", CLAIMS)
@@ -71,7 +76,24 @@ def test_the_volume_of_a_task_wins(claims: tuple[str, str]) -> None:
         pod = Pod(claims, keeps_checkpoint=has_field, volumes=(Volume("own", CHECKPOINTS),))
         assert (pod.mounts, pod.watchers_count) == (["own"], 0)
     pod = Pod(claims, volumes=(Volume("own", "/ffd"),))
-    assert (pod.mounts, pod.watchers_count) == ([], 0)
+    assert (pod.mounts, pod.watchers_count) == (["own"], 0)
+    assert Pod(claims, volumes=(Volume("own", f"{CHECKPOINTS}/model"),)).directory == CHECKPOINTS
+
+
+@pytest.mark.parametrize("claims", CLAIMS)
+def test_a_task_without_the_field_can_create_and_delete_its_directory(claims: tuple[str, str]) -> None:
+    pod = Pod(claims)
+    (mount,) = pod.around
+    assert mount["mountPath"] == os.path.dirname(pod.directory)
+    assert not mount.get("readOnly")
+    assert is_pod_directory(pod.directory)
+
+
+@pytest.mark.parametrize("forgotten_count", [0, 2])
+def test_adding_the_field_keeps_the_place_on_the_claim(forgotten_count: int) -> None:
+    before = Pod(("runs", "runs"), forgotten_count=forgotten_count)
+    after = Pod(("runs", "runs"), forgotten_count=forgotten_count, keeps_checkpoint=True)
+    assert f"{before.around[0]['subPath']}/{os.path.basename(before.directory)}" == after.around[0]["subPath"]
 
 
 @pytest.mark.parametrize(("path", "count"), [("/tmp/out", 1), ("/data/out", 0), ("/ffd/run/a", 0), ("s3://b/out", 0)])
@@ -90,7 +112,10 @@ def test_a_reader_of_kept_checkpoints_saves_on_the_claim_that_it_has_anyway() ->
 @pytest.mark.parametrize(("saves", "code"), list(itertools.product((False, True), (0, 3))))
 def test_the_shell_warns_only_of_a_failure_after_a_save(shell: str, saves: bool, code: int, tmp_path: Path) -> None:
     program = ["sh", "-c", f"{'touch step' if saves else 'true'}; exit {code}"]
-    command = [shell, "-euc", LOSS_TRAP.replace(CHECKPOINTS, ".") + STAY_AS_PARENT, "sh", *program]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    command = [shell, "-euc", LOSS_TRAP + STAY_AS_PARENT, "sh", *program]
+    env = os.environ | {"FFD_CHECKPOINT_DIR": "."}
+    result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
     assert result.returncode == code
     assert ("does not get ./step" in result.stdout) == (saves and code != 0)
+    with_old_files = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
+    assert (with_old_files.returncode, with_old_files.stdout) == (code, "")

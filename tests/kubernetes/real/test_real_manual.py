@@ -85,8 +85,8 @@ EXCEPTIONS_WITHOUT_CLAIM = [
     Excepted("sub-workflows", "sweep", RUN_DIR, NO_RUN_DIR),
     Excepted("restart", "--pause", CHECKPOINTS, "are deleted with the pod"),
     Excepted("resume", "train", CHECKPOINTS, "are deleted with the pod"),
-    Excepted("path-variables", "^plain", CHECKPOINTS, "loses progress: the program wrote /ffd/checkpoint/step"),
-    Excepted("path-variables", "^sdk", CHECKPOINTS, "loses progress: the program wrote /ffd/checkpoint/ckpt.pt"),
+    Excepted("path-variables", "^plain", CHECKPOINTS, "the program wrote /ffd/saved/train.0.checkpoint/step"),
+    Excepted("path-variables", "^sdk", CHECKPOINTS, "the program wrote /ffd/saved/train.0.checkpoint/ckpt.pt"),
 ]
 
 

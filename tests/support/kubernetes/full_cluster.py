@@ -29,6 +29,7 @@ from support.kubernetes import ffd_image
 from support.kubernetes.control_plane import SERVICE_RANGE, ControlPlane, NotInstalled
 from support.kubernetes.real_nodes import GATEWAY, NAMESPACES, real_cluster, remove_cgroups
 from support.kubernetes.shared_cluster import apply
+from support.servers import helm
 from support.servers.lifecycle import installed, run
 
 HOST = "10.99.0.2"
@@ -124,7 +125,8 @@ def main(directory: Path) -> None:
     prepare(directory)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     command = ["unshare", *NAMESPACES, sys.executable, __file__, directory]
-    env = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
+    path = f"{helm.program().parent}:{os.environ['PATH']}"
+    env = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2]), "PATH": path}
     # The cluster exits when its input ends.
     with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=directory, env=env, start_new_session=True) as cluster:
         (directory / "pid").write_text(str(cluster.pid))

@@ -12,7 +12,6 @@ from ffd.core.effects import Launch
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage, inline_files, sidecar
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
-    CHECKPOINTS,
     ENVS,
     HOME,
     KEPT,
@@ -160,7 +159,7 @@ def staged_command(
         extra = {**extra, "each_dir": directory, "kept_dir": directory + KEPT_SUFFIX}
     shared_dirs = persistent_dirs(settings, launch)
     if checkpoint_storage.is_on_claim(settings, launch):
-        shared_dirs.append(CHECKPOINTS)
+        shared_dirs.append(checkpoint_storage.directory_of(settings, launch))
     elif checkpoint_storage.is_deleted_with_pod(settings, launch):
         extra = {**extra, "loses_checkpoint": True}
     has_sidecar = sidecar.is_wanted(settings, launch.resources, credentials)

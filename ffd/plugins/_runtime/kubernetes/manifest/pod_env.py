@@ -19,15 +19,14 @@ from ffd.plugins._runtime.gang_roles import (
     replica_ranks,
     role_variables,
 )
+from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
-    CHECKPOINTS,
     HOME,
     IDENTITY,
     MAX_ARG_BYTES,
     OUTPUT,
     RUN_DIR,
     TOKEN,
-    checkpoint_path,
     escape,
     is_too_long_for_linux,
     name_of,
@@ -71,7 +70,7 @@ def container_env(
             )
         env |= {"FFD_WITH": arguments.decode(), "FFD_WITH_FILE": f"{HOME}/.with.json"}
         env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
-    env["FFD_CHECKPOINT_DIR"] = checkpoint_path(settings, launch) or CHECKPOINTS
+    env["FFD_CHECKPOINT_DIR"] = checkpoint_storage.directory_of(settings, launch)
     env["FFD_GPU_COUNT"] = str(launch.resources.gpu_count + launch.resources.mig_count)
     if settings.run_claim:
         env["FFD_RUN_DIR"] = f"{RUN_DIR}/{launch.run_subdir}".rstrip("/")

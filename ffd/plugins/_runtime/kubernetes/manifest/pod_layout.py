@@ -3,6 +3,7 @@
     $FFD_OUTPUT          /ffd/output          the container's termination message
     $HOME, SDK spool     /ffd/home            deleted with the pod
     $FFD_CHECKPOINT_DIR  /ffd/checkpoint      on a claim, or else deleted with the pod (see `checkpoint_storage`)
+      or else            /ffd/saved/NAME      the same, for a task without `checkpoint`
     kept checkpoints     /ffd/kept            the run's part of that claim, for `checkpoint.each` and later tasks
     $FFD_TOKEN_FILE      /ffd/identity/token  the task's credential, if kubernetes.pod_tokens is set
     $FFD_RUN_DIR         /ffd/run             stored in kubernetes.run_claim, if that is set
@@ -31,6 +32,7 @@ from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 ROLE = "ffd/gang-role"  # The label that names a pod's gang role.
 NAME_CHARS = 63  # Maximum length of a host name.
 HOME, OUTPUT, CHECKPOINTS = "/ffd/home", "/ffd/output", "/ffd/checkpoint"
+CHECKPOINT_PARENT = "/ffd/saved"
 WORK_DIR, ENVS = f"{HOME}/work", "/ffd/envs"
 ORIGINAL_CHECKPOINT = "/ffd/original-checkpoint"  # read-only, in the pod of `ffd shell REF/TASK`
 KEPT = "/ffd/kept"  # Hard links cannot cross mounts, so this has both a checkpoint directory and the links to it.

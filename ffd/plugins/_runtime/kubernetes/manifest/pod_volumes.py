@@ -9,6 +9,7 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
+    CHECKPOINT_PARENT,
     CHECKPOINTS,
     ENVS,
     HOME,
@@ -84,15 +85,18 @@ def _mounts(
     if mounts_kept(settings, launch):
         options = {"subPath": str(attempt.workflow), "readOnly": not links_on_claim(settings, launch)}
         yield "checkpoints", KEPT, _claim(settings.checkpoint_claim), options
+    if checkpoint_storage.mounts_parent(settings, launch):
+        mount_path, directory = CHECKPOINT_PARENT, str(attempt.workflow)
+    else:
+        mount_path, directory = CHECKPOINTS, f"{attempt.workflow}/{checkpoint_name(launch)}"
     if checkpoint_storage.is_on_claim(settings, launch):
-        directory = f"{attempt.workflow}/{checkpoint_name(launch)}"
         name = "checkpoints" if launch.keeps_checkpoint else "run"  # A template's containers may mount it by name.
-        yield name, CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
+        yield name, mount_path, _claim(settings.checkpoint_claim), {"subPath": directory}
         if original := launch._shell_setting("checkpoint_dir"):
             options = {"subPath": original, "readOnly": True}
             yield "checkpoints", ORIGINAL_CHECKPOINT, _claim(settings.checkpoint_claim), options
     elif checkpoint_storage.is_managed(settings, launch) and (launch.keeps_checkpoint or is_watched):
-        yield "checkpoints", CHECKPOINTS, {"emptyDir": {}}, {}
+        yield "checkpoints", mount_path, {"emptyDir": {}}, {}
     if mounts_envs(settings, launch):
         source = {"hostPath": {"path": settings.envs_dir, "type": "Directory"}}
         yield "envs", ENVS, source, {"subPath": tenant_policy.tenant_name(launch.project)}
