@@ -69,3 +69,14 @@ async def test_a_cancellation_ends_the_long_wait(gap):
         with pytest.raises(Unavailable) as raised:
             await following
     assert "ffd cancel w.1" in raised.value.hint
+
+
+@pytest.mark.parametrize("has_entered", [False, True])
+async def test_ctrl_c_in_a_gap_says_how_to_return_to_an_entered_shell(gap, capsys, monkeypatch, has_entered):
+    monkeypatch.setattr(ShellSession, "has_entered", has_entered)
+    waiting = asyncio.create_task(shell(gap.client))
+    await gap.waits.get()
+    waiting.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await waiting
+    assert ("ffd shell w.1" in capsys.readouterr().err) == has_entered

@@ -93,6 +93,10 @@ async def _use_through_gaps(client: Client, opened: ShellSession, handle: str, d
         if client._is_remote():
             error.hint = f"{handle} continues without this command; to enter it again, run: ffd shell {handle}"
         raise
+    except anyio.get_cancelled_exc_class():  # ctrl+c between two connections
+        if opened.has_entered:
+            hints.say(f"{handle} may still be running; to enter it again, run: ffd shell {handle}")
+        raise
 
 
 async def use_shell(opened: ShellSession, handle: str, detach: bool) -> int:
