@@ -23,7 +23,7 @@ class NodeFailures(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AwaitedNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that hung gangs waited for in a period. That is no failure, because a program can cause it too.
+    """A node that hung gangs waited for in a period. That is not a failure, because a program can cause it too.
 
     Attributes:
         hang_count: The number of `awaited` verdicts that named the node.

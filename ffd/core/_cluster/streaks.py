@@ -176,7 +176,7 @@ def slots_of(capacity: ClusterCapacity, places: Sequence[Place]) -> list[Slot]:
 
 
 def covered_ms(periods: Iterable[Period], since_ms: int) -> int:
-    """Return how much time after `since_ms` lies in any of the periods, which are sorted by their start."""
+    """Return how much time after `since_ms` the periods cover. They must be sorted by their start."""
     total_ms = 0
     for start_ms, end_ms in periods:
         if end_ms > since_ms:

@@ -24,7 +24,7 @@ def outage_checks(exam: Examination) -> list[Check]:
 
 
 def awaited_rests(exam: Examination) -> dict[str, Rest]:
-    """Return the rests without which the item would fit now. Of each node's, return the one that ends last."""
+    """Return the rests without which the item would fit now. For each node, return the one that ends last."""
     state = exam.state
     if not state.health.resting:
         return {}
