@@ -218,7 +218,7 @@ def cordon(session: Session, names: tuple[str, ...], labels: dict[str, str], why
 @KEY
 @pass_session
 def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], key: str) -> None:
-    """Resume scheduling on nodes after a cordon, drain, quarantine or rest.
+    """Reopen nodes after a cordon, drain, quarantine or rest.
 
     This also cancels a scheduled drain, and returns GPUs to service on which CUDA cannot start.
     """
@@ -365,6 +365,7 @@ def _gpu_columns(pages: list[GpuPage]) -> list[Column]:
     def optional_column(title: str, count: Callable[[GpuPage], int]) -> Column:
         return Column(title, lambda page: str(count(page)), right=True, wide=not any(map(count, pages)))
 
+    resting = optional_column("RESTING", lambda page: page.resting_count)
     return [
         Column("MODEL", lambda page: page.model or "(unknown)"),
         Column("NODES", lambda page: str(page.node_count), right=True),
@@ -377,7 +378,7 @@ def _gpu_columns(pages: list[GpuPage]) -> list[Column]:
         optional_column("FILLED BY OTHERS", lambda page: page.filled_count),
         optional_column("ON SHARED NODES", lambda page: page.fragmented_count),
         optional_column("KEPT FOR RECOVERY", lambda page: page.held_count),
-        optional_column("RESTING", lambda page: page.resting_count),
+        *([] if resting.wide else [resting]),  # Otherwise, `-o wide` keeps the columns of earlier releases.
         optional_column("CORDONED", lambda page: page.cordoned_count),
         optional_column("QUARANTINED", lambda page: page.quarantined_count),
         Column("LARGEST GANG THAT FITS NOW", _largest_gang),
