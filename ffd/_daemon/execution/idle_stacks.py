@@ -32,12 +32,8 @@ from ffd.protocol.stack_shapes import StackGroup, StackReport
 
 CAPTURE_S = 18.0
 HOLD_MS = 20_000.0
-RECHECK_PAUSES_S = (
-    0.3,
-    0.7,
-    1.1,
-    1.9,
-)  # before each further capture of a named replica; uneven, to miss a loop's period
+# The pauses before each further capture of a named replica. They are uneven, to miss a loop's period.
+RECHECK_PAUSES_MS = (300, 700, 1_100, 1_900)
 NOTE_BYTES = 128 << 10
 REPLICAS_COUNT = 64  # replicas that are inspected concurrently, over all attempts
 RULES = {"idle-gpus": "idle_gpus.stop_after_ms", "step": "timeout.step"}  # by the cause's reason
@@ -116,7 +112,7 @@ class IdleStacks:
         rank = spec.gang.lead_rank  # whose log gets the stacks
         verdict = None
         is_distributed = len(nodes) > 1
-        deadline_s = anyio.current_time() + CAPTURE_S
+        until_ms = self._deps.clock.monotonic_ms() + 1000 * CAPTURE_S
         try:
             runtime = optional.require_exec(self._runtime)
             groups = await capture(runtime, attempt, range(len(nodes)), CAPTURE_S, self._limiter, roles)
@@ -131,7 +127,7 @@ class IdleStacks:
             is_distributed = is_distributed or any(member.rank > 0 for group in groups for member in group.members)
             finding = f"the stacks are in the log of rank {rank}"
             verdict = stack_verdict(report, spec.gang, running.exited, has_gpus=any(running.models))
-            if verdict is not None and verdict.node and await self._moves(attempt, verdict.replica, groups, deadline_s):
+            if verdict is not None and verdict.node and await self._moves(attempt, verdict.replica, groups, until_ms):
                 busy = ranks_text([verdict.rank], verdict.replica, verdict.node)
                 finding = f"{busy} was still working, so the timeout may be too short; {finding}"
                 verdict = None
@@ -149,16 +145,17 @@ class IdleStacks:
         data = f"\nffd: `{rule}` is stopping this task.\n{note}".encode()
         await cast(SupportsLogNotes, self._runtime).add_log_note(attempt, rank, data)
 
-    async def _moves(self, attempt: AttemptId, replica: int, first: Sequence[StackGroup], deadline_s: float) -> bool:
+    async def _moves(self, attempt: AttemptId, replica: int, first: Sequence[StackGroup], until_ms: float) -> bool:
         """Capture a replica again, and return whether any rank has another stack than in the `first` capture."""
         from ffd._api.operations.stack_capture import capture
 
         runtime = optional.require_exec(self._runtime)
         before = {stack for stack in _rank_stacks(first)[replica] if stack.frames}
         ranks = {stack.rank for stack in before}
-        with anyio.CancelScope(deadline=deadline_s), suppress(Refusal):
-            for pause_s in RECHECK_PAUSES_S if before else ():
-                await anyio.sleep(pause_s)
+        clock = self._deps.clock
+        with anyio.move_on_after((until_ms - clock.monotonic_ms()) / 1000), suppress(Refusal):
+            for pause_ms in RECHECK_PAUSES_MS if before else ():
+                await clock.sleep_ms(pause_ms)
                 groups = await capture(runtime, attempt, [replica], CAPTURE_S, self._limiter)
                 stacks = _rank_stacks(groups).get(replica, ())
                 if any(stack.frames and stack.rank in ranks and stack not in before for stack in stacks):
