@@ -818,6 +818,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.client._connection": {
         "ASK_S": "KEEPALIVE_INTERVAL_S",
         "CALLS_COUNT": "MAX_CONCURRENT_CALLS",
+        "Channel": "grpclib.client:Channel",
         "CoalescingProtocol": "ffd.protocol._write_coalescing:CoalescingProtocol",
         "Connection.away_s": "reconnect_timeout_s",
         "Connection.outlasts": "waits_out_outages",
@@ -1485,6 +1486,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "look_once": "view_and_free",
     },
     "ffd.core._views.cluster": {
+        "closed_text": "ffd.core._cluster.node_health:closed_text",
         "condition_text": "ffd.core._cluster.node_capacity:condition_text",
         "QUEUE_MOST_COUNT": "MAX_QUEUE_LANES",
     },
