@@ -60,6 +60,7 @@ def test_every_query_of_the_dashboard_and_the_alerts_finds_its_series(tmp_path):
     queries = [query.replace("$tenant", ".*").replace("$name", "loss") for query in queries]
     queries += re.findall(r"\b(?:ffd|process)_\w+(?:{.*?})?", " ".join(rule["expr"] for rule in RULES))
     queries.remove("ffd_tenant_stalled_seconds")  # appears only after a minute; test_tenant_metrics.py covers it
+    queries.remove("ffd_early_errors")  # appears only during a streak; test_streak_views.py covers it
     anyio.run(daemon.start)
     try:
         with Prometheus(tmp_path / "prometheus", [target], token) as prometheus:
