@@ -432,4 +432,8 @@ def play(seed):
 @pytest.mark.slow
 def test_every_run_and_every_rest_ends_in_random_workloads_with_early_errors():
     seeds = effort.seeds(range(6), fresh=100, quick=3)
-    assert sum(map(play, seeds)) >= len(seeds)
+    rests_count = 0
+    for seed in seeds:
+        print(f"play({seed})")  # A failure shows this.
+        rests_count += play(seed)
+    assert rests_count >= len(seeds)
