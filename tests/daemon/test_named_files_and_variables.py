@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from ffd._api.submit.script_variables import dropped_variable_doubts
-from ffd._daemon.execution.named_files import script_candidates
 from ffd._daemon.execution.variable_checksums import Differences, VariableChecksums
 from ffd._portable.command_words import parse_command, without_outputs
+from ffd.core._document.sbatch import script_candidates
 from ffd.core.spec import Spec, Task
 
 TERMINAL = {"SEED": "private", "HOME": "/home/a", "HOSTNAME": "a", "MASTER_PORT": "1", "DISPLAY": ":0"}

@@ -6,16 +6,21 @@ delete all of the user's scratch files:
     rm -rf /scratch/$USER/$SLURM_JOB_ID
 
 ffd sets no job ID, because MPI and training libraries would then expect Slurm to have started their processes.
+
+These scripts, those of `sbatch` tasks and all `run` texts also get the check in `cut_off_arguments`.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from itertools import islice
 from typing import NamedTuple
 
+from ffd._api.submit.cut_off_arguments import cut_off_warnings
 from ffd._portable.command_words import SHELL_SUFFIXES, join_path, parse_command
 from ffd._portable.program_files import FILE_BYTES, Read
+from ffd.core._document.sbatch import script_candidates
 from ffd.core._document.script import command_of
 from ffd.core._packed_env import declared_variables, inherits_env
 from ffd.core.spec import Task
@@ -23,6 +28,7 @@ from ffd.errors import Refusal
 
 SCRIPTS_COUNT = 32  # Further scripts of a workflow are not read.
 NAMES_COUNT = 8  # A message names no further variables.
+CUT_OFF_WARNINGS_COUNT = 8  # about the scripts in one workflow file
 USE_SBATCH = "to run a job script unchanged, use `sbatch: [SCRIPT]` or `ffd run --sbatch -- SCRIPT`"
 _DIRECTIVE = re.compile(rb"^#SBATCH\s", re.MULTILINE)
 _COMMENT_OR_MESSAGE = re.compile(r"^[ \t]*+(?:#.*|echo [^\n;&|>]*+$)", re.MULTILINE)
@@ -44,25 +50,37 @@ class JobScripts(NamedTuple):
     Attributes:
         inline: The warnings about scripts that are part of the workflow file.
         paths: The other scripts, relative to the submit directory or snapshot, with one task for each kind of use.
+        sbatch_paths: The files that may be the scripts of `sbatch` tasks.
     """
 
     inline: tuple[str, ...]
     paths: dict[tuple[str, _Use], str]
+    sbatch_paths: tuple[str, ...] = ()
+
+    @property
+    def files(self) -> list[str]:
+        return list(dict.fromkeys([*(path for path, _ in self.paths), *self.sbatch_paths]))
 
     def warnings(self, read: Read) -> tuple[str, ...]:
-        """Return the warnings about `paths`. Raise `Refusal` for a script that could delete the wrong files."""
-        return tuple(
-            warning
-            for (path, use), task in self.paths.items()
-            for warning in _check(task, path, read(path) or b"", use)
-        )
+        """Return the warnings about `files`. Raise `Refusal` for a script that could delete the wrong files."""
+        scripts = {path: (read(path) or b"")[:FILE_BYTES] for path in self.files}
+        warnings = []
+        for (path, use), task in self.paths.items():
+            warnings += _check(task, path, scripts[path], use)
+        for path, script in scripts.items():
+            warnings += cut_off_warnings(path, script.decode(errors="replace"))
+        return tuple(warnings)
 
 
 def job_scripts(tasks: Iterable[Task]) -> JobScripts:
     inline, paths = list[str](), dict[tuple[str, _Use], str]()
+    names: dict[str, str] = {}  # of the scripts in the workflow file, by their text
+    sbatch_paths: dict[str, None] = {}
     for task in tasks:
         if task.kind == "sbatch":
+            sbatch_paths |= dict.fromkeys(_sbatch_paths(task))
             continue
+        names.setdefault(task.script, f"the script of `{task.name}`")
         if "#SBATCH" in task.script and _has_directives(task.script.encode()):
             inline = inline or [_warning(task.name, "`run`")]
         command = command_of(task)
@@ -73,11 +91,21 @@ def job_scripts(tasks: Iterable[Task]) -> JobScripts:
             use = _Use(variables, may_refuse and inherits_env(task.env))
             if (content := task.files.get(path)) is not None:
                 script = content if isinstance(content, str) else "?".join(content.parts[::2])
+                names.setdefault(script, path)
                 found = _check(task.name, path, script.encode(), use)
                 inline = inline or found
             elif isinstance(task.workdir, str) and len(paths) < SCRIPTS_COUNT:
                 paths.setdefault((join_path(task.workdir, path), use), task.name)
-    return JobScripts(tuple(inline), paths)
+    cut_off = (warning for text, name in names.items() for warning in cut_off_warnings(name, text))
+    inline += islice(cut_off, CUT_OFF_WARNINGS_COUNT)
+    return JobScripts(tuple(inline), paths, tuple(sbatch_paths)[:SCRIPTS_COUNT])
+
+
+def _sbatch_paths(task: Task) -> list[str]:
+    if not isinstance(task.workdir, str):
+        return []
+    literals = [word for word in task.argv if isinstance(word, str)]
+    return [join_path(task.workdir, name) for name in script_candidates(literals).values()]
 
 
 def _scripts(command: str) -> dict[str, bool]:

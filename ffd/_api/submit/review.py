@@ -213,7 +213,7 @@ class Review(msgspec.Struct):
             self.warnings += warnings
 
     async def _check_scripts(self, scripts: JobScripts) -> None:
-        """Check the scripts that the tasks run, for ignored #SBATCH lines and for variables that they do not get."""
+        """Check the scripts that the tasks run, for ignored #SBATCH lines, missing variables and an unsafe `rm`."""
         self.warnings += scripts.inline
 
         def check(read: Read) -> None:
@@ -227,9 +227,9 @@ class Review(msgspec.Struct):
                 return read_file("/", path)
             return snapshot.read(path)
 
-        if scripts.paths and self.snapshot:
+        if scripts.files and self.snapshot:
             await self._inspect(lambda snapshot: check(partial(read_script, snapshot)))
-        elif scripts.paths and self.base_dir and self.access.is_daemon_user:
+        elif scripts.files and self.base_dir and self.access.is_daemon_user:
             await anyio.to_thread.run_sync(check, partial(read_file, self.base_dir))
         else:
             check(lambda path: None)

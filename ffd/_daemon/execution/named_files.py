@@ -12,6 +12,7 @@ from ffd._host.file_changes.named_paths import KERNEL_PATHS
 from ffd._host.file_changes.submitted import read_submitted
 from ffd._portable.command_words import Word, is_source, join_path, may_be_path, parse_command
 from ffd._portable.program_files import FILES_COUNT, locate, used_files
+from ffd.core._document.sbatch import script_candidates
 from ffd.core._document.script import command_of, written_paths
 from ffd.core._roles import all_role_tasks
 from ffd.core.effects import _SubmittedFile
@@ -21,8 +22,6 @@ SCANNED_TASKS_COUNT = 1_000
 SCANNED_CHARS = 100_000  # of the commands of one workflow
 WORDS_COUNT = 5_000
 READ_BYTES = 64 << 20  # Once this much is read, further files are left out.
-# The options of sbatch whose separate value may also be the name of a script.
-_SBATCH_OPTIONS = ("-J", "--job-name", "-i", "--input", "--comment")
 
 
 class NamedFiles:
@@ -102,17 +101,6 @@ def value_words(values: Iterable[object]) -> list[Word]:
     """Return the words of arguments or expression values. Each also counts as a whole, because it can have spaces."""
     texts = [value for value in values if isinstance(value, str)]
     return [*map(Word, filter(may_be_path, texts)), *parse_command(" ".join(texts))]
-
-
-def script_candidates(arguments: Sequence[str]) -> dict[int, str]:
-    """Return the arguments of sbatch that may be its script, by position. It is the first file that starts with #!."""
-    candidates = {}
-    for index, (before, word) in enumerate(zip(("", *arguments), arguments, strict=False)):
-        if word.startswith("--wrap"):
-            break
-        if not word.startswith("-") and before not in _SBATCH_OPTIONS:
-            candidates[index] = word
-    return candidates
 
 
 def _scanned_tasks(tasks: Iterable[Task]) -> list[Task]:

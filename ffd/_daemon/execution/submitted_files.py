@@ -33,7 +33,7 @@ from msgspec.structs import replace
 
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.file_history import History, QueueData
-from ffd._daemon.execution.named_files import NamedFiles, is_data, script_candidates, use_key, value_words
+from ffd._daemon.execution.named_files import NamedFiles, is_data, use_key, value_words
 from ffd._host.atomic_file import replace_file
 from ffd._host.file_changes.named_paths import NamedVersions
 from ffd._host.file_changes.sources import Disk, compare, has_only_grown, last_device
@@ -41,6 +41,7 @@ from ffd._host.file_changes.submitted import doubt_about_edits, edited_names, fi
 from ffd._host.file_changes.versions import FileVersion
 from ffd._portable.command_words import Word, join_path, parse_command
 from ffd._portable.program_files import locate
+from ffd.core._document.sbatch import script_candidates
 from ffd.core._document.script import VARIABLE as EXPRESSION_PREFIX
 from ffd.core._state.apply import State
 from ffd.core._text import some

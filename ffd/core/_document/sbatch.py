@@ -6,6 +6,7 @@ user. It requests only a slot on the node `sbatch`, which stands for Slurm's que
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec import UNSET
@@ -33,6 +34,19 @@ EXCLUDED_FIELDS: Final = {
     "volumes": "use a path on the shared file system",
     "template": "pod templates apply only on Kubernetes",
 }
+# The options of sbatch whose separate value may also be the name of a script.
+_SBATCH_OPTIONS = ("-J", "--job-name", "-i", "--input", "--comment")
+
+
+def script_candidates(arguments: Sequence[str]) -> dict[int, str]:
+    """Return the arguments of sbatch that may be its script, by position. It is the first file that starts with #!."""
+    candidates = {}
+    for index, (before, word) in enumerate(zip(("", *arguments), arguments, strict=False)):
+        if word.startswith("--wrap"):
+            break
+        if not word.startswith("-") and before not in _SBATCH_OPTIONS:
+            candidates[index] = word
+    return candidates
 
 
 def as_sbatch_task(task: Task, raw: RawTask, path: Path, faults: Diagnostics) -> Task:
