@@ -6,8 +6,10 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from types import SimpleNamespace
 
 import pytest
 from support.waiting import TIMEOUT_S, eventually
@@ -54,6 +56,17 @@ def test_a_shell_that_never_sleeps_is_still_stopped() -> None:
     with ready_script("sh", "echo >&2; while :; do :; done") as script:
         sender.send(script.pid, signal.SIGTERM)
         assert finish_stop(sender, script) == -signal.SIGTERM
+
+
+@pytest.mark.parametrize(("grace_s", "delay_s"), [(0.1, 0.05), (0.4, 0.2), (30, stops.COMMAND_START_S)])
+def test_the_delay_leaves_half_of_the_grace_period(
+    grace_s: float, delay_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stops, "time", SimpleNamespace(**vars(time) | {"monotonic": lambda: 0}))
+    sender = stops.Stops(list)
+    with ready_script("sh", "echo >&2; while :; do :; done") as script:
+        sender.send(script.pid, signal.SIGTERM, grace_s)
+        assert sender.delayed == {script.pid: delay_s}
 
 
 def test_a_program_whose_output_is_captured_is_stopped_at_once() -> None:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from support.conformance.shells import old_bash
 from support.e2e.grace_scenario import AS_MAIN_PROCESS
 from support.waiting import TIMEOUT_S, eventually
 
@@ -122,6 +123,53 @@ def test_bash_acts_only_after_the_save(stop: Stopper, script: str, events: list[
 def test_only_a_trap_for_the_stop_turns_the_guard_off(line: str, is_own: bool) -> None:
     script = f"{line}\necho $(date)"
     assert (with_stop_traps(script) == SHELL_WAITS + script) == is_own
+
+
+@pytest.mark.parametrize("shell", ["bash", "sh", pytest.param("bash4", marks=[pytest.mark.full, pytest.mark.server])])
+@pytest.mark.parametrize(
+    "script",
+    [
+        "trap 'echo $? $LINENO' EXIT; exit 3",
+        "trap 'echo $? $LINENO' ERR\nfalse",
+        "trap 'echo error' ERR; trap -p ERR; trap - ERR; false",
+        "f() { trap 'echo \"left $1\"' RETURN; echo inside; }; f a; echo outside; trap -p RETURN",
+        "f() { trap -- 'echo left' return EXIT; echo inside; }; set -T; f; f",
+        "trap 'echo $BASH_COMMAND >>log' DEBUG; true; trap - DEBUG; cat log; rm log",
+        "trap 'echo a' INT; old=$(trap -p INT); trap - INT; eval \"$old\"; trap -p INT; trap >/dev/null",
+        "(trap 'echo inner' EXIT; /bin/echo a); x=$(trap 'echo b' EXIT); echo $x",
+        "trap : NONE || echo $?; trap : NONE; echo next",
+        "trap 'trap - EXIT; exit' EXIT; false",
+        "IFS=-:; set -a; trap '' HUP; trap -p HUP; env | grep -c -e _ffd_mark= -e FUNC_trap",
+        "s=TERM; trap 'echo urgent' URG; trap : $s; kill -URG $$",
+        "set -o posix; trap 'echo bye' 0",
+    ],
+)
+def test_the_watch_for_traps_changes_no_trap(shell: str, script: str, tmp_path: Path) -> None:
+    program = old_bash() if shell == "bash4" else shell
+    plain, watched = (
+        subprocess.run([program, "-euc", text], capture_output=True, cwd=tmp_path)
+        for text in (script, with_stop_traps(f"x=$(echo); {script}"))
+    )
+    assert (watched.returncode, watched.stdout) == (plain.returncode, plain.stdout)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_marked"),
+    [
+        ("trap save int sigterm", False),
+        ("trap '' 15", False),
+        ("trap err EXIT; trap save TERM", False),
+        ("trap save ERR TERM", False),
+        ("trap term EXIT INT", True),
+        ("trap -p TERM", True),
+        ("(trap save TERM)", True),
+        ('old=$(trap -p TERM); trap save TERM; eval "$old"', True),
+    ],
+)
+def test_a_sourced_trap_turns_the_guard_off_while_it_is_set(line: str, is_marked: bool) -> None:
+    script = with_stop_traps('. /dev/stdin; echo "$(trap -p URG)"')
+    done = subprocess.run(["bash", "-euc", script], input=line, capture_output=True, text=True)
+    assert ("SIGURG" in done.stdout) == is_marked
 
 
 @pytest.mark.parametrize("ending", ["true", "exit 3", "false", "echo $unset", "if", "./missing", "kill -USR1 $$"])

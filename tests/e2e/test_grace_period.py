@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -112,6 +113,32 @@ def test_artifacts_are_stored_after_the_save_and_the_grace_period_still_ends(dae
     run = submit(daemon, {"plain": task, "stores": {**task, "artifacts": artifacts}})
     log = launcher_scenario.stop_when_started(run, 2)
     assert "killing the program" in log and "stored artifact out" in log, log
+
+
+def test_a_sourced_trap_decides_how_the_script_ends(daemon: RealDaemon) -> None:
+    files = {**FILES, "lib.sh": "trap 'stopping=1' TERM"}
+    script = ". ./lib.sh; loss=$(exec python3 train.py t 3>&1 >&2); echo copied $stopping"
+    run = submit(daemon, {"t": {**GRACE, "files": files, "run": script}})
+    eventually(run.logs, lambda log: "started" in log, timeout_s=WAIT_S)
+    run.cancel()
+    assert "copied 1" in run.wait(WAIT_S).logs()
+
+
+@pytest.mark.full  # A busy machine can use up so short a period.
+def test_a_short_grace_period_begins_with_sigterm(daemon: RealDaemon) -> None:
+    script = "trap 'echo saved; exit 143' TERM; echo started; while :; do x=$(sleep 0.2); done"
+    run = submit(daemon, {"t": {"checkpoint": {"grace": "490ms"}, "run": script}})
+    assert "saved" in launcher_scenario.stop_when_started(run, 1)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("script", ["sleep 600", "sleep 600 $(nproc)", ". /dev/null; trap : EXIT; sleep 600 $(nproc)"])
+def test_a_cancel_just_after_the_launch_does_not_use_up_the_grace_period(daemon: RealDaemon, script: str) -> None:
+    for delay_ms in range(40):
+        run = submit(daemon, {"t": {**GRACE, "run": script}})
+        time.sleep(delay_ms / 1000)
+        run.cancel()
+        assert run.wait(WAIT_S).state == "cancelled"
 
 
 def test_a_process_that_got_no_signal_is_not_awaited(daemon: RealDaemon) -> None:

@@ -83,7 +83,7 @@ class Replica(msgspec.Struct, eq=False):
             return
         self.kill_timer = loop.call_at(kill_at_s, kill)
         if is_first_stop:
-            supervisor.signal(self.name, signal.SIGTERM)
+            supervisor.signal(self.name, signal.SIGTERM, grace_ms)
 
     def _write_stop_file(self, reason: str) -> None:
         """Tell the task why it is being stopped by writing `reason` to its $FFD_STOP_FILE.

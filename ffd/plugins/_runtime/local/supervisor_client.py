@@ -139,12 +139,13 @@ class SupervisorClient(asyncio.Protocol):
         if self._transport is not None:  # If the connection was lost, the runtime re-sends after reconnecting.
             self._transport.write(request)
 
-    def signal(self, name: str, number: int) -> None:
+    def signal(self, name: str, number: int, grace_ms: int | None = None) -> None:
         """Send the signal `number` to a replica's processes, unless the replica has ended.
 
         `name` is the file name of the replica's record, by which the supervisor identifies the replica.
+        `grace_ms` is the time from a SIGTERM until the SIGKILL.
         """
-        self._send({"do": "signal", "name": name, "number": number})
+        self._send({"do": "signal", "name": name, "number": number, "grace_ms": grace_ms})
 
     def ask(self, names: Sequence[str], answered: QueryCallback) -> None:
         """Query which of the named replicas are running, and call `answered` with their PIDs.
