@@ -36,6 +36,8 @@ from ffd.protocol._address import Address
 from ffd.protocol._problem import DetailsCodec
 from ffd.protocol._write_coalescing import CoalescingProtocol
 
+PING_POLL_S = 0.25
+
 
 class StreamRefused(StreamTerminatedError):
     """The server is closing the connection, and has not processed this call."""
@@ -224,6 +226,22 @@ def expecting_heartbeats(stream: Stream[Any, Any], *, outlasts_gaps: bool = Fals
     return _heartbeats.on_silence(
         stream, interval_s, lambda: _interrupt(stream._stream, PeerSilent("its heartbeats stopped")), limit_count
     )
+
+
+async def expect_prompt_answer(stream: Stream[Any, Any], ping_timeout_s: float) -> None:
+    """Give a call that outlasts gaps the limits of an ordinary call, until its next response or heartbeat.
+
+    A ping that has already gone unanswered for `ping_timeout_s` ends the call at once.
+    """
+    raw, loop = stream._stream, asyncio.get_running_loop()
+    received_bytes = raw.data_received
+    with expecting_heartbeats(stream):
+        while raw.data_received == received_bytes:
+            if timer := raw.connection._close_by_ping_handler:
+                sent_at_s = timer.when() - raw.connection._config._keepalive_timeout
+                if (waited_s := loop.time() - sent_at_s) >= ping_timeout_s:
+                    _interrupt(raw, PeerSilent(f"no answer for {waited_s:.0f} s"))
+            await asyncio.sleep(PING_POLL_S)
 
 
 def abandon(stream: Stream[Any, Any]) -> None:

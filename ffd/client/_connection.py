@@ -21,7 +21,15 @@ from h2.exceptions import H2Error
 from ffd._portable import address_order, tcp
 from ffd._portable.addresses import canonical_address
 from ffd._portable.credentials import TokenSource
-from ffd.client._channel import DaemonChannel, PeerSilent, StreamRefused, abandon, expecting_heartbeats, read_status
+from ffd.client._channel import (
+    DaemonChannel,
+    PeerSilent,
+    StreamRefused,
+    abandon,
+    expect_prompt_answer,
+    expecting_heartbeats,
+    read_status,
+)
 from ffd.client._proxy_errors import NotRouted, proxy_error
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, only_error, why_unreachable
 from ffd.protocol import _heartbeats
@@ -184,12 +192,14 @@ class Connection:
         *,
         waits_for_response: bool = False,
         is_resumable: bool = False,
+        is_interrupt: Callable[[Any], bool] | None = None,
     ) -> None:
         """Make a bidirectional call, without a deadline or retries, and pass each response to `receive`.
 
         With `waits_for_response`, `rest` is not read before the first response, so that the caller can retry until
         then. The call has its own connection: a stream that is not being read would stall the others on a shared one.
         Once accepted, it waits through a gap in the network, unless the caller can resume it on a new connection.
+        A request for which `is_interrupt` is true ends that wait.
 
         Raises:
             NotAccepted: If the daemon is unavailable and has certainly not begun the call. `rest` has not been read.
@@ -206,7 +216,7 @@ class Connection:
                         await stream.recv_initial_metadata()
                         is_accepted = True
                         with expecting_heartbeats(stream, outlasts_gaps=not is_resumable):
-                            local_error = await self._converse(stream, rest, receive, waits_for_response)
+                            local_error = await self._converse(stream, rest, receive, waits_for_response, is_interrupt)
                 except (GRPCError, StreamRefused) as error:
                     is_refused = isinstance(error, StreamRefused) or error.details is not None
                     may_have_begun = is_accepted or not is_refused
@@ -222,6 +232,7 @@ class Connection:
         rest: AsyncIterable[Any] | None,
         receive: Callable[[Any], Awaitable[None]],
         waits_for_response: bool,
+        is_interrupt: Callable[[Any], bool] | None,
     ) -> OSError | None:
         """Copy both directions of an accepted call. Return the caller's own `OSError`, such as a full disk, if any."""
         sender, has_response = _heartbeats.Sender(stream), asyncio.Event()
@@ -229,6 +240,8 @@ class Connection:
         async def send_rest() -> None:
             if rest is not None and (not waits_for_response or await has_response.wait()):
                 async for request in rest:
+                    if is_interrupt and is_interrupt(request):
+                        group.start_soon(expect_prompt_answer, stream, KEEPALIVE_TIMEOUT_S)
                     try:
                         await sender.send(request)
                     except (StreamTerminatedError, H2Error):  # the receiving side reports it

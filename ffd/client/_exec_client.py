@@ -18,6 +18,7 @@ from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 
 TOKEN_POLL_S = 1.0  # how often an open session looks for a new token
 RENEW_RETRY_S = 4.0  # the additional pause after a failed renewal
+CTRL_C = b"\x03"
 NOT_REPEATED = "the command was not repeated; if it had started, it was killed and may have done part of its work"
 
 
@@ -97,6 +98,7 @@ class ExecCalls:
     ) -> None:
         """Make a bidirectional call, and give the daemon each new token for as long as the call is open."""
         connection, first.session = self._connection, secrets.token_hex(16)
+        has_terminal = isinstance(first, pb.ExecRequest) and first.HasField("terminal")
 
         async def renew(presented: str) -> None:
             while True:
@@ -119,6 +121,7 @@ class ExecCalls:
                     receive,
                     waits_for_response=waits_for_response,
                     is_resumable=is_resumable,
+                    is_interrupt=(lambda request: CTRL_C in request.stdin) if has_terminal else None,
                 )
                 group.cancel_scope.cancel()
         except BaseExceptionGroup as errors:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import aclosing, asynccontextmanager, closing
+from unittest.mock import AsyncMock
 
 import anyio
 import h2.config
@@ -164,6 +165,18 @@ async def test_a_session_ends_when_either_side_falls_silent(muted, forwarded, si
             await run(forwarded, "hang")
         await eventually_async(lambda: forwarded.engine.runtime.running_count == 0)
     assert len(forwarded.engine.runtime.started) == 1
+
+
+async def test_ctrl_c_ends_a_terminals_long_wait_for_a_silent_daemon(muted, forwarded, monkeypatch):
+    async def keys():
+        yield exec_pb2.ExecRequest(stdin=b"\x03")
+
+    muted.add("server")
+    monkeypatch.setattr(_heartbeats, "SESSION_MISSED_COUNT", 1 << 30)
+    first = exec_pb2.ExecRequest(replica={"ref": "llm", "task": "train"}, argv=["hang"], terminal={"rows": 24})
+    async with forwarded.client() as client:
+        with anyio.fail_after(60), pytest.raises(Unavailable, match="heartbeats stopped"):
+            await client._exec(first, keys(), AsyncMock())
 
 
 async def test_a_stream_ends_when_the_daemon_falls_silent(muted, forwarded):

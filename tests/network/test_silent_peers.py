@@ -16,9 +16,10 @@ from functools import partial
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 from urllib.parse import urlsplit
 
+import anyio
 import asyncpg
 import pytest
 from aiohttp import WSMsgType, web
@@ -53,6 +54,7 @@ from ffd.plugins._store.postgres.settings import PostgresSettings
 from ffd.plugins._support import clickhouse
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.plugins.ports import Principal
+from ffd.proto.ffd.v1.exec_pb2 import ExecRequest
 from ffd.sdk._http.keep_alive import ConnectionPool
 from ffd.sdk.http1 import Http
 from ffd.sdk.transport import Transport
@@ -320,6 +322,21 @@ async def client_session_with_gap(lab):
     assert not command.done()
 
 
+async def ctrl_c_in_gap(lab, terminal):
+    """Expect that only a terminal's ctrl+c ends a session before the gap does. In a pipe, that byte is data."""
+    daemon, link, client = await lab.daemon(with_tasks)
+    keys, requests = map(lab.enter_context, anyio.create_memory_object_stream())
+    first = ExecRequest(replica={"ref": "llm", "task": "train"}, argv=["hang"], terminal=terminal)
+    command = lab.start(client._exec(first, requests, AsyncMock()))
+    await lab.ends(daemon.engine.runtime.has_started.wait())
+    await link.cut()
+    await keys.send(ExecRequest(stdin=b"\x03"))
+    await asyncio.wait([command], timeout=_connection.KEEPALIVE_INTERVAL_S + _connection.KEEPALIVE_TIMEOUT_S + 3)
+    link.heal()
+    assert command.done() == bool(terminal)
+    assert not terminal or isinstance(command.exception(), Unavailable)
+
+
 async def sdk_grpc(lab):
     link = await lab.mute_server()
     transport = Transport(f"grpc://{NAME}:{link.port}", "any", 0)
@@ -474,7 +491,10 @@ CASES = {
     "Sign-on": [sign_on, sign_on_at_second_address],
     "Event sinks": [webhook_and_otlp, *(partial(broker, kind=kind) for kind in ("kafka", "nats", "redis"))],
     "The daemon's bucket": [daemons_bucket],
-    "A session's client": [client_session, client_session_with_gap],
+    "A session's client": [
+        client_session, client_session_with_gap,
+        *(partial(ctrl_c_in_gap, terminal=size) for size in (None, {"rows": 24, "columns": 80})),
+    ],
     "Other clients": [accepted_by_daemon],
     "The launchers": [launchers],
     "A session's pod": [

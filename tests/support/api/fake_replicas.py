@@ -23,6 +23,9 @@ class FakeStream:
     async def write(self, data: bytes) -> None:
         pass
 
+    async def resize(self, size: object) -> None:
+        pass
+
     async def close_input(self) -> None:
         pass
 
