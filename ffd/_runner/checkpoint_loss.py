@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import islice
 
@@ -16,6 +16,7 @@ from ffd.errors import FfdError
 
 INTERVAL_S = 300.0
 MAX_FILES_COUNT = 100_000  # files examined in one directory tree
+MOUNTS = "/proc/self/mounts"  # `os.path.ismount` misses a volume on the same file system
 NAME_CHARS = 100
 SILENCE_S = 5.0  # how long the warning may delay the container's exit
 
@@ -25,7 +26,7 @@ class LossWatch:
 
     def __init__(self, directory: str) -> None:
         self._directory = directory
-        self._before = modification_times(directory)
+        self._before = files_beside_volumes(directory)
 
     def watch(self) -> None:
         """Check regularly, because an attempt that loses its node cannot check at its end."""
@@ -35,7 +36,7 @@ class LossWatch:
 
     def check(self) -> None:
         """Report a new file to the daemon, which keeps only an attempt's first warning."""
-        if saved := modification_times(self._directory).items() - self._before.items():
+        if saved := files_beside_volumes(self._directory).items() - self._before.items():
             from ffd._runner.daemon_link import DaemonLink
 
             text = lost_directory_warning(min(saved)[0], self._directory)
@@ -57,14 +58,24 @@ def lost_directory_warning(path: str, directory: str) -> str:
     return f"the program wrote {name}, which is deleted with the pod; {hint}"
 
 
-def modification_times(root: str) -> dict[str, int]:
-    return dict(islice(_walk(root), MAX_FILES_COUNT))
+def files_beside_volumes(root: str) -> dict[str, int]:
+    """Return the modification times of the files below `root`, except in the volumes that are mounted inside it."""
+    mounts = set()
+    with suppress(OSError), open(MOUNTS, "rb") as table:
+        mounts = {os.fsdecode(line.split()[1]).replace("\\040", " ") for line in table}
+    return modification_times(root, mounts)
 
 
-def _walk(root: str) -> Iterator[tuple[str, int]]:
+def modification_times(root: str, excluded: Collection[str] = ()) -> dict[str, int]:
+    return dict(islice(_walk(root, excluded), MAX_FILES_COUNT))
+
+
+def _walk(root: str, excluded: Collection[str]) -> Iterator[tuple[str, int]]:
     """Yield each file with its time. Hidden directories, such as caches, and links to directories are left out."""
     for directory, subdirectories, names in os.walk(root):
-        subdirectories[:] = sorted(name for name in subdirectories if not name.startswith("."))
+        visible = (name for name in subdirectories if not name.startswith("."))
+        subdirectories[:] = sorted(name for name in visible if os.path.join(directory, name) not in excluded)
         for path in (os.path.join(directory, name) for name in names):
             with suppress(OSError):
-                yield path, os.lstat(path).st_mtime_ns
+                if path not in excluded:
+                    yield path, os.lstat(path).st_mtime_ns

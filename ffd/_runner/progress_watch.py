@@ -19,12 +19,18 @@ from __future__ import annotations
 import os
 import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from ffd._portable.checkpoint_dir import is_inside
-from ffd._runner.checkpoint_loss import INTERVAL_S, NAME_CHARS, lost_directory_warning, modification_times
+from ffd._runner.checkpoint_loss import (
+    INTERVAL_S,
+    NAME_CHARS,
+    files_beside_volumes,
+    lost_directory_warning,
+    modification_times,
+)
 from ffd.sdk.lines import notice
 
 if TYPE_CHECKING:
@@ -69,7 +75,7 @@ class ProgressWatch:
         """Report unsaved progress to the daemon and in the log, at most once."""
         if self._is_done:
             return
-        if self._is_directory_lost and (saved := self._new(self._checkpoint_files())):
+        if self._is_directory_lost and (saved := self._new(self._checkpoint_files(files_beside_volumes))):
             self._is_done = True
             text = lost_directory_warning(saved[0], self._checkpoints)
             notice(text)
@@ -100,11 +106,11 @@ class ProgressWatch:
     def _private_files(self) -> dict[str, int]:
         return modification_times(self._setup.directory) if self._is_private else {}
 
-    def _checkpoint_files(self) -> dict[str, int]:
+    def _checkpoint_files(self, scan: Callable[[str], dict[str, int]] = modification_times) -> dict[str, int]:
         directory = os.path.realpath(os.path.join(self._cwd, self._checkpoints))
         if not self._checkpoints or (self._is_private and is_inside(directory, self._setup.directory)):
             return {}  # On Kubernetes without a checkpoint claim, a relative path is deleted with the pod.
-        return modification_times(directory)
+        return scan(directory)
 
     def _new(self, files: dict[str, int]) -> list[str]:
         return sorted(path for path, modified_ns in files.items() if self._before.get(path) != modified_ns)

@@ -16,12 +16,14 @@ from support.kubernetes.pod_settings import request_of, settings_of
 from support.kubernetes.sidecar_checks import CREDENTIALS, SETTINGS
 
 from ffd._portable.checkpoint_dir import is_inside
+from ffd._runner import checkpoint_loss
 from ffd._runner.checkpoint_loss import is_pod_directory
 from ffd._runner.sidecar.environment import WATCHING_RANK
 from ffd.core.effects import Staging
 from ffd.core.spec import Volume
+from ffd.plugins._runtime.kubernetes.checks.doctor import check_unwatched_saves
 from ffd.plugins._runtime.kubernetes.manifest.checkpoint_storage import LOSS_TRAP
-from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINT_PARENT, CHECKPOINTS
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import STAY_AS_PARENT
 
@@ -30,13 +32,15 @@ PROGRAMS = [{}, {"script": "true"}, {"staging": Staging(code="0" * 64)}]
 
 
 class Pod:
-    def __init__(self, claims: tuple[str, str], has_sidecar: bool = True, **fields: Any) -> None:
+    def __init__(self, claims: tuple[str, str], has_sidecar: bool = True, user_id: int = 1000, **fields: Any) -> None:
         settings = replace(settings_of(SETTINGS), checkpoint_claim=claims[0], run_claim=claims[1], claims=("own",))
+        settings = replace(settings, user_id=user_id)
         settings = settings if has_sidecar else replace(settings, sidecar_image="")
         spec = pod_of(settings, make_launch(resources=request_of(settings), **fields), 0, CREDENTIALS)["spec"]
         (task,) = spec["containers"]
         claim_of = {each["name"]: each.get("persistentVolumeClaim", {}).get("claimName") for each in spec["volumes"]}
         env = {each["name"]: each.get("value") for each in task["env"]}
+        self.settings = settings
         self.volumes = claim_of
         self.claims = set(claim_of.values()) - {None}
         self.directory = env["FFD_CHECKPOINT_DIR"]
@@ -59,9 +63,17 @@ def test_a_task_without_the_field_loses_no_checkpoint_silently_and_gets_no_other
         elif program or has_sidecar:
             assert (pod.mounts, pod.watchers_count) == ([None], 1)
         else:
-            assert pod.mounts == []
+            assert (pod.mounts, pod.directory) == ([], CHECKPOINTS)  # Root can create that without `mkdir -p`.
         if pod.plan:  # The wrapper would rescue artifacts to any shared directory.
             assert (pod.directory in pod.plan["shared"]) == (pod.mounts == ["runs"])
+
+
+@pytest.mark.parametrize("claims", CLAIMS)
+def test_the_doctor_warns_exactly_if_root_can_lose_a_save_unobserved(claims: tuple[str, str]) -> None:
+    for has_sidecar, user_id in itertools.product((False, True), (0, 1000)):
+        pod = Pod(claims, has_sidecar, user_id)
+        is_unobserved = user_id == 0 and not any(pod.mounts) and not pod.watchers_count
+        assert bool(check_unwatched_saves(pod.settings)) == is_unobserved
 
 
 @pytest.mark.parametrize("claims", CLAIMS)
@@ -77,7 +89,33 @@ def test_the_volume_of_a_task_wins(claims: tuple[str, str]) -> None:
         assert (pod.mounts, pod.watchers_count) == (["own"], 0)
     pod = Pod(claims, volumes=(Volume("own", "/ffd"),))
     assert (pod.mounts, pod.watchers_count) == (["own"], 0)
-    assert Pod(claims, volumes=(Volume("own", f"{CHECKPOINTS}/model"),)).directory == CHECKPOINTS
+
+
+@pytest.mark.parametrize("mount", [f"{CHECKPOINTS}/model", CHECKPOINT_PARENT, f"{CHECKPOINT_PARENT}/model"])
+def test_the_files_beside_a_volume_are_kept_or_watched(mount: str) -> None:
+    for claims, program in itertools.product(CLAIMS, PROGRAMS):
+        pod = Pod(claims, volumes=(Volume("own", mount),), **program)
+        assert pod.directory == CHECKPOINTS
+        assert (pod.mounts, pod.watchers_count) == ((["runs"], 0) if claims == ("runs", "runs") else ([None], 1))
+
+
+def test_the_files_in_a_volume_do_not_count_as_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    root = tmp_path / "saved"
+    for name in ("my model/a", "mounted-file", "other/a"):
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).touch()
+    table = "".join(f"/dev/vda {root}{name} ext4 rw 0 0\n" for name in ("", r"/my\040model", "/mounted-file"))
+    (tmp_path / "mounts").write_text(table)
+    monkeypatch.setattr(checkpoint_loss, "MOUNTS", tmp_path / "mounts")
+    assert list(checkpoint_loss.files_beside_volumes(str(root))) == [f"{root}/other/a"]
+
+
+@pytest.mark.parametrize("claims", CLAIMS)
+def test_a_root_task_that_spells_out_the_path_keeps_it(claims: tuple[str, str]) -> None:
+    for fields in ({"script": f"rm -r {CHECKPOINTS}"}, {"workdir": CHECKPOINTS}, {"env": {"OUT": f"{CHECKPOINTS}/a"}}):
+        pod = Pod(claims, user_id=0, **fields)
+        assert (pod.directory, pod.mounts, pod.watchers_count) == (CHECKPOINTS, [], 1)
+        assert Pod(claims, user_id=0, keeps_checkpoint=True, **fields).mounts == [claims[0] or None]
 
 
 @pytest.mark.parametrize("claims", CLAIMS)
@@ -111,11 +149,13 @@ def test_a_reader_of_kept_checkpoints_saves_on_the_claim_that_it_has_anyway() ->
 @pytest.mark.parametrize("shell", ["sh", "bash"])
 @pytest.mark.parametrize(("saves", "code"), list(itertools.product((False, True), (0, 3))))
 def test_the_shell_warns_only_of_a_failure_after_a_save(shell: str, saves: bool, code: int, tmp_path: Path) -> None:
-    program = ["sh", "-c", f"{'touch step' if saves else 'true'}; exit {code}"]
+    (tmp_path / "a volume").mkdir()
+    program = ["sh", "-c", f"touch 'a volume/kept' {'step' * saves}; exit {code}"]
     command = [shell, "-euc", LOSS_TRAP + STAY_AS_PARENT, "sh", *program]
     env = os.environ | {"FFD_CHECKPOINT_DIR": "."}
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
     assert result.returncode == code
     assert ("does not get ./step" in result.stdout) == (saves and code != 0)
+    assert "volume" not in result.stdout
     with_old_files = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True)
     assert (with_old_files.returncode, with_old_files.stdout) == (code, "")

@@ -101,6 +101,7 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
                 findings += [finding for finding in checks if pods.namespace or finding.verdict != "ok"]
             findings += await _check_pod_admission(api, settings, pods, projects)
             findings += await _check_sdk(api, namespaces)
+            findings += check_unwatched_saves(settings)
             findings += await _check_details(api, settings, namespaces)
             findings += await _check_autoscaling(api, settings) if settings.pools else []
             findings += await _check_tokens(api) if settings.pod_tokens else []
@@ -112,6 +113,17 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
         return [Finding("cluster", "fail", error.message, HINT)]
     finally:
         await api.close()
+
+
+def check_unwatched_saves(settings: KubernetesSettings) -> list[Finding]:
+    """Warn of the settings with which a task can lose its checkpoints unobserved (`manifest.checkpoint_storage`)."""
+    allows_root = 0 in (settings.user_id, *(template.user_id for template in settings.templates.values()))
+    is_always_on_claim = settings.checkpoint_claim and settings.checkpoint_claim == settings.run_claim
+    if not allows_root or is_always_on_claim or settings.sidecar_image:
+        return []
+    detail = "a `command` that runs as root without `checkpoint` loses $FFD_CHECKPOINT_DIR, and may get no warning"
+    hint = "set kubernetes.checkpoint_claim and kubernetes.run_claim to one claim, or set kubernetes.sidecar_image"
+    return [Finding("checkpoints", "warn", detail, hint)]
 
 
 async def _check_permissions(api: Api, settings: KubernetesSettings, namespace: str) -> Finding:

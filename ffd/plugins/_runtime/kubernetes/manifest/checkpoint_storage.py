@@ -2,11 +2,15 @@
 
     The task                                                     Gets
     names its own directory, or mounts a volume there            nothing from ffd
+    lacks `checkpoint`, may be root, and names /ffd/checkpoint   that path in the container's own file system
     has `checkpoint`, or mounts the checkpoint claim anyway      its directory on `kubernetes.checkpoint_claim`, if set
     has `checkpoint`, or runs under a process of ffd             an `emptyDir`, and a warning if it loses files there
-    is a bare `command`                                          nothing, so that a save fails instead of being lost
+    is a bare `command`                                          nothing, so that a save fails unless it runs as root
 
 Other tasks do not get the claim, because its volume may be available to only some nodes.
+
+ffd cannot see what a bare `command` saves. It is the container's only process, its image may have no shell, and
+Kubernetes gives no access to a container that has exited. `ffd doctor` therefore reports the settings that allow this.
 
 Without `checkpoint`, the pod mounts the directory's parent. As on the other runtimes, the directory then exists only
 once the program has created it, and the program can rename or delete it. Its place on the claim is the same.
@@ -39,19 +43,28 @@ def is_managed(settings: KubernetesSettings, launch: Launch) -> bool:
         return False
     volume = volume_of(launch, CHECKPOINTS)
     if volume is None:
-        return True
+        return launch.keeps_checkpoint or not _names_path_as_root(settings, launch)
     return launch.keeps_checkpoint and volume.mount.rstrip("/") != CHECKPOINTS  # ffd's mount goes inside the task's.
 
 
+def _names_path_as_root(settings: KubernetesSettings, launch: Launch) -> bool:
+    """Return whether a task spells out `CHECKPOINTS` and may create it. Up to 0.8.0, the variable had that value."""
+    template = settings.templates.get(launch.template)
+    user_id = settings.user_id if template is None or template.user_id is None else template.user_id
+    texts = (launch.script, launch.workdir, *launch.argv, *launch.env.values(), *launch.files.values())
+    return user_id == 0 and any(CHECKPOINTS in text for text in texts)
+
+
 def mounts_parent(settings: KubernetesSettings, launch: Launch) -> bool:
-    """Return whether the directory is in `CHECKPOINT_PARENT`. It stays around a volume that the task mounts in it."""
-    has_volume_inside = any(is_inside(volume.mount, CHECKPOINTS) for volume in launch.volumes)
+    """Return whether the directory is in `CHECKPOINT_PARENT`. A task's volume in either place prevents that."""
+    places = (CHECKPOINTS, CHECKPOINT_PARENT)
+    has_volume_inside = any(is_inside(volume.mount, place) for volume in launch.volumes for place in places)
     return not launch.keeps_checkpoint and not has_volume_inside and is_managed(settings, launch)
 
 
-def directory_of(settings: KubernetesSettings, launch: Launch) -> str:
-    """Return the value of $FFD_CHECKPOINT_DIR."""
-    if mounts_parent(settings, launch):
+def directory_of(settings: KubernetesSettings, launch: Launch, *, is_watched: bool = True) -> str:
+    """Return the value of $FFD_CHECKPOINT_DIR. `is_watched` is false for a bare `command`."""
+    if mounts_parent(settings, launch) and (is_watched or is_on_claim(settings, launch)):
         return f"{CHECKPOINT_PARENT}/{checkpoint_name(launch)}"
     return checkpoint_path(settings, launch) or CHECKPOINTS
 
@@ -64,10 +77,15 @@ def is_on_claim(settings: KubernetesSettings, launch: Launch) -> bool:
 
 
 def is_deleted_with_pod(settings: KubernetesSettings, launch: Launch) -> bool:
-    """Return whether the manifest shows that no file in the directory outlives the pod."""
+    """Return whether the manifest shows that the directory ends with the pod, apart from any volumes inside it."""
+    if is_managed(settings, launch):
+        return not is_on_claim(settings, launch)
     path = directory_of(settings, launch)
-    if is_on_claim(settings, launch) or not path.startswith("/"):
+    if not path.startswith("/"):
         return False
     if checkpoint_path(settings, launch) and launch.template:  # The template may mount a volume there.
         return False
-    return not any(is_inside(path, mount) or is_inside(mount, path) for mount in persistent_dirs(settings, launch))
+    mounts = persistent_dirs(settings, launch)
+    if path != CHECKPOINTS and any(is_inside(mount, path) for mount in mounts):
+        return False
+    return not any(is_inside(path, mount) for mount in mounts)

@@ -203,6 +203,11 @@ def is_wrapped(settings: KubernetesSettings, launch: Launch, credentials: dict[s
     return launch.staging is not None or sidecar.is_wanted(settings, launch.resources, credentials)
 
 
+def is_watched(settings: KubernetesSettings, launch: Launch, credentials: dict[str, str]) -> bool:
+    """Return whether a process of ffd outlives the program, and so can see what it has saved."""
+    return runs_in_shell(launch) or is_wrapped(settings, launch, credentials)
+
+
 def _wrapper_options(settings: KubernetesSettings, launch: Launch, has_shell: bool) -> WrapperOptions:
     """Select the inputs that the pod can verify, and a directory in which a gang's replicas report their end.
 

@@ -25,6 +25,7 @@ from ffd.plugins._runtime.kubernetes.gpu_labels import slice_profile
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_link, checkpoint_storage, sidecar
 from ffd.plugins._runtime.kubernetes.manifest.pod_command import (
     container_command,
+    is_watched,
     is_wrapped,
     runs_in_shell,
     runs_own_launcher,
@@ -124,7 +125,7 @@ def pod_of(
     pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
     order = with_default_env(settings.env | template.env, order)
     has_wrapper = is_wrapped(settings, order, credentials)
-    volumes, mounts = volumes_and_mounts(settings, order, is_watched=has_wrapper or runs_in_shell(order))
+    volumes, mounts = volumes_and_mounts(settings, order, is_watched=is_watched(settings, order, credentials))
     link = "" if checkpoint_path(settings, order) else checkpoint_link.path_to_link(order)
     order, files = checkpoint_link.split_files(order, link)
     link_script = checkpoint_link.link_script(order, link, files)
