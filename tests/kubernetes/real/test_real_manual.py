@@ -1,14 +1,19 @@
 """The manual's examples give the same results on real kubelets as locally (see `support.kubernetes.manual`).
 
 Each page gets its own project. `EXCEPTIONS` lists what may differ, and `reference/runtimes.md` must give each reason.
+
+To repeat some pages, set `MANUAL_PAGES="basics resume"`. To reuse the local results across test sessions, name a
+directory in `MANUAL_LOCAL`. With `-s`, the test prints each page's counts.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
 import sys
+import traceback
 import zlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -25,7 +30,7 @@ from support.kubernetes.ffd_image import IMAGE
 from support.kubernetes.full_cluster import full_cluster, prepare
 from support.kubernetes.images import PYTHON
 from support.kubernetes.kubelet_scripts import run_in_namespaces
-from support.kubernetes.manual import differences, follow, one_line_jobs
+from support.kubernetes.manual import Observations, differences, follow, one_line_jobs
 from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import GATEWAY, real_cluster
 from support.servers import helm
@@ -37,6 +42,7 @@ from tools.binary.build import PYTHON as IMAGE_PYTHON
 
 DOCS = ROOT / "docs"
 PARALLEL_PAGES_COUNT = 4
+SLOW_PAGES = ("tutorial", "python-workflows")  # Each of their pods installs packages, so they start first.
 # The pages and options that need more than this cluster has.
 PAGES_NOT_RUN = {
     "batch-inference": "a pretrained model; see test_real_batch_inference.py",
@@ -110,6 +116,7 @@ def test_the_manual_works_with_the_chart(
     except NotInstalled as error:
         pytest.skip(str(error))
     monkeypatch.setenv("SCENARIO", scenario)
+    monkeypatch.setenv("MANUAL_LOCAL", os.environ.get("MANUAL_LOCAL", str(tmp_path_factory.getbasetemp())))
     run_in_namespaces(__file__, directory, limit_s=3000)
 
 
@@ -171,21 +178,35 @@ def installed_chart(*values: str) -> Iterator[dict[str, str]]:
             forwarder.kill()
 
 
+def follow_page(name: str, text: str, directory: Path, variables: dict[str, str]) -> Observations:
+    if name == "python-workflows":  # Its reader has installed the project.
+        variables = variables | {"PYTHONPATH": os.pathsep.join(map(str, (ROOT, scikit_learn.packages(), "src")))}
+    return follow(text, directory / name, variables, PROJECT if name == "tutorial" else None)
+
+
+def local_observations(name: str, text: str, directory: Path, variables: dict[str, str]) -> Observations:
+    """Follow a page locally, unless the other scenario has done so."""
+    saved = Path(os.environ["MANUAL_LOCAL"], f"{name}-{zlib.crc32(text.encode())}.json")
+    if not saved.exists():
+        saved.write_text(json.dumps(follow_page(name, text, directory / "local", variables)))
+    return json.loads(saved.read_text())
+
+
 def compare_page(
     name: str, text: str, directory: Path, local: dict[str, str], remote: dict[str, str]
 ) -> dict[str, str]:
-    project = PROJECT if name == "tutorial" else None
-    common = dict(local)
-    if name == "python-workflows":  # Its reader has installed the project.
-        common["PYTHONPATH"] = os.pathsep.join(map(str, (ROOT, scikit_learn.packages(), "src")))
-    expected = follow(text, directory / "local" / name, common, project)
+    expected = local_observations(name, text, directory, local)
+    runs_count = sum(not key.startswith("$") for key in expected)
+    assert runs_count or name == "scripts", expected  # That page deletes its run.
     for old, new in EDITS.get(name, {}).items():
         assert old in text, old
         text = text.replace(old, new)
     own_project = f"p{zlib.crc32(name.encode()):08x}"[: len("default")]  # The columns of tables keep their widths.
-    observed = follow(text, directory / "remote" / name, remote | common | {"FFD_PROJECT": own_project}, project)
-    assert any(not key.startswith("$") for key in expected) or name == "scripts", expected  # That page deletes its run.
-    return differences(expected, observed)
+    observed = follow_page(name, text, directory / "remote", remote | local | {"FFD_PROJECT": own_project})
+    found = differences(expected, observed)
+    (directory / "remote" / name / "differences.json").write_text(json.dumps(found, indent=2))
+    print(f"{name}: {len(expected) - runs_count} commands, {runs_count} runs, {len(found)} differ: {list(found)}")
+    return found
 
 
 def problems_of(page: str, found: dict[str, str], directory: Path, has_claim: bool) -> Iterator[str]:
@@ -202,6 +223,8 @@ def problems_of(page: str, found: dict[str, str], directory: Path, has_claim: bo
 
 
 def check_manual(directory: Path, has_claim: bool) -> None:
+    texts = pages()
+    names = os.environ.get("MANUAL_PAGES", "").split() or sorted(texts, key=lambda name: name not in SLOW_PAGES)
     with (
         full_cluster(directory),
         package_index(wheels(), directory / "local-index") as local_index,
@@ -210,12 +233,13 @@ def check_manual(directory: Path, has_claim: bool) -> None:
         ThreadPoolExecutor(PARALLEL_PAGES_COUNT) as threads,
     ):
         local = {"UV_DEFAULT_INDEX": local_index}
-        results = {
-            name: threads.submit(compare_page, name, text, directory, local, remote) for name, text in pages().items()
-        }
-    problems = [
-        text for name, each in results.items() for text in problems_of(name, each.result(), directory, has_claim)
-    ]
+        results = {name: threads.submit(compare_page, name, texts[name], directory, local, remote) for name in names}
+    problems: list[str] = []
+    for name, result in results.items():
+        if error := result.exception():
+            problems.append(f"{name}: {''.join(traceback.format_exception(error))}")
+        else:
+            problems += problems_of(name, result.result(), directory, has_claim)
     assert not problems, "\n".join(problems)
 
 

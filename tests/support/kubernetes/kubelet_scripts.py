@@ -35,6 +35,7 @@ def run_in_namespaces(script: str, tmp_path: Path, limit_s: float = LIMIT_S) -> 
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, Path(__file__).parents[2:4]))}  # tests and the checkout
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=limit_s)
     remove_cgroups(tmp_path)
+    print(result.stdout, end="")
     assert result.returncode == 0, result.stderr
 
 

@@ -3,7 +3,7 @@
 The *observations* of a page are each command's exit code and whether it printed the documented lines, and the final
 states, outputs, warnings and doubts of each run:
 
-    {"$ ffd run fan.yaml": (0, None), "fan.1": {"state": "succeeded", "doubts": [], "merge": ...}}
+    {"$ ffd run fan.yaml": [0, None], "fan.1": {"state": "succeeded", "doubts": [], "merge": ...}}
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Reader(PageRunner):
         name = f"$ {command}"
         while name in self.observations:
             name += " (again)"
-        self.observations[name] = (result.returncode, missing)
+        self.observations[name] = [result.returncode, missing]
 
     def _ffd(self, *words: str) -> subprocess.CompletedProcess[str]:
         if words[0] in ("run", "retry", "wait"):  # These can outlast the time limit of a forked command.
