@@ -16,6 +16,7 @@ A layer imports only from the layers below it, and modules in one row do not imp
     loaded_term                                        the loaded state and its queries, also used without a daemon
     runtime_calls                                      API requests that go straight to the runtime
     export, series, blob_collector                     event export, metric series and garbage collection of blobs
+    checks                                             the checks of users' files
     upload_reservations                                admitting only the uploads that fit
     queries, cache_eviction                            the read path; evicting cached results to free blobs
     execution, project_blobs                           launching and watching tasks; each project's blobs

@@ -86,3 +86,8 @@ class Dependencies(msgspec.Struct, frozen=True):
     lasting_differences: frozenset[str] = frozenset()
     lasting_visible_gpus: Mapping[str, str] = {}
     has_lasting_gpus: bool = False
+
+    def local_state(self, name: str) -> Path | None:
+        """Return a path in the state directory, or None unless tasks share this daemon's files and variables."""
+        is_shared = self.settings.daemon.runtime in ("local", "slurm")
+        return self.variables_dir.with_name(name) if self.variables_dir and is_shared else None

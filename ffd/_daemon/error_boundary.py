@@ -7,6 +7,8 @@ the leader term or stops the daemon. Cancellation and simulated crashes are not 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from typing import Any
 
 Failed = Callable[[str, Exception], None]
 
@@ -28,3 +30,11 @@ async def run_guarded(name: str, work: Callable[[], Awaitable[None]], failed: Fa
     error = await capture_error(work)
     if error is not None:
         failed(name, error)
+
+
+def run_into(outcome: Future[Any], work: Callable[[], object]) -> None:
+    """Pass the result or the exception of `work` to another thread."""
+    try:
+        outcome.set_result(work())
+    except Exception as error:  # noqa: BLE001 - the other thread raises it
+        outcome.set_exception(error)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from ffd._daemon.blob_collector import BlobCollector
@@ -12,7 +13,6 @@ from ffd._daemon.execution.attention import AttentionMonitor
 from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd._daemon.execution.idle_gpus import IdleGpus
 from ffd._daemon.execution.launch_secrets import LaunchSecrets
-from ffd._daemon.execution.submitted_files import SubmittedFiles
 from ffd._daemon.execution.submitter_env import SubmitterEnvs
 from ffd._daemon.log_directory import LogDirectory
 from ffd._daemon.project_blobs import StoredProjectBlobs
@@ -44,6 +44,7 @@ from ffd.plugins.ports import Batch, Runtime, WorkflowHistory
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 
 if TYPE_CHECKING:
+    from ffd._daemon.checks.run_checks import RunChecks
     from ffd._daemon.export.relay import Relay
 
 
@@ -82,7 +83,6 @@ class LoadedTerm:
         self.run_numbers = RunNumbers(state, self.commits, self.inbox, self.records)
         self._secrets = LaunchSecrets(parts, self.records)
         self.submitter_envs = SubmitterEnvs(parts, state)
-        self.submitted_files = SubmittedFiles(parts, state)
         self.history: WorkflowHistory = store  # joined with the archive if there is one
         self.archive: Archive | None = None
         if (archive := parts.settings.plugins.get("archive")) and archive.enabled:
@@ -108,6 +108,12 @@ class LoadedTerm:
         self.ephemeral.use.listeners += [self.idle_gpus.observe, self.measured_ledger.observe]
         self.ephemeral.use.end_listeners.append(self.idle_gpus.end)
         self.publisher = Publisher(self.history, self.names, number, limits.watch_backlog_count, parts.clock, metrics)
+
+    @cached_property
+    def checks(self) -> RunChecks:
+        from ffd._daemon.checks.run_checks import RunChecks  # see slow_imports
+
+        return RunChecks(self._deps, self)
 
     @property
     def degraded(self) -> str:

@@ -73,7 +73,6 @@ class RunningTerm(LoadedTerm):
         address: str,
     ) -> None:
         from ffd._daemon.execution.executor import Executor  # see slow_imports
-        from ffd._daemon.queries.shared_directory import SharedDirectoryCheck
         from ffd._daemon.queries.tenant_metrics import TenantMetrics
         from ffd._daemon.write_path.controller import Controller
 
@@ -99,7 +98,7 @@ class RunningTerm(LoadedTerm):
             ephemeral=self.ephemeral,
             secrets=self._secrets,
             submitter_envs=self.submitter_envs,
-            submitted_files=self.submitted_files,
+            checks=self.checks,
             blobs=self.blobs,
             lease_guard=lease_guard,
             poison=poison,
@@ -107,11 +106,10 @@ class RunningTerm(LoadedTerm):
             address=address,
         )
         self.launcher = executor.launcher
-        self.launcher.find_warning = SharedDirectoryCheck(state, self.reads, parts.store).find_warning
         self.timers = executor.timers
         self.demand = executor.demand
         self.watcher = executor.watcher
-        self.files_check = executor.files_check
+        self.files_check = self.checks.exits
         self.attention.is_unheard = executor.activity.is_unheard
         self.controller = Controller(
             parts, self.epoch, state, self.commits, self.inbox, metrics, self._dispatch, executor.refresh_demand
@@ -122,7 +120,7 @@ class RunningTerm(LoadedTerm):
         parts = self._deps
         number = self.commits.durable
         self.submitter_envs.recover()
-        self.submitted_files.recover()
+        self.checks.records.recover()
         changes = await self.cleanup.adopt_policy(self.records, is_new_database=not number)
         changes = {**changes, **await first_log_records(parts, self.records, self._runtime, self.state.next_workflow)}
         if changes:

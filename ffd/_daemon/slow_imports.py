@@ -20,6 +20,7 @@ DAEMON_MODULES = (
     "ffd._api.submit.submission",
     "ffd._daemon.app",
     "ffd._daemon.backend.explanations",
+    "ffd._daemon.checks.run_checks",
     "ffd._daemon.execution.executor",
     "ffd._daemon.jobs.schedule_runner",
     "ffd._daemon.queries.tenant_metrics",

@@ -297,7 +297,7 @@ def test_a_daemon_built_with_old_constructor_calls_runs_a_workflow(monkeypatch):
         terms.append(made)
         return made
 
-    def launcher(parts, runtime, guard, metrics, address):
+    def launcher(parts, runtime, guard, metrics, address, **newer):
         return Launcher(parts, runtime, tenure=guard, metrics=metrics, address=address)
 
     monkeypatch.setattr("ffd.daemon.tree.LeaderElection", leader)

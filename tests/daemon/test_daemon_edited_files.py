@@ -11,9 +11,9 @@ import anyio
 import pytest
 
 from ffd._config.settings import Limits
-from ffd._daemon.execution import edited_files
-from ffd._daemon.execution.edited_files import EditedFilesCheck
-from ffd._daemon.execution.file_digests import digests_of
+from ffd._daemon.checks import edited_files
+from ffd._daemon.checks.edited_files import EditedFilesCheck
+from ffd._daemon.checks.file_digests import digests_of
 from ffd.core.reports import ReplicaExited
 from ffd.errors import Refusal
 from ffd.testing._builders import attempt, from_yaml, nodes, submit

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ffd._config.settings import Limits
-from ffd._daemon.execution.file_digests import digests_of
+from ffd._daemon.checks.file_digests import digests_of
 from ffd.errors import Refusal
 
 

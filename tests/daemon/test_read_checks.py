@@ -9,7 +9,8 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-from ffd._daemon.execution import read_checks
+from ffd._daemon.checks import read_checks
+from ffd._daemon.checks.reader import FileReader
 from ffd._host.read_recorder import content_version
 from ffd.core import events as ev
 from ffd.core._cache.reads import COMPLETE_ITEMS_COUNT
@@ -58,7 +59,7 @@ def test_a_hung_file_is_tried_once_for_all_items_and_a_pipe_is_not_opened(tmp_pa
         return compare(source, path, version)
 
     async def check_twice():
-        checker = read_checks.ReadChecker(read_blob=None)
+        checker = read_checks.ReadChecker(FileReader(), read_blob=None)
         items = {item: {"pipe": "0:00000000", "mount/data": "1:0"} for item in range(2_000)}
         for _ in range(2):
             found = await checker.changes(_ReadsCheck(items, "default", "", str(tmp_path)))
@@ -97,6 +98,6 @@ def test_only_the_checkouts_of_the_two_runs_are_compared(tmp_path, first, second
     check = _ReadsCheck({0: reads}, "default", "code", str(tmp_path / second), {0: str(tmp_path / first)})
     for path in (*copies.values(), shared):
         path.write_text("2")
-        found = anyio.run(read_checks.ReadChecker(read_blob=None).changes, check)
+        found = anyio.run(read_checks.ReadChecker(FileReader(), read_blob=None).changes, check)
         assert found == ({0: _ChangedReads((str(path),))} if path in (theirs, ours, shared) else {})
         path.write_text("1")

@@ -17,10 +17,10 @@ from support.e2e.staging import daemon, submit, submit_directory
 from support.forked_cli import run_ffd
 
 from ffd._api.submit.unkeyed_files import missing_code
-from ffd._daemon.backend.edited_scripts import _find, _Results
-from ffd._daemon.execution.file_history import QueueData
-from ffd._daemon.execution.named_files import NamedFiles
-from ffd._daemon.execution.submitted_files import _files_of, _read_record
+from ffd._daemon.checks.edited_scripts import _find, _Results
+from ffd._daemon.checks.file_history import QueueData
+from ffd._daemon.checks.named_files import NamedFiles
+from ffd._daemon.checks.submitted_files import _files_of, _read_record
 from ffd._host.file_changes.named_paths import Command, Search
 from ffd._host.file_changes.sources import Disk, compare
 from ffd._host.file_changes.submitted import find_edits

@@ -12,8 +12,6 @@ import msgspec
 from ffd._daemon.backend import restarts
 from ffd._daemon.backend.awaited_runs import AwaitedRuns
 from ffd._daemon.backend.continued_tasks import check_checkpoints_kept
-from ffd._daemon.backend.current_digests import current_digests
-from ffd._daemon.backend.edited_scripts import edited_scripts
 from ffd._daemon.backend.file_removal import ItemFiles
 from ffd._daemon.backend.reused_keys import DELETED_WARNING, conflict_error, duplicate_job
 from ffd._daemon.dependencies import Dependencies
@@ -84,15 +82,12 @@ class CommandSender:
             await self.refuse_if_archived(command.workflow)
         if isinstance(command, Restart):
             if command.workflow in term.state.workflows:
-                edited = await edited_scripts(term, term.state.workflows[command.workflow].row)
-                command = msgspec.structs.replace(command, edited_scripts=edited)
+                command = await term.checks.at_retry(command, term.state.workflows[command.workflow].row)
                 attachment = await _record_files_again(term, command, command.spec, attachment)
             return await restarts.restart(self._deps, term, self._runs_dir, command, attachment)
         try:
             if isinstance(command, Submit):
-                attachment = await term.submitted_files.record(
-                    command.spec, command.params, command.base_dir, attachment, skips_data=bool(command.after)
-                )
+                attachment = await term.checks.at_submission(command, attachment)
                 answer = await self._submit(term, command, attachment)
             else:
                 answer = await term.inbox.ask(command, attachment)
@@ -152,12 +147,9 @@ class CommandSender:
                 row = row_of(command.workflow, rows)
                 await check_retry(self._deps.store, command.workflow)
                 await check_checkpoints_kept(self._deps, term, command)
-                digests = command.file_digests
-                if not command.code:
-                    digests = await current_digests(row, command.mended, self._deps)
-                edited = await edited_scripts(term, row)
-                command = msgspec.structs.replace(command, rows=rows, file_digests=digests, edited_scripts=edited)
+                command = msgspec.structs.replace(command, rows=rows)
                 if row is not None:
+                    command = await term.checks.at_retry(command, row)
                     attachment = await _record_files_again(term, command, command.mended, attachment)
             else:
                 command = msgspec.structs.replace(command, submitter_env={})
@@ -225,16 +217,16 @@ async def _record_files_again(
 
     A restart leaves a sweep its kept script, so that all trials run the same text.
     """
-    if not term.submitted_files.is_enabled:
+    if not term.checks.records.is_enabled:
         return attachment
     row, spec = await term.reads.read(command.workflow, partial(row_and_spec, command.workflow))
     base_dir = "" if command.code else row.base_dir
     is_running = isinstance(command, Restart)
-    if is_running and spec.tasks[0].is_fanout and term.submitted_files.keeps_script(command.workflow):
+    if is_running and spec.tasks[0].is_fanout and term.checks.records.keeps_script(command.workflow):
         return attachment
     params = row.params | command.given
     skips_data = is_running or row._awaited is not None
-    return await term.submitted_files.record(updated or spec, params, base_dir, attachment, skips_data, run=row)
+    return await term.checks.records.record(updated or spec, params, base_dir, attachment, skips_data, run=row)
 
 
 def row_and_spec(workflow: int, state: State) -> tuple[Workflow, Spec]:

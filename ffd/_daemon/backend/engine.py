@@ -20,10 +20,8 @@ from ffd._daemon.backend import awaited_runs, deferred, restarts
 from ffd._daemon.backend.cached_results import cached_results
 from ffd._daemon.backend.certificate_warnings import CertificateWarnings
 from ffd._daemon.backend.command_sender import CommandSender, row_and_spec
-from ffd._daemon.backend.current_digests import current_digests
 from ffd._daemon.backend.disk_usage import DiskMeter
 from ffd._daemon.backend.disk_warnings import DiskWarnings
-from ffd._daemon.backend.edited_scripts import edited_scripts
 from ffd._daemon.backend.event_streams import check_exists, read_event_log, watch_events
 from ffd._daemon.backend.expiry_dates import with_expiry
 from ffd._daemon.backend.file_removal import ItemFiles
@@ -41,8 +39,9 @@ from ffd._daemon.backend.stale_artifacts import lost_artifacts
 from ffd._daemon.backend.sweep_requests import SweepRequests
 from ffd._daemon.backend.task_calls import TaskCalls
 from ffd._daemon.backend.throttling import Throttling
+from ffd._daemon.checks.file_digests import digests_of
+from ffd._daemon.checks.reader import FileReader
 from ffd._daemon.dependencies import Dependencies
-from ffd._daemon.execution.file_digests import digests_of
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.project_blobs import StoredProjectBlobs
 from ffd._daemon.queries.losses import Losses
@@ -124,6 +123,7 @@ class DaemonEngine(TaskCalls):
         self._deps = parts
         self._metrics = metrics
         self._snapshot_changes = SnapshotChanges()
+        self._reader = FileReader()  # A standby also validates workflows.
         self._sender = CommandSender(parts, self.require_leader, self.runs_dir)
         self.sweeping = self._sender.sweeping
         self._throttling = Throttling(parts.clock, metrics)
@@ -230,7 +230,7 @@ class DaemonEngine(TaskCalls):
         return await RemovalReport(self._deps, self.require_leader(), may_use).finish(plan, self.sweep_requests)
 
     async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
-        return await anyio.to_thread.run_sync(digests_of, folder, paths, self._deps.settings.limits)
+        return await self._reader.wait_for(partial(digests_of, folder, paths, self._deps.settings.limits))
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         return await self.require_leader().runtime_calls.secret_warnings(names)
@@ -373,12 +373,11 @@ class DaemonEngine(TaskCalls):
             workflow=workflow,
             mended=mended,
             given=dict(given),
-            file_digests=dict(file_digests or {}) if code else await current_digests(row, mended, self._deps),
+            file_digests=dict(file_digests or {}),
             code=code,
             task=task,
             keep_checkpoints=keep_checkpoints,
             continue_tasks=continue_tasks,
-            edited_scripts=await edited_scripts(self.require_leader(), row),
             item=item,
             by=by,
             groups=groups,
@@ -387,6 +386,7 @@ class DaemonEngine(TaskCalls):
             failure_ms=self.require_leader().cleanup.periods.failure_ms,
         )
         term = self.require_leader()
+        command = await term.checks.at_retry(command, row)
         page = await preview_with_warnings(self._deps, term, command, row, mended or spec, submitter_env)
         return await restarts.with_old_checkpoints(self._deps, term, self.runs_dir, workflow, page)
 

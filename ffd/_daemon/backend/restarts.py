@@ -6,7 +6,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from ffd._daemon.backend.current_digests import current_digests
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.write_path.records import read_record
@@ -23,8 +22,6 @@ async def restart(
     deps: Dependencies, term: LoadedTerm, local_runs_dir: str, command: Restart, attachment: Attachment | None
 ) -> Restarted:
     workflow = command.workflow
-    if command.spec and not command.code and (live := term.state.workflows.get(workflow)):
-        command = replace(command, file_digests=await current_digests(live.row, command.spec, deps))
     root = await checkpoint_root(deps, local_runs_dir, workflow)
     read_row = partial(term.reads.read, workflow, lambda state: state.workflows[workflow].row)
     try:

@@ -12,13 +12,9 @@ from ffd._daemon.backend.continued_tasks import check_checkpoints_kept
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd.core._views import workflows
-from ffd.core.commands import (
-    Retry,
-)
+from ffd.core.commands import Retry
 from ffd.core.model import Workflow
-from ffd.core.pages import (
-    RetryPage,
-)
+from ffd.core.pages import RetryPage
 from ffd.core.spec import Spec
 
 
@@ -35,7 +31,7 @@ async def preview_with_warnings(
     page = await term.reads.read(workflow, lambda state: workflows.retry_preview(state.workflows[workflow], command))
     await check_checkpoints_kept(deps, term, command)
     again = {each.task for each in page.again}
-    warnings = page.warnings + await term.submitted_files.retry_warnings(row, spec, again)
+    warnings = page.warnings + await term.checks.records.retry_warnings(row, spec, again)
     if command.mended is not None:
         warnings += await term.reads.cluster(partial(deferred.submit.preview_fit, command.mended, row.project, again))
     warnings += await term.reads.cluster(partial(deferred.submit.preview_budget, spec, row.project, again))

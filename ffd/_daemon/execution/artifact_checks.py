@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
-from ffd._daemon.execution.named_data import NamedData
 from ffd._daemon.write_path.inbox import Inbox
 from ffd.core.effects import Artifact, CheckArtifacts
 from ffd.core.reports import ArtifactsChecked
@@ -17,6 +17,9 @@ from ffd.core.spec import PYTHON_RESOLVER, STORED_SCHEME
 from ffd.errors import FfdError
 from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Runtime
+
+if TYPE_CHECKING:
+    from ffd._daemon.checks.run_checks import RunChecks
 
 WORKERS_COUNT = 4  # one slow checksum must not delay all other cache hits
 
@@ -28,11 +31,17 @@ class ArtifactChecker:
     collected.
     """
 
-    def __init__(self, runtime: Runtime, inbox: Inbox, require_stored: Callable[[str, str], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        runtime: Runtime,
+        inbox: Inbox,
+        require_stored: Callable[[str, str], Awaitable[None]],
+        checks: RunChecks | None = None,
+    ) -> None:
         self._require_stored = require_stored
         self._runtime = runtime
         self._inbox = inbox
-        self.named_data: NamedData | None = None  # set if tasks share the daemon's files
+        self._checks = checks
         self._pending: asyncio.Queue[CheckArtifacts] = asyncio.Queue()  # bounded by the number of ready items
 
     def perform(self, effect: CheckArtifacts) -> None:
@@ -51,7 +60,7 @@ class ArtifactChecker:
                 [each for each in artifacts if each.path.startswith(STORED_SCHEME) and await self._is_gone(each)]
             )
             verdicts = tuple((item, stale.isdisjoint(group)) for item, group in check.items)
-            reads = await self.named_data.changes(check) if self.named_data else {}
+            reads = await self._checks.before_hit(check) if self._checks else {}
             await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts, reads)])
 
     async def _is_gone(self, artifact: Artifact) -> bool:

@@ -13,18 +13,11 @@ from typing import TYPE_CHECKING, Any
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.activity import Activity
 from ffd._daemon.execution.artifact_checks import ArtifactChecker
-from ffd._daemon.execution.awaited_files import check_awaited_files
-from ffd._daemon.execution.checkpoint_links import CheckpointLinks
 from ffd._daemon.execution.demand import Demand
-from ffd._daemon.execution.edited_files import EditedFilesCheck
 from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd._daemon.execution.idle_stacks import IdleStacks
-from ffd._daemon.execution.later_outputs import LaterOutputs
-from ffd._daemon.execution.launch_secrets import LaunchSecrets
+from ffd._daemon.execution.launch_secrets import LaunchSecrets, uses_secrets
 from ffd._daemon.execution.launcher import Launcher
-from ffd._daemon.execution.named_data import NamedData
-from ffd._daemon.execution.overwritten_models import OverwrittenModelsCheck
-from ffd._daemon.execution.submitted_files import SubmittedFiles
 from ffd._daemon.execution.submitter_env import SubmitterEnvs
 from ffd._daemon.execution.timers import Timers
 from ffd._daemon.execution.watcher import Watcher
@@ -39,6 +32,7 @@ from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Runtime, TellDemand
 
 if TYPE_CHECKING:
+    from ffd._daemon.checks.run_checks import RunChecks
     from ffd._daemon.project_blobs import StoredProjectBlobs
 
 Job = tuple[str, Callable[[], Awaitable[None]]]  # a name for error messages, and a background task
@@ -57,7 +51,7 @@ class Executor:
         ephemeral: Ephemeral,
         secrets: LaunchSecrets,
         submitter_envs: SubmitterEnvs,
-        submitted_files: SubmittedFiles,
+        checks: RunChecks,
         blobs: StoredProjectBlobs,
         lease_guard: LeaseGuard,
         poison: Poison,
@@ -67,7 +61,7 @@ class Executor:
         self._ephemeral = ephemeral
         self._secrets = secrets
         self._submitter_envs = submitter_envs
-        self._submitted_files = submitted_files
+        self._checks = checks
         self._lease_guard = lease_guard
         self.activity = Activity(deps, runtime, state, ephemeral)
         self.timers = Timers(
@@ -77,24 +71,10 @@ class Executor:
             self.activity.last_step_ms,
             self.activity.has_unreported_success,
         )
-        self.launcher = Launcher(deps, runtime, lease_guard, metrics, address)
-        self.launcher.secrets = secrets
-        self.launcher.submitter_envs = submitter_envs
-        self.launcher.submitted_files = submitted_files
-        self.launcher.check_awaited = partial(check_awaited_files, state)
-        self.launcher.report = inbox.report
+        self.launcher = Launcher(deps, runtime, lease_guard, metrics, address, prepare=self._prepare)
         self._idle_stacks = IdleStacks(deps, runtime, state, self.launcher.perform, inbox.report)
-        self.files_check = EditedFilesCheck(state, deps.settings.limits, inbox.report)
-        self._artifact_checker = ArtifactChecker(runtime, inbox, blobs.require_content)
-        self.watcher = Watcher(deps, runtime, inbox, poison, ephemeral, self.files_check)
-        self.named_data: NamedData | None = None
-        # A simulated daemon has no directories.
-        if deps.variables_dir is not None and deps.settings.daemon.runtime in ("local", "slurm"):
-            self.watcher.models_check = OverwrittenModelsCheck(state)
-            self.watcher.checkpoint_links = CheckpointLinks(deps, state)
-            later_outputs = LaterOutputs(state, deps.variables_dir.with_name("later-outputs.json"))
-            self.named_data = NamedData(state, submitted_files, later_outputs, blobs.read)
-            self.files_check.named_data = self._artifact_checker.named_data = self.named_data
+        self._artifact_checker = ArtifactChecker(runtime, inbox, blobs.require_content, checks)
+        self.watcher = Watcher(deps, runtime, inbox, poison, ephemeral, checks.exits)
         notify_demand = optional.demand_of(runtime)
         self.demand = Demand(deps, state, partial(self._notify_demand, notify_demand)) if notify_demand else None
         self._effect_handlers: dict[type, Callable[[Any], None]] = {
@@ -115,7 +95,7 @@ class Executor:
     def jobs(self) -> list[Job]:
         jobs: list[Job] = [
             ("watcher", self.watcher.run),
-            ("watcher", self.files_check.run),
+            ("watcher", self._checks.exits.run),
             ("timers", self.timers.fire_all),
             ("timers", self.timers.fire_idle),
             ("idle stacks", self._idle_stacks.run),
@@ -143,6 +123,11 @@ class Executor:
         await self._lease_guard.wait_until_valid()
         await notify(waiting)
 
+    async def _prepare(self, launch: effects.Launch) -> effects.Launch:
+        if uses_secrets(launch):
+            launch = await self._secrets.add_values(launch)
+        return await self._checks.before_launch(self._submitter_envs.add_to(launch))
+
     def _request_status_only(self, effect: effects.Launch) -> None:
         if effect.report_only:
             self.launcher.perform(effect)
@@ -158,7 +143,4 @@ class Executor:
     def _forget(self, effect: effects.Forget) -> None:
         self._ephemeral.forget(effect.workflow)
         self.timers.forget(effect.workflow)
-        self._submitter_envs.forget(effect.workflow)
-        self._submitted_files.forget(effect.workflow)
-        if self.named_data is not None:
-            self.named_data.later_outputs.forget(effect.workflow)
+        self._checks.forget(effect.workflow)

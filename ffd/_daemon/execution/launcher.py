@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 
@@ -21,14 +21,10 @@ import anyio.lowlevel
 from ffd._daemon.clock import Alarm, Backoff
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.error_boundary import capture_error
-from ffd._daemon.execution.launch_secrets import LaunchSecrets, uses_secrets
-from ffd._daemon.execution.submitted_files import SubmittedFiles
-from ffd._daemon.execution.submitter_env import SubmitterEnvs
 from ffd._daemon.lease_guard import LeaseGuard
 from ffd._daemon.telemetry import Metrics
 from ffd.core.effects import Launch, Settled, Stop
-from ffd.core.model import AttemptId, _Doubt
-from ffd.core.reports import AnyReport, _DoubtFound
+from ffd.core.model import AttemptId
 from ffd.errors import Fenced, PluginError, Unavailable
 from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Runtime
@@ -41,6 +37,7 @@ FORGET_MS = 50.0  # delay for batching `Runtime.forget` calls, which are not urg
 FORGET_COUNT = 1_000  # maximum number of attempts per `Runtime.forget` call
 
 AttemptEffect = Launch | Stop | Settled
+Prepare = Callable[[Launch], Awaitable[Launch]]  # completes a launch, and runs its checks
 
 
 class EffectQueue:
@@ -68,19 +65,20 @@ class Launcher:
     """
 
     def __init__(
-        self, parts: Dependencies, runtime: Runtime, lease_guard: LeaseGuard, metrics: Metrics, address: str
+        self,
+        parts: Dependencies,
+        runtime: Runtime,
+        lease_guard: LeaseGuard,
+        metrics: Metrics,
+        address: str,
+        prepare: Prepare | None = None,
     ) -> None:
         self._deps = parts
         self._runtime = runtime
         self._lease_guard = lease_guard
         self._metrics = metrics
         self.address = address  # the daemon's address, which tasks get in FFD_ADDRESS
-        self.secrets: LaunchSecrets | None = None  # set by the leader term
-        self.submitter_envs: SubmitterEnvs | None = None  # set by the leader term
-        self.submitted_files: SubmittedFiles | None = None  # set by the leader term
-        self.find_warning: Callable[[AttemptId], Awaitable[AnyReport | None]] | None = None  # set by the leader term
-        self.check_awaited: Callable[[AttemptId], Awaitable[_Doubt | None]] | None = None  # set by the leader term
-        self.report: Callable[[Sequence[AnyReport]], Awaitable[None]] | None = None  # set by the leader term
+        self._prepare = prepare
         self._queues: dict[AttemptId, EffectQueue] = {}  # bounded by the number of active attempts
         self._ready_attempts: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
         self._idle_workers: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
@@ -257,20 +255,8 @@ class Launcher:
     async def _launch(self, request: Launch) -> None:
         """Ask the runtime to start an attempt, with its secrets and the submitter's environment variables added."""
         await self._deps.failpoints.reach("launch.before")
-        if self.secrets is not None and uses_secrets(request):
-            request = await self.secrets.add_values(request)
-        if self.submitter_envs is not None:
-            request = self.submitter_envs.add_to(request)
-            await self._raise_doubt(request, self.submitter_envs.doubt_about(request))
-            await self._warn(self.submitter_envs.warning_about(request))
-        if self.submitted_files is not None:
-            request, doubt = await self.submitted_files.check(request)
-            await self._raise_doubt(request, doubt)
-            await self._warn(self.submitted_files.warning_about(request))
-        if self.check_awaited is not None:
-            await self._raise_doubt(request, await self.check_awaited(request.attempt))
-        if self.find_warning is not None:
-            await self._warn(await self.find_warning(request.attempt))
+        if self._prepare is not None:
+            request = await self._prepare(request)
 
         # Only the leader may launch. Check its lease last, because it can expire while the secrets are being fetched.
         if not self._lease_guard.is_valid():
@@ -281,14 +267,6 @@ class Launcher:
         if self._is_disk_full:  # This launch succeeded, so the disk has space again.
             self._resume_after_full_disk()
         await self._deps.failpoints.reach("launch.after")
-
-    async def _warn(self, warning: AnyReport | None) -> None:
-        if warning is not None and self.report is not None:
-            await self.report([warning])
-
-    async def _raise_doubt(self, request: Launch, doubt: _Doubt | None) -> None:
-        if doubt is not None and self.report is not None:
-            await self.report([_DoubtFound(request.attempt, doubt)])
 
     async def _stop(self, request: Stop) -> None:
         """Ask the runtime to stop an attempt, first waiting until this daemon's leader lease is valid."""

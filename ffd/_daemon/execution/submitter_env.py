@@ -73,6 +73,7 @@ class SubmitterEnvs:
         self._deps = deps
         self._state = state
         self._live = state.workflows
+        self._directory = deps.local_state("variables")
         self._files: dict[int, Path] = {}
         self._unsaved: dict[int, dict[str, str]] = {}  # the variables that could not be written
         self._lost_names: dict[int, str] = {}  # the variables that a retry lacks, but the round before it had
@@ -90,13 +91,6 @@ class SubmitterEnvs:
             else:
                 with suppress(OSError):
                     path.unlink()
-
-    @property
-    def _directory(self) -> Path | None:
-        """The directory of the saved variables, or None if this daemon's tasks inherit none."""
-        if self._deps.settings.daemon.runtime in ("local", "slurm"):
-            return self._deps.variables_dir
-        return None
 
     async def ask(self, ask: Ask, command: Submit | Retry, attachment: Attachment | None) -> Answer:
         """Send a command to the core with the function `ask`, after removing the submitter's variables from it.

@@ -6,27 +6,28 @@ and duplicate reports. While the queue is full, the watcher stops reading, which
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from msgspec.structs import replace
 
 from ffd._daemon.clock import Backoff
 from ffd._daemon.dependencies import Dependencies
-from ffd._daemon.execution.checkpoint_links import CheckpointLinks
-from ffd._daemon.execution.edited_files import EditedFilesCheck
 from ffd._daemon.execution.ephemeral import Ephemeral
-from ffd._daemon.execution.overwritten_models import OverwrittenModelsCheck
 from ffd._daemon.write_path.inbox import Inbox
 from ffd._daemon.write_path.poison import Poison
 from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Runtime
 
+if TYPE_CHECKING:
+    from ffd._daemon.checks.edited_files import EditedFilesCheck
+
 
 class Watcher:
     """The component that reads status reports from `runtime.watch` and forwards them to the controller.
 
     When a replica exits, the watcher adds the attempt's latest progress metrics and its measured use to the report, so
-    that they are stored. The exits of tasks with `cache.files` take a detour through `files_check`. The exits of a
-    fan-out's items are preceded by the doubts that `models_check` finds, and wait for `checkpoint_links`.
+    that they are stored. The exits that need a check of files take a detour through `files_check`.
     """
 
     def __init__(
@@ -44,8 +45,6 @@ class Watcher:
         self._poison = poison
         self._ephemeral = ephemeral
         self._files_check = files_check
-        self.models_check: OverwrittenModelsCheck | None = None
-        self.checkpoint_links: CheckpointLinks | None = None
         self._backoff = Backoff(parts.entropy, 100.0, 10_000.0)
 
     async def run(self) -> None:
@@ -60,10 +59,6 @@ class Watcher:
                     self._backoff.reset()
                     await self._deps.failpoints.reach("report.before")
                     completed = [self._with_metrics(report) for report in self._poison.without(reports)]
-                    if self.models_check is not None:
-                        completed = await self.models_check.find_doubts(completed) + completed
-                    if self.checkpoint_links is not None:
-                        completed = await self.checkpoint_links.link(completed) + completed
                     if self._files_check is not None:
                         completed = self._files_check.hold_back(completed)
                     await self._inbox.report(completed)

@@ -253,7 +253,7 @@ class Retention:
 
 async def _remove_runtime_files(term: LoadedTerm, workflows: Sequence[int]) -> None:
     """Delete the records of the workflows' files, and their work directories, even those of an earlier runtime."""
-    await term.submitted_files.delete(workflows)
+    await term.checks.records.delete(workflows)
     periods = await read_periods(term.records.get) if workflows else ()
     for workflow in workflows:
         if runs_dir := period_of(periods, workflow).runs_dir:

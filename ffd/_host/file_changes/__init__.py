@@ -9,5 +9,5 @@ compared by its size and modification time.
     named_paths    the data that a command names, for the checks at a cache hit and in a work queue
 
 Two modules elsewhere also hash files. `_host.read_recorder` runs in tasks without ffd, and writes the text that
-`versions` reads. `_daemon.execution.file_digests` makes cache keys.
+`versions` reads. `_daemon.checks.file_digests` makes cache keys.
 """

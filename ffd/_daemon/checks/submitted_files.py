@@ -24,16 +24,16 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-import anyio
 import anyio.to_thread
 import msgspec
 from msgspec.structs import replace
 
+from ffd._daemon.checks.file_history import History, QueueData
+from ffd._daemon.checks.named_files import NamedFiles, is_data, use_key, value_words
+from ffd._daemon.checks.reader import FileReader
 from ffd._daemon.dependencies import Dependencies
-from ffd._daemon.execution.file_history import History, QueueData
-from ffd._daemon.execution.named_files import NamedFiles, is_data, use_key, value_words
 from ffd._host.atomic_file import replace_file
 from ffd._host.file_changes.named_paths import NamedVersions
 from ffd._host.file_changes.sources import Disk, compare, has_only_grown, last_device
@@ -58,14 +58,10 @@ from ffd.errors import FfdError
 from ffd.plugins._interfaces.records import Attachment, Changes
 
 USED_PATHS_COUNT = 10_000  # data files of ended runs that the daemon remembers
-TIMEOUT_S = 10.0  # Files that cannot be read in this time, e.g. on a hung mount, are not checked.
-THREADS_COUNT = 4
 REMEMBERED_COUNT = 16  # The items of a fan-out mostly use the same files.
 INLINE_FILES_COUNT = 8  # The status of so few files costs less than a thread.
 # Slurm reports the path from which a script was submitted. A script that looks it up must not be submitted as a copy.
 OWN_PATH_LOOKUP = b"Command="
-
-T = TypeVar("T")
 
 
 class Record(msgspec.Struct, omit_defaults=True, eq=False):
@@ -131,13 +127,12 @@ class DataInUse:
 class SubmittedFiles:
     """The records of all runs. Those of unfinished runs are in memory."""
 
-    def __init__(self, deps: Dependencies, state: State) -> None:
+    def __init__(self, deps: Dependencies, state: State, reader: FileReader) -> None:
         self._deps = deps
         self._state = state
         self._live = state.workflows
-        self._directory: Path | None = None
-        if deps.variables_dir is not None and deps.settings.daemon.runtime in ("local", "slurm"):
-            self._directory = deps.variables_dir.with_name("submitted-files")
+        self._directory = deps.local_state("submitted-files")
+        self.is_enabled = self._directory is not None
         # The daemon depends on these file systems anyway. Any other may hang, so only threads touch it.
         self._own_devices: set[int] = set()
         for path in (Path("/"), self._directory.parent) if self._directory else ():
@@ -146,11 +141,7 @@ class SubmittedFiles:
         self._records: dict[int, Record] = {}
         self._in_use = DataInUse()
         self._in_order = asyncio.Lock()  # A batch of submissions must reach the core in its order.
-        self._threads = anyio.CapacityLimiter(THREADS_COUNT)
-
-    @property
-    def is_enabled(self) -> bool:
-        return self._directory is not None
+        self._reader = reader
 
     def recover(self) -> None:
         """Load the records of unfinished runs, and delete those of submissions that were never committed."""
@@ -192,7 +183,7 @@ class SubmittedFiles:
         record = Record()
         async with self._in_order:
             if named.words:
-                record = await self._in_thread(lambda: _read_record(spec, named)) or record
+                record = await self._reader.read(lambda: _read_record(spec, named)) or record
         if skips_data:
             record.files = {path: file for path, file in record.files.items() if not is_data(file)}
         if not record.files and not (previous and previous.history.round):
@@ -239,7 +230,7 @@ class SubmittedFiles:
         if launch.is_sbatch:
             launch = replace(launch, submitted_files=files)
         elif not (is_cheap and all(map(is_unchanged, files))):
-            edits = await self._in_thread(lambda: find_edits(files, now_ms)) or {}
+            edits = await self._reader.read(lambda: find_edits(files, now_ms)) or {}
         if not (edits or record.history.original or record.history.queues):
             return launch, None
         queue_doubt = await self._note_launch(launch.attempt, record, files, edits)
@@ -270,7 +261,7 @@ class SubmittedFiles:
         if any(item.live is not None and item.live.running_at_ms for item in task.items):
             await self.find_queue_outputs(live, task, record.history.queue_data(attempt.task, queue.since_at_ms))
         if not names and (data := record.history.queue_data(attempt.task, queue.since_at_ms)):
-            names = await self._in_thread(lambda: _changed_names(live.row.base_dir, data)) or []
+            names = await self._reader.read(lambda: _names_where(_has_changed, live.row.base_dir, data)) or []
         return mixed_versions_doubt(live, attempt.task, some(names)) if names else None
 
     def note_queue_data(
@@ -302,7 +293,7 @@ class SubmittedFiles:
         versions = {name: version for name, version in data.versions.items() if name in names} if data else {}
         if data is None or not versions:
             return
-        grown = await self._in_thread(lambda: _grown_names(row.base_dir, versions))
+        grown = await self._reader.read(lambda: _names_where(has_only_grown, row.base_dir, versions))
         if grown and row.id in self._records:
             data.add_grown(grown)
             self._save(row.id)
@@ -329,11 +320,11 @@ class SubmittedFiles:
             return ()
         if row.id in self._live:
             kept = [file for file in self._records.get(row.id, Record()).files.values() if file.content]
-            names = await self._in_thread(lambda: edited_names(kept, self._deps.clock.wall_ms()))
+            names = await self._reader.read(lambda: edited_names(kept, self._deps.clock.wall_ms()))
             effect = "the run keeps the submitted text; to use the new text, retry after the run has ended"
         else:
             record = self.record_of(row)
-            names = await self._in_thread(lambda: _edited_job_scripts(row, tasks, record))
+            names = await self._reader.read(lambda: _edited_job_scripts(row, tasks, record))
             effect = "the retry submits the current text"
         return (f"{some(names)} changed after submission, and {effect}",) if names else ()
 
@@ -377,30 +368,18 @@ class SubmittedFiles:
         except OSError as error:
             self._deps.log.error("cannot save the record of a run's files", path=str(path), reason=error.strerror)
 
-    async def _in_thread(self, work: Callable[[], T]) -> T | None:
-        """Return the result of `work`, or None if it takes too long."""
-        with anyio.move_on_after(TIMEOUT_S):
-            return await anyio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)
-        self._deps.log.warning("the files that a run's commands name cannot be read in time")
-        return None
 
-
-def _changed_names(base_dir: str, versions: NamedVersions) -> list[str]:
+def _names_where(is_found: Callable[..., bool], base_dir: str, versions: NamedVersions) -> list[str]:
     names = []
     for name, version in versions.items():
         with suppress(OSError):
-            if compare(Disk(base_dir), name, version) == "changed":
+            if is_found(Disk(base_dir), name, version):
                 names.append(name)
     return names
 
 
-def _grown_names(base_dir: str, versions: NamedVersions) -> list[str]:
-    names = []
-    for name, version in versions.items():
-        with suppress(OSError):
-            if has_only_grown(Disk(base_dir), name, version):
-                names.append(name)
-    return names
+def _has_changed(disk: Disk, name: str, version: FileVersion) -> bool:
+    return compare(disk, name, version) == "changed"
 
 
 def _edited_job_scripts(row: Workflow, tasks: tuple[Task, ...], record: Record) -> list[str]:

@@ -8,36 +8,35 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
 from pathlib import PurePath
 
-import anyio
-import anyio.to_thread
 from msgspec.structs import replace
 
+from ffd._daemon.checks.reader import TIMEOUT_S, FileReader
 from ffd._host.file_changes.sources import Disk, Snapshot, Verdict, compare
 from ffd._host.file_changes.versions import FileVersion, Version, decode_version
 from ffd.core.effects import _ReadsCheck
 from ffd.core.reports import _ChangedReads
 from ffd.errors import FfdError
 
-TIMEOUT_S = 10.0  # for each file
 PARENTS_COUNT = 6  # how many levels of a submit directory may be the root of its checkout
 HUNG_THREADS_COUNT = 8  # With so many, no file is checked until one of them returns.
 
+ReadBlob = Callable[[str, str], Awaitable[bytes]]  # returns a code snapshot, given its project and digest
 Read = tuple[str, Version]  # name and recorded version
 Verdicts = dict[Read, Verdict]  # A file that could not be checked is absent.
 
 
 class ReadChecker:
-    """The comparisons of one leader term. `read_blob(project, digest)` returns a code snapshot."""
+    """The comparisons of one leader term."""
 
-    def __init__(self, read_blob: Callable[[str, str], Awaitable[bytes]]) -> None:
+    def __init__(self, reader: FileReader, read_blob: ReadBlob) -> None:
+        self._reader = reader
         self._read_blob = read_blob
-        self._hung: list[_DiskScan] = []
+        self._hung: dict[asyncio.Future[None], str] = {}  # the directory in which each scan hangs
 
     async def changes(
         self, check: _ReadsCheck, outputs: Mapping[str, list[str]] | None = None
@@ -65,7 +64,7 @@ class ReadChecker:
         if check.code and relative:
             with suppress(FfdError, OSError):
                 snapshot = await self._read_blob(check.project, check.code)
-                verdicts |= await anyio.to_thread.run_sync(_scan_snapshot, snapshot, relative)
+                verdicts |= await self._reader.wait_for(lambda: _scan_snapshot(snapshot, relative))
 
         found = {}
         for item, versions in items.items():
@@ -80,50 +79,27 @@ class ReadChecker:
 
     async def _scan_disk(self, base_dir: str, reads: list[Read]) -> Verdicts:
         """Compare files until one takes too long. Later scans avoid its directory for as long as it hangs."""
-        self._hung = [scan for scan in self._hung if scan.is_alive()]
+        self._hung = {scan: directory for scan, directory in self._hung.items() if not scan.done()}
         if not reads or len(self._hung) >= HUNG_THREADS_COUNT:
             return {}
-        scan = _DiskScan(base_dir, reads, avoided={os.path.dirname(scan.path) for scan in self._hung})
-        scan.start()
-        try:
-            while not scan.done.is_set():
-                finished_count = scan.finished_count
-                with anyio.move_on_after(TIMEOUT_S):
-                    await scan.done.wait()
-                if scan.finished_count == finished_count and not scan.done.is_set():
-                    self._hung.append(scan)
-                    break
-        finally:
-            scan.is_abandoned = True
-        return scan.verdicts.copy()
+        avoided = set(self._hung.values())
+        verdicts: Verdicts = {}
+        visited = [""]
 
+        def compare_all() -> None:
+            for name, version in reads:
+                visited.append(os.path.dirname(os.path.join(base_dir, name)))
+                if visited[-1] not in avoided:
+                    with suppress(OSError, ValueError):
+                        verdicts[name, version] = compare(Disk(base_dir), name, version)
 
-class _DiskScan(threading.Thread):
-    """A thread outside any pool, so that a hung mount delays neither other I/O nor the daemon's exit."""
-
-    def __init__(self, base_dir: str, reads: list[Read], avoided: set[str]) -> None:
-        super().__init__(name="ffd-read-check", daemon=True)
-        self._base_dir = base_dir
-        self._reads = reads
-        self._avoided = avoided
-        self._loop = asyncio.get_running_loop()
-        self.verdicts: Verdicts = {}
-        self.path = ""  # the one that is being examined
-        self.finished_count = 0
-        self.is_abandoned = False
-        self.done = asyncio.Event()
-
-    def run(self) -> None:
-        for name, version in self._reads:
-            if self.is_abandoned:
-                return
-            self.path = os.path.join(self._base_dir, name)
-            if os.path.dirname(self.path) not in self._avoided:
-                with suppress(OSError, ValueError):
-                    self.verdicts[name, version] = compare(Disk(self._base_dir), name, version)
-            self.finished_count += 1
-        with suppress(RuntimeError):  # The loop may have closed.
-            self._loop.call_soon_threadsafe(self.done.set)
+        scan = await self._reader.start(compare_all)
+        visited_count = 0
+        while not scan.done() and visited_count < len(visited):
+            visited_count = len(visited)
+            await asyncio.wait([scan], timeout=TIMEOUT_S)
+        self._hung[scan] = visited[-1]
+        return verdicts.copy()
 
 
 def _counterparts(reads: dict[str, Version], other_dir: str, base_dir: str) -> dict[str, Version]:

@@ -10,64 +10,59 @@ that path. So the files of each successful item are linked into it. A name that 
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-import anyio.to_thread
+import anyio
 
+from ffd._daemon.checks.reader import TIMEOUT_S, FileReader
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.write_path.records import read_record
 from ffd._portable.contexts import default_state_dir
 from ffd.core._state.apply import State
 from ffd.core._views.checkpoint_locations import managed_path, path_in_run_dir
 from ffd.core._workflow.doubts import new_doubt
-from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, ReplicaExited, _DoubtFound
+from ffd.errors import Unavailable
 from ffd.plugins._support.runtime_history import period_of, read_periods
 
 FILES_COUNT = 10_000  # for each item
-TIMEOUT_S = 10.0  # Reports wait for the links.
 
 
 class CheckpointLinks:
     """The linker of a daemon whose tasks see its files."""
 
-    def __init__(self, deps: Dependencies, state: State) -> None:
+    def __init__(self, deps: Dependencies, state: State, reader: FileReader) -> None:
+        self._reader = reader
         self._deps = deps
         self._state = state
 
-    async def link(self, reports: Sequence[AnyReport]) -> list[AnyReport]:
-        """Link the files of the items that succeed with `reports`. Return a doubt for each failure."""
-        doubts: list[AnyReport] = []
-        for report in reports:
-            if isinstance(report, ReplicaExited) and report.exit_code == 0:
-                try:
-                    await self._link_item(report.attempt)
-                except OSError as error:
-                    text = (
-                        f"later tasks may not find its files in `checkpoint.path` ({str(error) or 'timed out'}); "
-                        "put the item's value in the path"
-                    )
-                    doubts.append(_DoubtFound(report.attempt, new_doubt("item_checkpoints", text)))
-        return doubts
-
-    async def _link_item(self, attempt: AttemptId) -> None:
-        current = self._state.current(attempt)
-        if current is None:
-            return
+    def concerns(self, report: ReplicaExited) -> bool:
+        if report.exit_code != 0 or (current := self._state.current(report.attempt)) is None:
+            return False
         live, task, _, _ = current
         checkpoint = task.vertex.spec.checkpoint
-        if checkpoint is None or not checkpoint.is_per_item or len(live.tasks) == 1:
-            return
+        return checkpoint is not None and checkpoint.is_per_item and len(live.tasks) > 1
+
+    async def link(self, report: ReplicaExited) -> list[AnyReport]:
+        """Link the files of an item that has succeeded. Return a doubt if that fails."""
+        attempt = report.attempt
+        if not self.concerns(report):
+            return []
+        live = self._state.workflows[attempt.workflow]
+        checkpoint = live.tasks[attempt.task].vertex.spec.checkpoint
+        assert checkpoint is not None
         source = managed_path(live, attempt.task, attempt.item)
         target = path_in_run_dir(live, attempt.task, str(checkpoint.path))
-        with anyio.fail_after(TIMEOUT_S):
-            period = period_of(await read_periods(partial(read_record, self._deps.store)), attempt.workflow)
-            root = period.runs_dir or f"{self._deps.settings.daemon.state_dir or default_state_dir()}/runs"
-            await anyio.to_thread.run_sync(
-                link_files, os.path.abspath(f"{root}/{source}"), f"{root}/{target}", abandon_on_cancel=True
-            )
+        try:
+            with anyio.fail_after(TIMEOUT_S):
+                period = period_of(await read_periods(partial(read_record, self._deps.store)), attempt.workflow)
+                root = period.runs_dir or f"{self._deps.settings.daemon.state_dir or default_state_dir()}/runs"
+                await self._reader.wait_for(lambda: link_files(os.path.abspath(f"{root}/{source}"), f"{root}/{target}"))
+        except (OSError, Unavailable) as error:
+            text = f"later tasks may not find its files in `checkpoint.path` ({str(error) or 'timed out'})"
+            return [_DoubtFound(attempt, new_doubt("item_checkpoints", f"{text}; put the item's value in the path"))]
+        return []
 
 
 def link_files(source: str, target: str) -> None:

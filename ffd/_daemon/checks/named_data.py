@@ -6,19 +6,20 @@ record of the run's files. Any other task is searched only for what it adds to a
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
 import anyio
-import anyio.to_thread
 from msgspec.structs import replace
 
-from ffd._daemon.execution.later_outputs import LaterOutputs
-from ffd._daemon.execution.read_checks import ReadChecker, open_snapshot
-from ffd._daemon.execution.submitted_files import SubmittedFiles
+from ffd._daemon.checks.later_outputs import LaterOutputs
+from ffd._daemon.checks.read_checks import ReadBlob, ReadChecker, open_snapshot
+from ffd._daemon.checks.reader import FileReader
+from ffd._daemon.checks.submitted_files import SubmittedFiles
+from ffd._daemon.dependencies import Dependencies
 from ffd._host.file_changes.named_paths import WORDS_COUNT, Command, Found, Search
 from ffd._host.file_changes.sources import Disk, tree_root
 from ffd._host.file_changes.versions import decode_version, encode_version
@@ -44,7 +45,6 @@ from ffd.errors import FfdError
 TIMEOUT_S = 20.0  # for each attempt
 REQUEST_TIMEOUT_S = 5.0  # while a worker waits for its next value
 EXAMINED_WORKERS_COUNT = 4  # at their first values; the others name the same paths
-THREADS_COUNT = 4
 _ADVICE = "run with --no-cache after such an edit"
 
 
@@ -57,21 +57,17 @@ class _Project(NamedTuple):
 
 
 class NamedData:
-    """The searches of one leader term. `read_blob(project, digest)` returns a code snapshot."""
+    """The searches of one leader term."""
 
     def __init__(
-        self,
-        state: State,
-        records: SubmittedFiles,
-        later_outputs: LaterOutputs,
-        read_blob: Callable[[str, str], Awaitable[bytes]],
+        self, deps: Dependencies, state: State, reader: FileReader, records: SubmittedFiles, read_blob: ReadBlob
     ) -> None:
-        self.later_outputs = later_outputs
-        self._checker = ReadChecker(read_blob)
+        self.later_outputs = LaterOutputs(state, deps.local_state("later-outputs.json"))
+        self._checker = ReadChecker(reader, read_blob)
         self._state = state
         self._records = records
         self._read_blob = read_blob
-        self._threads = anyio.CapacityLimiter(THREADS_COUNT)
+        self._reader = reader
 
     async def changes(self, check: CheckArtifacts) -> dict[int, _ChangedReads]:
         """Compare the recorded files of cached results before a hit."""
@@ -99,17 +95,15 @@ class NamedData:
                     inputs = each.versions.keys() - run_outputs(live.dag)
                     self._records.note_queue_data(live, task, each.versions, each.written, inputs)
 
-    def concerns(self, report: AnyReport) -> bool:
+    def concerns(self, report: ReplicaExited) -> bool:
         return self._needs_versions(report) or self._may_add_outputs(report)
 
-    def _may_add_outputs(self, report: AnyReport) -> bool:
-        return (
-            type(report) is ReplicaExited and not report.rank and bool(self.later_outputs.watched_for(report.attempt))
-        )
+    def _may_add_outputs(self, report: ReplicaExited) -> bool:
+        return not report.rank and bool(self.later_outputs.watched_for(report.attempt))
 
-    def _needs_versions(self, report: AnyReport) -> bool:
+    def _needs_versions(self, report: ReplicaExited) -> bool:
         """Return whether a report is the exit of a worker with done values, or may complete a cached result."""
-        if not isinstance(report, ReplicaExited) or (current := self._state.current(report.attempt)) is None:
+        if (current := self._state.current(report.attempt)) is None:
             return False
         _, task, item, attempt = current
         if task.row.work_queue is not None:
@@ -163,9 +157,7 @@ class NamedData:
         directory = "" if row.code or has_inputs(spec.env) else row.base_dir
         project = _Project(row.project, directory, row.code if is_snapshot_unkeyed else "")
         search = await self._open(project, searches)
-        return await anyio.to_thread.run_sync(
-            lambda: list(map(search.record, commands)), abandon_on_cancel=True, limiter=self._threads
-        )
+        return await self._reader.wait_for(lambda: list(map(search.record, commands)))
 
     async def _find_outputs(self, attempt: AttemptId, searches: dict[_Project, Search]) -> None:
         """Note what an attempt has added to the directories of the run's cached tasks."""
@@ -178,13 +170,13 @@ class NamedData:
         for (cached_task, name), version in self.later_outputs.watched_for(attempt).items():
             find = partial(search.created_paths, command, Disk(row.base_dir), name, version)
             with suppress(OSError):
-                if paths := await anyio.to_thread.run_sync(find, abandon_on_cancel=True, limiter=self._threads):
+                if paths := await self._reader.wait_for(find):
                     self.later_outputs.add(live, cached_task, name, paths, attempt.task)
 
     async def _open(self, project: _Project, searches: dict[_Project, Search]) -> Search:
         if project not in searches and project.code:
             content = await self._read_blob(project.name, project.code)
-            searches[project] = Search(await anyio.to_thread.run_sync(open_snapshot, content))
+            searches[project] = Search(await self._reader.wait_for(partial(open_snapshot, content)))
         elif project not in searches:
             searches[project] = Search(Disk(project.directory) if project.directory else None)
         return searches[project]

@@ -16,15 +16,13 @@ from __future__ import annotations
 import os
 import re
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-import anyio
-import anyio.to_thread
-
+from ffd._daemon.checks.reader import FileReader
 from ffd._portable.program_files import has_name, program_files, read_file
 from ffd.core._cache.cache_key import render_task
 from ffd.core._expr import ExprError
@@ -69,32 +67,26 @@ class _Success(NamedTuple):
 class OverwrittenModelsCheck:
     """The check for a daemon whose tasks see its files. It remembers the first successes of each fan-out."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: State, reader: FileReader) -> None:
         self._state = state
         self._successes: dict[tuple[int, int, str], dict[int, _Success]] = {}  # (workflow, round, task) -> item -> ...
-        self._threads = anyio.CapacityLimiter(1)
+        self._due: dict[AttemptId, list[_Success]] = {}  # by the attempt whose exit waits for their check
+        self._reader = reader
 
-    async def find_doubts(self, reports: Sequence[AnyReport]) -> list[AnyReport]:
-        """Return the doubts to report before `reports`, which may end the run."""
-        doubts: list[AnyReport] = []
-        for report in reports:
-            if not isinstance(report, ReplicaExited) or report.exit_code != 0:
-                continue
-            successes = self._add_success(report.attempt)
-            if len(successes) not in CHECKED_COUNTS:
-                continue
-            path = ""
-            with anyio.move_on_after(TIMEOUT_S):
-                path = await anyio.to_thread.run_sync(
-                    _overwritten_model, successes, abandon_on_cancel=True, limiter=self._threads
-                )
-            if path:
-                text = (
-                    f"the items share {path} and appear to overwrite it, so it may not be the best item's; "
-                    "put the item's value in the path"
-                )
-                doubts += [_DoubtFound(each.attempt, new_doubt("shared_output", text)) for each in successes]
-        return doubts
+    def note_exit(self, report: ReplicaExited) -> bool:
+        """Remember a success, and return whether it calls for a check."""
+        if report.exit_code == 0 and len(successes := self._add_success(report.attempt)) in CHECKED_COUNTS:
+            self._due[report.attempt] = successes
+        return report.attempt in self._due
+
+    async def find_doubts(self, report: ReplicaExited) -> list[AnyReport]:
+        if not self.note_exit(report):
+            return []
+        successes = self._due.pop(report.attempt)
+        path = await self._reader.read(partial(_overwritten_model, successes), TIMEOUT_S)
+        text = f"the items share {path} and appear to overwrite it, so it may not be the best item's"
+        doubt = new_doubt("shared_output", f"{text}; put the item's value in the path")
+        return [_DoubtFound(each.attempt, doubt) for each in successes] if path else []
 
     def _add_success(self, attempt: AttemptId) -> list[_Success]:
         """Remember an item of a fan-out. Return the fan-out's successes, or none if this item adds nothing."""

@@ -14,14 +14,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-import anyio
-import anyio.to_thread
 from msgspec.structs import replace
 
-from ffd._daemon.backend.replaced_data import changed_since, named_paths
-from ffd._daemon.execution.named_files import SCANNED_TASKS_COUNT, NamedFiles
-from ffd._daemon.execution.submitted_files import Record
-from ffd._daemon.loaded_term import LoadedTerm
+from ffd._daemon.checks.named_files import SCANNED_TASKS_COUNT, NamedFiles
+from ffd._daemon.checks.reader import FileReader
+from ffd._daemon.checks.replaced_data import changed_since, named_paths
+from ffd._daemon.checks.submitted_files import Record, SubmittedFiles
+from ffd._daemon.queries.reads import Reads
 from ffd._host.file_changes.sources import Disk, compare
 from ffd._host.file_changes.submitted import version_of
 from ffd._portable.command_words import CODE_SUFFIXES, MAKEFILES, join_path
@@ -29,8 +28,6 @@ from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.effects import _SubmittedFile
 from ffd.core.model import Workflow
 from ffd.core.spec import Spec
-
-TIMEOUT_S = 10.0  # Files that cannot be checked in this time, e.g. on a hung mount, count as unchanged.
 
 
 class _Results(NamedTuple):
@@ -44,23 +41,22 @@ class _Results(NamedTuple):
     is_sbatch: bool
 
 
-async def edited_scripts(term: LoadedTerm, row: Workflow | None) -> dict[str, tuple[str, ...]]:
+async def edited_scripts(
+    reader: FileReader, reads: Reads, records: SubmittedFiles, row: Workflow
+) -> dict[str, tuple[str, ...]]:
     """Return the value of `Retry.edited_scripts`. For an unfinished work queue, replaced data counts as well.
 
     In a run that has not ended, only tasks with a work queue are checked, for a restart.
     """
-    if row is None:
-        return {}
-    spec, tasks = await term.reads.read(row.id, lambda state: _results_of(state.workflows[row.id]))
+    spec, tasks = await reads.read(row.id, lambda state: _results_of(state.workflows[row.id]))
     data: dict[str, dict[str, str]] = {}
-    if row.ended_at_ms and term.submitted_files.is_enabled:  # Pods do not see the daemon's files.
-        data = await term.reads.read(row.id, lambda state: named_paths(state.workflows[row.id]))
+    if row.ended_at_ms and records.is_enabled:  # Pods do not see the daemon's files.
+        data = await reads.read(row.id, lambda state: named_paths(state.workflows[row.id]))
     if not data and not (row.base_dir and any(each.first_at_ms for each in tasks)):
         return {}
-    record = term.submitted_files.record_of(row)
+    record = records.record_of(row)
     edited: dict[str, tuple[str, ...]] = {}
-    with anyio.move_on_after(TIMEOUT_S):
-        await anyio.to_thread.run_sync(edited.update, _find(row, spec, tasks, data, record), abandon_on_cancel=True)
+    await reader.read(lambda: edited.update(_find(row, spec, tasks, data, record)))
     return edited.copy()
 
 

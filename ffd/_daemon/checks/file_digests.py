@@ -1,7 +1,6 @@
 """Hash the files and directories listed in `cache.files`, for use in cache keys (`core._cache.cache_key`).
 
-The digests are computed at submission and again for a retry, and `edited_files` checks them when an attempt ends. The
-I/O is blocking, so call this module from a thread.
+The digests are computed at submission and again for a retry, and `edited_files` checks them when an attempt ends.
 """
 
 from __future__ import annotations
@@ -9,10 +8,14 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import sha256
 
 from ffd._config.limits import Limits
+from ffd._daemon.checks.reader import FileReader
+from ffd.core._document import cache_file_paths
+from ffd.core.model import Workflow
+from ffd.core.spec import Spec
 from ffd.errors import Refusal
 
 CHUNK_BYTES = 1 << 20
@@ -27,6 +30,21 @@ def digests_of(folder: str, paths: Iterable[str], limits: Limits) -> dict[str, s
     """
     reader = _Hasher(limits)
     return {path: reader.digest(folder, path) for path in paths}
+
+
+async def current_digests(reader: FileReader, row: Workflow, updated: Spec | None, limits: Limits) -> dict[str, str]:
+    """Hash a run's `cache.files` again. An unreadable file gets an empty digest, so its tasks run again."""
+    if row.code or not row.base_dir:
+        return row.file_digests if row.code else {}  # A snapshot cannot change.
+    digests: dict[str, str] = {}
+    # Skip absolute paths, which record deleted or modified artifacts instead of `cache.files` entries.
+    cache_files = [path for path in row.file_digests if not os.path.isabs(path)]
+    for path in cache_files if updated is None else cache_file_paths(updated):
+        try:
+            digests |= await reader.wait_for(partial(digests_of, row.base_dir, [path], limits))
+        except Refusal:
+            digests[path] = ""
+    return digests
 
 
 def current_digest(folder: str, path: str, limits: Limits) -> tuple[str, int]:

@@ -33,13 +33,13 @@ Watched = dict[tuple[str, str], TreeVersion]  # by cached task and directory
 class LaterOutputs:
     """The outputs of all runs. They are stored in `path`, whose loss only makes them look like edits."""
 
-    def __init__(self, state: State, path: Path) -> None:
+    def __init__(self, state: State, path: Path | None) -> None:
         self._live = state.workflows
         self._path = path
         self._watched: dict[int, Watched] = {}  # by run
         self._outputs: _Outputs = {}
         with suppress(OSError, msgspec.DecodeError):
-            self._outputs = msgspec.json.decode(path.read_bytes(), type=_Outputs)
+            self._outputs = msgspec.json.decode(path.read_bytes(), type=_Outputs) if path else {}
 
     def watch(self, workflow: int, task: str, versions: Mapping[str, object]) -> None:
         """Watch the directories among the `versions` of a result that a run has made or found in the cache."""
@@ -83,6 +83,7 @@ class LaterOutputs:
             del directories[next(iter(directories))]
         if len(self._outputs) > TASKS_COUNT:
             del self._outputs[next(iter(self._outputs))]
+        assert self._path is not None
         replace_file(self._path, msgspec.json.encode(self._outputs), durable=False, mode=0o600)
 
 

@@ -5,34 +5,35 @@ attempt was admitted, then the attempt read the submitted content. An edit that 
 does no harm. An edit that was undone later still shows in the file's change time (ctime).
 
 Reading files can be slow, so the check holds back only the reports of the attempts that it concerns. The same
-stage records the data that their commands name (`named_data`).
+stage runs the other checks of exits (`RunChecks.after_exit`).
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import anyio
-import anyio.to_thread
 from msgspec.structs import replace
 
 from ffd._config.limits import Limits
-from ffd._daemon.execution.file_digests import current_digest
-from ffd._daemon.execution.named_data import NamedData
+from ffd._daemon.checks.file_digests import current_digest
+from ffd._daemon.checks.reader import FileReader
 from ffd.core._state.apply import State
 from ffd.core._workflow.same_work import declared_files
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, ReplicaExited
 
+if TYPE_CHECKING:
+    from ffd._daemon.checks.run_checks import RunChecks
+
 CHECK_TIMEOUT_S = 60.0  # files that cannot be checked in this time, e.g. on a hung mount, count as edited
-THREADS_COUNT = 4  # the check has its own threads, so that slow files cannot delay the daemon's other I/O
 
 
 class _Submitted(NamedTuple):
     """The files that an attempt should have read."""
 
-    directory: str
     files: list[tuple[str, str]]  # (path, digest)
     admitted_at_ms: int
 
@@ -46,16 +47,22 @@ class _Submitted(NamedTuple):
 class EditedFilesCheck:
     """The stage between the watcher and the inbox that sets `ReplicaExited.edited_files` and `named_reads`."""
 
-    def __init__(self, state: State, limits: Limits, forward: Callable[[Sequence[AnyReport]], Awaitable[None]]) -> None:
-        self.named_data: NamedData | None = None  # set if the tasks see the daemon's files
+    def __init__(
+        self,
+        state: State,
+        limits: Limits,
+        forward: Callable[[Sequence[AnyReport]], Awaitable[None]],
+        reader: FileReader | None = None,
+        checks: RunChecks | None = None,
+    ) -> None:
+        self._reader = reader or FileReader()
+        self._checks = checks
         self._state = state
         self._limits = limits
         self._forward = forward
         self._held: dict[AttemptId, list[AnyReport]] = {}  # reports that wait for a check, in order of arrival
         self._unchecked: dict[str, list[AttemptId]] = {}  # the attempts whose check has not begun, by directory
-        self._busy: set[str] = set()  # the directories that are being checked
-        self._has_work = anyio.Event()
-        self._threads = anyio.CapacityLimiter(THREADS_COUNT)
+        self._new: asyncio.Queue[str] = asyncio.Queue()  # the keys of `_unchecked` that have no task yet
 
     def hold_back(self, reports: Sequence[AnyReport]) -> list[AnyReport]:
         """Keep the reports that need a check, and return the others.
@@ -70,14 +77,15 @@ class EditedFilesCheck:
             elif attempt is not None and self._needs_check(report):
                 self._held[attempt] = [report]
                 row = self._state.workflows[attempt.workflow].row
-                self._unchecked.setdefault(row.base_dir or row.code, []).append(attempt)
-                self._has_work.set()
+                if (directory := row.base_dir or row.code) not in self._unchecked:
+                    self._new.put_nowait(directory)
+                self._unchecked.setdefault(directory, []).append(attempt)
             else:
                 others.append(report)
         return others
 
     def _needs_check(self, report: AnyReport) -> bool:
-        if self.named_data is not None and self.named_data.concerns(report):
+        if self._checks is not None and self._checks.concerns(report):
             return True
         return _submitted_files(report, self._state) is not None
 
@@ -85,19 +93,16 @@ class EditedFilesCheck:
         """Check and forward the reports that were held back, until cancelled. Directories are checked independently."""
         async with anyio.create_task_group() as checks:
             while True:
-                await self._has_work.wait()
-                self._has_work = anyio.Event()
-                for directory in self._unchecked.keys() - self._busy:
-                    self._busy.add(directory)
-                    checks.start_soon(self._check_directory, directory)
+                checks.start_soon(self._check_directory, await self._new.get())
 
     async def _check_directory(self, directory: str) -> None:
-        while attempts := self._unchecked.pop(directory, None):
+        while attempts := self._unchecked[directory]:
+            self._unchecked[directory] = []
             # A report that arrives during this check needs another one, because its replica was still running.
             batch = {attempt: self._held[attempt][:] for attempt in attempts}
             reports = [report for held in batch.values() for report in held]
-            if self.named_data is not None:
-                reports = await self.named_data.record(reports)
+            if self._checks is not None:
+                reports = await self._checks.after_exit(reports)
             await self._forward(await self._with_edited_files(directory, reports))
             for attempt, forwarded in batch.items():
                 del self._held[attempt][: len(forwarded)]
@@ -105,19 +110,15 @@ class EditedFilesCheck:
                     self._unchecked.setdefault(directory, []).append(attempt)
                 else:
                     del self._held[attempt]
-        self._busy.remove(directory)
+        del self._unchecked[directory]
 
     async def _with_edited_files(self, directory: str, reports: list[AnyReport]) -> list[AnyReport]:
         expected = [_submitted_files(report, self._state) for report in reports]
         current = {path: ("", 0) for submitted in expected if submitted for path, _ in submitted.files}
         if not current:
             return reports
-        with anyio.move_on_after(CHECK_TIMEOUT_S):
-            current = await anyio.to_thread.run_sync(
-                lambda: {path: current_digest(directory, path, self._limits) for path in current},
-                abandon_on_cancel=True,
-                limiter=self._threads,
-            )
+        digests = ((path, current_digest(directory, path, self._limits)) for path in current)
+        current = await self._reader.read(lambda: dict(digests), CHECK_TIMEOUT_S) or current
         return [
             replace(report, edited_files=submitted.edited(current)) if submitted else report
             for report, submitted in zip(reports, expected, strict=True)
@@ -132,4 +133,4 @@ def _submitted_files(report: AnyReport, state: State) -> _Submitted | None:
         return None
     live, task, _, attempt = current
     files = [(path, digest) for path, digest in declared_files(task.vertex.spec, live.row.file_digests) if digest]
-    return _Submitted(live.row.base_dir, files, attempt.admitted_at_ms) if files and live.row.base_dir else None
+    return _Submitted(files, attempt.admitted_at_ms) if files and live.row.base_dir else None

@@ -1,0 +1,93 @@
+"""Call the checks of users' files at each moment of a run."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+from msgspec.structs import replace
+
+from ffd._daemon.checks.awaited_files import check_awaited_files
+from ffd._daemon.checks.checkpoint_links import CheckpointLinks
+from ffd._daemon.checks.edited_files import EditedFilesCheck
+from ffd._daemon.checks.edited_scripts import edited_scripts
+from ffd._daemon.checks.file_digests import current_digests
+from ffd._daemon.checks.named_data import NamedData
+from ffd._daemon.checks.overwritten_models import OverwrittenModelsCheck
+from ffd._daemon.checks.reader import FileReader
+from ffd._daemon.checks.submitted_files import SubmittedFiles
+from ffd._daemon.dependencies import Dependencies
+from ffd.core.commands import Restart, Retry, Submit
+from ffd.core.effects import CheckArtifacts, Launch
+from ffd.core.model import Workflow
+from ffd.core.reports import AnyReport, ReplicaExited, _ChangedReads, _DoubtFound
+from ffd.plugins._interfaces.records import Attachment
+
+if TYPE_CHECKING:
+    from ffd._daemon.loaded_term import LoadedTerm
+
+Redo = TypeVar("Redo", Retry, Restart)
+
+
+class RunChecks:
+    """The checks of one leader term."""
+
+    def __init__(self, deps: Dependencies, term: LoadedTerm) -> None:
+        self._deps = deps
+        self._term = term
+        self._reader = reader = FileReader()
+        self._links = CheckpointLinks(deps, term.state, reader)
+        self._models = OverwrittenModelsCheck(term.state, reader)
+        self.records = SubmittedFiles(deps, term.state, reader)
+        self.named_data = NamedData(deps, term.state, reader, self.records, term.blobs.read)
+        self.exits = EditedFilesCheck(term.state, deps.settings.limits, term.inbox.report, reader, self)
+
+    async def at_submission(self, command: Submit, attachment: Attachment | None) -> Attachment | None:
+        """Return `attachment`, extended to save the record of the run's files."""
+        skips_data = bool(command.after)
+        return await self.records.record(command.spec, command.params, command.base_dir, attachment, skips_data)
+
+    async def at_retry(self, command: Redo, row: Workflow) -> Redo:
+        """Add the present state of a run's files to a retry, its preview or a restart."""
+        updated = command.mended if isinstance(command, Retry) else command.spec
+        if not command.code and (updated or isinstance(command, Retry)):
+            digests = await current_digests(self._reader, row, updated, self._deps.settings.limits)
+            command = replace(command, file_digests=digests)
+        return replace(command, edited_scripts=await edited_scripts(self._reader, self._term.reads, self.records, row))
+
+    async def before_launch(self, launch: Launch) -> Launch:
+        """Report the doubts and warnings about an attempt, and return the launch to send to the runtime."""
+        term = self._term
+        attempt = launch.attempt
+        launch, edit_doubt = await self.records.check(launch)
+        doubts = (term.submitter_envs.doubt_about(launch), edit_doubt)
+        awaited = await check_awaited_files(self._reader, term.state, term.reads, self._deps.store, attempt)
+        warnings = (term.submitter_envs.warning_about(launch), self.records.warning_about(launch), awaited)
+        if any(doubts) or any(warnings):
+            await term.inbox.report([*(_DoubtFound(attempt, each) for each in doubts if each), *filter(None, warnings)])
+        return launch
+
+    def concerns(self, report: AnyReport) -> bool:
+        """Return whether a report must wait for `after_exit`."""
+        if type(report) is not ReplicaExited or not self.records.is_enabled:
+            return False
+        return self._models.note_exit(report) or self._links.concerns(report) or self.named_data.concerns(report)
+
+    async def after_exit(self, reports: list[AnyReport]) -> list[AnyReport]:
+        """Complete the reports. The doubts about them come first, because an exit may end its run."""
+        if not self.records.is_enabled:
+            return reports
+        found: list[AnyReport] = []
+        for report in reports:
+            if type(report) is ReplicaExited:
+                found += await self._links.link(report)
+                found += await self._models.find_doubts(report)
+        return found + await self.named_data.record(reports)
+
+    async def before_hit(self, check: CheckArtifacts) -> dict[int, _ChangedReads]:
+        """Compare the recorded files of cached results, and return the findings by item."""
+        return await self.named_data.changes(check) if self.records.is_enabled else {}
+
+    def forget(self, workflow: int) -> None:
+        self._term.submitter_envs.forget(workflow)
+        self.records.forget(workflow)
+        self.named_data.later_outputs.forget(workflow)
