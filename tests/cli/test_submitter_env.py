@@ -148,3 +148,21 @@ def test_a_workflow_that_reads_a_variable_of_the_terminal_has_a_doubt(user):
     for header in ("", "code: .\n"):
         (user.home / "work/w.yaml").write_text(header + "tasks: {t: {run: timeout 1h bash train.sh}}")
         assert "train.sh reads SEED" in ffd(user, "run", "w.yaml", SEED="7")
+
+
+def test_the_doubt_about_a_missing_variable_survives_a_change_of_daemon(user):
+    work = user.home / "work"
+    hold = {"run": "test -e fixed; touch began; until [ -e go ]; do sleep 0.05; done"}
+    tasks = {"hold": hold, "fit": {"needs": ["hold"], "inherit_env": True, "run": "echo ${LR:-default}"}}
+    (work / "v.json").write_text(json.dumps({"tasks": tasks}))
+    ffd(user, "run", "v.json", LR="0.5")
+    (work / "fixed").touch()
+    argv = [sys.executable, "-m", "ffd", "retry", "v"]
+    try:
+        with subprocess.Popen(argv, cwd=work, env=user.environment, stdin=subprocess.DEVNULL):
+            eventually((work / "began").exists)
+            ffd(user, "daemon", "start")
+            (work / "go").touch()
+        assert "the retry ran without LR" in ffd(user, "get", "v", "-o", "json")
+    finally:
+        ffd(user, "daemon", "stop")

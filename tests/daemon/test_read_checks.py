@@ -9,8 +9,9 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-from ffd._daemon.checks import read_checks
+from ffd._daemon.checks import read_checks, reader
 from ffd._daemon.checks.reader import FileReader
+from ffd._host.file_changes.stalls import visit
 from ffd._host.read_recorder import content_version
 from ffd.core import events as ev
 from ffd.core._cache.reads import COMPLETE_ITEMS_COUNT
@@ -54,7 +55,7 @@ def test_a_hung_file_is_tried_once_for_all_items_and_a_pipe_is_not_opened(tmp_pa
 
     def hanging(source, path, version):
         if path.endswith("mount/data"):
-            hung.append(path)
+            hung.append(visit(f"{tmp_path}/{path}"))
             release.wait()
         return compare(source, path, version)
 
@@ -66,7 +67,7 @@ def test_a_hung_file_is_tried_once_for_all_items_and_a_pipe_is_not_opened(tmp_pa
             assert found == dict.fromkeys(items, _ChangedReads(("pipe",), ("mount/data",)))
 
     monkeypatch.setattr(read_checks, "compare", hanging)
-    monkeypatch.setattr(read_checks, "TIMEOUT_S", 0.5)
+    monkeypatch.setattr(reader, "TIMEOUT_S", 1)
     try:
         anyio.run(check_twice)
     finally:

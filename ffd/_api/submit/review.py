@@ -131,7 +131,7 @@ class Review(msgspec.Struct):
         if submission.doubt:
             self.doubts += (new_doubt("submission", submission.doubt[:MAX_TEXT_CHARS]),)
         if self.capabilities.identify_image and not submission.dry_run:
-            self.spec = await anyio.to_thread.run_sync(with_image_ids, self.spec, self.capabilities.identify_image)
+            self.spec = await _read_files(with_image_ids, self.spec, self.capabilities.identify_image)
 
     async def check_files(self, scripts: JobScripts, has_python: bool = True) -> None:
         """Check the files that the tasks use. This is the whole review if a retry sends only new code."""
@@ -205,9 +205,9 @@ class Review(msgspec.Struct):
             if self.base_dir:
                 read = partial(read_file, self.base_dir)
                 paths = unkeyed.listed_files(self.spec, self.base_dir)
-                findings += await anyio.to_thread.run_sync(unkeyed.missing_code, tasks, read, paths)
+                findings += await _read_files(unkeyed.missing_code, tasks, read, paths)
             if arguments := unkeyed.absolute_arguments(self.spec, tasks, self.params):
-                findings += await anyio.to_thread.run_sync(unkeyed.existing_files, arguments, self.base_dir)
+                findings += await _read_files(unkeyed.existing_files, arguments, self.base_dir)
         if findings:
             self.spec, warnings = unkeyed.summarize(self.spec, findings, self.round)
             self.warnings += warnings
@@ -230,9 +230,14 @@ class Review(msgspec.Struct):
         if scripts.files and self.snapshot:
             await self._inspect(lambda snapshot: check(partial(read_script, snapshot)))
         elif scripts.files and self.base_dir and self.access.is_daemon_user:
-            await anyio.to_thread.run_sync(check, partial(read_file, self.base_dir))
+            await _read_files(check, partial(read_file, self.base_dir))
         else:
             check(lambda path: None)
 
     async def _inspect(self, work: Callable[[Archive], T]) -> T:
         return await self.snapshots.inspect(self.access.engine, self.project, self.snapshot, work)
+
+
+async def _read_files(work: Callable[..., T], *arguments: object) -> T:
+    """Run `work` in a thread that does not count toward the daemon's shared pool, because users' files may stall."""
+    return await anyio.to_thread.run_sync(work, *arguments, limiter=anyio.CapacityLimiter(1))

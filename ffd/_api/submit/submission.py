@@ -6,6 +6,7 @@ for the caller: it checks their permissions and gives them the engine.
 
 from __future__ import annotations
 
+import asyncio
 import math
 from functools import partial
 from hashlib import sha256
@@ -32,6 +33,7 @@ from ffd.core.commands import Accepted, Submit
 from ffd.core.pages import WorkflowPage
 from ffd.core.spec import Spec
 from ffd.errors import FfdError, Refusal
+from ffd.plugins._support.batch_order import batch_order
 from ffd.plugins.ports import Auth, Capabilities
 from ffd.protocol.shapes import Submission, SubmitResult
 
@@ -241,18 +243,20 @@ class Submitter:
             if command is not None:  # A dry run has no command.
                 commands_by_index[index] = command
 
+        order = asyncio.Lock()
         # An entry with `after` may name an earlier entry, so it is sent alone, once the earlier ones are stored.
         for _, entries in groupby(commands_by_index.items(), key=lambda entry: entry[0] if entry[1].after else -1):
             async with anyio.create_task_group() as group:
                 for index, command in entries:
                     await wait_for_turn()
-                    group.start_soon(self._submit_into, access, command, results, index)
+                    group.start_soon(self._submit_into, access, command, results, index, order)
         return results
 
     async def _submit_into(
-        self, access: Access, command: Submit, results: list[SubmitResult | FfdError], index: int
+        self, access: Access, command: Submit, results: list[SubmitResult | FfdError], index: int, order: asyncio.Lock
     ) -> None:
         """Send one command of a batch, and replace the prepared `results[index]` with the final result or the error."""
+        batch_order.set(order)
         prepared = results[index]
         assert isinstance(prepared, SubmitResult)
         try:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
+from typing import TypeVar
 
 import anyio.to_thread
 import msgspec
@@ -46,9 +48,12 @@ from ffd.core.model import Rows, Workflow
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
 from ffd.plugins._interfaces.records import Attachment
+from ffd.plugins._support.batch_order import batch_order
 
 CHANGES_TO_WORKFLOWS = (Cancel, CancelItem, Restart, Suspend, Resume, SetPriority, Approve)
 MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has more rows than this
+
+Redo = TypeVar("Redo", Retry, Restart)
 
 
 class CommandSender:
@@ -82,12 +87,13 @@ class CommandSender:
             await self.refuse_if_archived(command.workflow)
         if isinstance(command, Restart):
             if command.workflow in term.state.workflows:
-                command = await term.checks.at_retry(command, term.state.workflows[command.workflow].row)
-                attachment = await _record_files_again(term, command, command.spec, attachment)
+                row = term.state.workflows[command.workflow].row
+                command, attachment = await _read_files(term, command, row, command.spec, attachment)
             return await restarts.restart(self._deps, term, self._runs_dir, command, attachment)
         try:
             if isinstance(command, Submit):
-                attachment = await term.checks.at_submission(command, attachment)
+                async with batch_order.get() or nullcontext():
+                    attachment = await term.checks.at_submission(command, attachment)
                 answer = await self._submit(term, command, attachment)
             else:
                 answer = await term.inbox.ask(command, attachment)
@@ -132,25 +138,43 @@ class CommandSender:
         """Execute a user's request to retry a workflow.
 
         A finished workflow is no longer in memory, so its rows are loaded from the store and added to the command. The
-        `sweeping` lock prevents another retry or the retention job from changing those rows in the meantime.
+        `sweeping` lock prevents another retry or the retention job from changing those rows in the meantime. The
+        run's files may stall, so they are read before taking the lock, and again if the run has changed by then.
 
         For a running workflow, the caller's environment variables are dropped, so that all tasks keep the same ones.
         `attachment` builds records, such as an audit entry, to store in the same commit.
         """
+        term = self._require_leader()
+        seen = None
+        try_again = partial(self._retry, command, attachment)
+        if command.workflow not in term.state.workflows:
+            await term.commits.wait_durable()
+            heads = await self._deps.store.read_heads([command.workflow])
+            seen = row_of(command.workflow, Rows(workflows=dict(heads)))
+        if seen is not None:
+            command, attachment = await _read_files(term, command, seen, command.mended, attachment)
+        answer = await self._send_retry(term, command, attachment, seen)
+        return await try_again() if answer is None else answer
+
+    async def _send_retry(
+        self, term: LoadedTerm, command: Retry, attachment: Attachment | None, seen: Workflow | None
+    ) -> Answer | None:
+        """Send a retry, or return None if its run has changed. `seen` is the ended run whose files were read."""
         async with self.sweeping:
-            term = self._require_leader()
+            is_live = command.workflow in term.state.workflows
+            if term is not self._require_leader() or (is_live and seen is not None):
+                return None
             row = None
-            if command.workflow not in term.state.workflows:
+            if not is_live:
                 await term.commits.wait_durable()
                 await self.refuse_if_archived(command.workflow)
                 rows = await self._read_ended(command.workflow)
                 row = row_of(command.workflow, rows)
+                if row is not None and (seen is None or seen.round != row.round):
+                    return None
                 await check_retry(self._deps.store, command.workflow)
                 await check_checkpoints_kept(self._deps, term, command)
                 command = msgspec.structs.replace(command, rows=rows)
-                if row is not None:
-                    command = await term.checks.at_retry(command, row)
-                    attachment = await _record_files_again(term, command, command.mended, attachment)
             else:
                 command = msgspec.structs.replace(command, submitter_env={})
             ask = partial(term.inbox.ask, attachment=attachment)
@@ -210,23 +234,27 @@ class CommandSender:
         return Done(answer.workflow, page.handle, page.state, answer.duplicate)
 
 
-async def _record_files_again(
-    term: LoadedTerm, command: Retry | Restart, updated: Spec | None, attachment: Attachment | None
-) -> Attachment | None:
-    """Record the files that the run's commands name, because a retry or a restart asks for their current content.
+async def _read_files(
+    term: LoadedTerm, command: Redo, row: Workflow, updated: Spec | None, attachment: Attachment | None
+) -> tuple[Redo, Attachment | None]:
+    """Check a run's files and record them again, because a retry or a restart asks for their current content.
 
     A restart leaves a sweep its kept script, so that all trials run the same text.
     """
+    command, unread = await term.checks.at_retry(command, row)
     if not term.checks.records.is_enabled:
-        return attachment
+        return command, attachment
     row, spec = await term.reads.read(command.workflow, partial(row_and_spec, command.workflow))
     base_dir = "" if command.code else row.base_dir
     is_running = isinstance(command, Restart)
     if is_running and spec.tasks[0].is_fanout and term.checks.records.keeps_script(command.workflow):
-        return attachment
+        return command, attachment
     params = row.params | command.given
     skips_data = is_running or row._awaited is not None
-    return await term.checks.records.record(updated or spec, params, base_dir, attachment, skips_data, run=row)
+    attachment = await term.checks.records.record(
+        updated or spec, params, base_dir, attachment, skips_data, run=row, unread=unread
+    )
+    return command, attachment
 
 
 def row_and_spec(workflow: int, state: State) -> tuple[Workflow, Spec]:

@@ -386,7 +386,6 @@ class DaemonEngine(TaskCalls):
             failure_ms=self.require_leader().cleanup.periods.failure_ms,
         )
         term = self.require_leader()
-        command = await term.checks.at_retry(command, row)
         page = await preview_with_warnings(self._deps, term, command, row, mended or spec, submitter_env)
         return await restarts.with_old_checkpoints(self._deps, term, self.runs_dir, workflow, page)
 

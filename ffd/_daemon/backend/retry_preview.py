@@ -9,6 +9,7 @@ import msgspec
 
 from ffd._daemon.backend import deferred
 from ffd._daemon.backend.continued_tasks import check_checkpoints_kept
+from ffd._daemon.checks.reader import unread_text
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd.core._views import workflows
@@ -28,10 +29,13 @@ async def preview_with_warnings(
 ) -> RetryPage:
     """Return what a retry would do. `spec` is the definition that it would run."""
     workflow = command.workflow
+    command, unread = await term.checks.at_retry(command, row)
     page = await term.reads.read(workflow, lambda state: workflows.retry_preview(state.workflows[workflow], command))
     await check_checkpoints_kept(deps, term, command)
     again = {each.task for each in page.again}
     warnings = page.warnings + await term.checks.records.retry_warnings(row, spec, again)
+    if unread and unread_text(unread) not in warnings:
+        warnings += (unread_text(unread),)
     if command.mended is not None:
         warnings += await term.reads.cluster(partial(deferred.submit.preview_fit, command.mended, row.project, again))
     warnings += await term.reads.cluster(partial(deferred.submit.preview_budget, spec, row.project, again))

@@ -1,10 +1,17 @@
 """The daemon's checks of users' files. `run_checks` has a method for each moment, and `reader` does the blocking I/O.
 
-| Moment          | Checks                                                                      |
-|-----------------|-----------------------------------------------------------------------------|
-| `at_submission` | `submitted_files`                                                           |
-| `at_retry`      | `file_digests`, `edited_scripts`, and then `submitted_files` again          |
-| `before_launch` | `submitted_files`, `awaited_files`                                          |
-| `after_exit`    | `checkpoint_links`, `overwritten_models`, `named_data`, then `edited_files` |
-| `before_hit`    | `read_checks`                                                               |
+| Moment          | Check                | If a file does not answer    |
+|-----------------|----------------------|------------------------------|
+| `at_submission` | `submitted_files`    | A warning, at the launches   |
+| `at_retry`      | `file_digests`       | The request waits            |
+|                 | `edited_scripts`     | A warning                    |
+| `before_launch` | `submitted_files`    | A warning                    |
+|                 | `awaited_files`      | A warning                    |
+| `after_exit`    | `checkpoint_links`   | A doubt                      |
+|                 | `overwritten_models` | A warning                    |
+|                 | `named_data`         | A warning                    |
+|                 | `edited_files`       | The file counts as edited    |
+| `before_hit`    | `read_checks`        | A doubt                      |
+
+A stalled file must delay only the runs that use it, so no check may hold a lock that other runs need.
 """

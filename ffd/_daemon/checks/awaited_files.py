@@ -18,8 +18,9 @@ from functools import partial
 
 import anyio
 
-from ffd._daemon.checks.reader import FileReader
+from ffd._daemon.checks.reader import FileReader, unread_text
 from ffd._daemon.queries.reads import Reads, row_of
+from ffd._host.file_changes.stalls import visit
 from ffd.core._cache.after_variables import names_awaited_run, uses_directory
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._state.apply import State
@@ -40,8 +41,12 @@ async def check_awaited_files(
     live = state.workflows.get(attempt.workflow)
     if live is None or (run := live.row.after) is None or (task := live.dag.tasks.get(attempt.task)) is None:
         return None
-    if run.directory_owner and names_awaited_run(task) and await reader.read(lambda: not os.path.isdir(run.directory)):
-        return _DoubtFound(attempt, new_doubt("removed_files", run.without_files().missing_text))
+    if run.directory_owner and names_awaited_run(task):
+        is_present, unread = await reader.read(lambda: os.path.isdir(visit(run.directory)))
+        if unread:
+            return _WarningFound(attempt, "unchecked directory", unread_text(unread, "that it still exists"))
+        if not is_present:
+            return _DoubtFound(attempt, new_doubt("removed_files", run.without_files().missing_text))
     if run.directory_owner or not run.directory or attempt.item > 0 or not uses_directory(task):
         return None
     with anyio.move_on_after(TIMEOUT_S), suppress(FfdError):

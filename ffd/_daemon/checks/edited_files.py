@@ -61,8 +61,8 @@ class EditedFilesCheck:
         self._limits = limits
         self._forward = forward
         self._held: dict[AttemptId, list[AnyReport]] = {}  # reports that wait for a check, in order of arrival
-        self._unchecked: dict[str, list[AttemptId]] = {}  # the attempts whose check has not begun, by directory
-        self._new: asyncio.Queue[str] = asyncio.Queue()  # the keys of `_unchecked` that have no task yet
+        self._unchecked: dict[int, list[AttemptId]] = {}  # the attempts whose check has not begun, by run
+        self._new: asyncio.Queue[int] = asyncio.Queue()  # the keys of `_unchecked` that have no task yet
 
     def hold_back(self, reports: Sequence[AnyReport]) -> list[AnyReport]:
         """Keep the reports that need a check, and return the others.
@@ -76,10 +76,9 @@ class EditedFilesCheck:
                 self._held[attempt].append(report)
             elif attempt is not None and self._needs_check(report):
                 self._held[attempt] = [report]
-                row = self._state.workflows[attempt.workflow].row
-                if (directory := row.base_dir or row.code) not in self._unchecked:
-                    self._new.put_nowait(directory)
-                self._unchecked.setdefault(directory, []).append(attempt)
+                if attempt.workflow not in self._unchecked:
+                    self._new.put_nowait(attempt.workflow)
+                self._unchecked.setdefault(attempt.workflow, []).append(attempt)
             else:
                 others.append(report)
         return others
@@ -90,35 +89,37 @@ class EditedFilesCheck:
         return _submitted_files(report, self._state) is not None
 
     async def run(self) -> None:
-        """Check and forward the reports that were held back, until cancelled. Directories are checked independently."""
+        """Check and forward the reports that were held back, until cancelled. Runs are checked independently."""
         async with anyio.create_task_group() as checks:
             while True:
-                checks.start_soon(self._check_directory, await self._new.get())
+                checks.start_soon(self._check_run, await self._new.get())
 
-    async def _check_directory(self, directory: str) -> None:
-        while attempts := self._unchecked[directory]:
-            self._unchecked[directory] = []
+    async def _check_run(self, workflow: int) -> None:
+        while attempts := self._unchecked[workflow]:
+            self._unchecked[workflow] = []
             # A report that arrives during this check needs another one, because its replica was still running.
             batch = {attempt: self._held[attempt][:] for attempt in attempts}
             reports = [report for held in batch.values() for report in held]
             if self._checks is not None:
                 reports = await self._checks.after_exit(reports)
-            await self._forward(await self._with_edited_files(directory, reports))
+            await self._forward(await self._with_edited_files(workflow, reports))
             for attempt, forwarded in batch.items():
                 del self._held[attempt][: len(forwarded)]
                 if self._held[attempt]:
-                    self._unchecked.setdefault(directory, []).append(attempt)
+                    self._unchecked.setdefault(workflow, []).append(attempt)
                 else:
                     del self._held[attempt]
-        del self._unchecked[directory]
+        del self._unchecked[workflow]
 
-    async def _with_edited_files(self, directory: str, reports: list[AnyReport]) -> list[AnyReport]:
+    async def _with_edited_files(self, workflow: int, reports: list[AnyReport]) -> list[AnyReport]:
         expected = [_submitted_files(report, self._state) for report in reports]
         current = {path: ("", 0) for submitted in expected if submitted for path, _ in submitted.files}
         if not current:
             return reports
+        directory = self._state.workflows[workflow].row.base_dir
         digests = ((path, current_digest(directory, path, self._limits)) for path in current)
-        current = await self._reader.read(lambda: dict(digests), CHECK_TIMEOUT_S) or current
+        with anyio.move_on_after(CHECK_TIMEOUT_S):
+            current = await self._reader.wait_for(lambda: dict(digests))
         return [
             replace(report, edited_files=submitted.edited(current)) if submitted else report
             for report, submitted in zip(reports, expected, strict=True)

@@ -43,9 +43,10 @@ class _Results(NamedTuple):
 
 async def edited_scripts(
     reader: FileReader, reads: Reads, records: SubmittedFiles, row: Workflow
-) -> dict[str, tuple[str, ...]]:
-    """Return the value of `Retry.edited_scripts`. For an unfinished work queue, replaced data counts as well.
+) -> tuple[dict[str, tuple[str, ...]], list[str]]:
+    """Return the value of `Retry.edited_scripts`, and the paths that did not answer.
 
+    For an unfinished work queue, replaced data counts as well.
     In a run that has not ended, only tasks with a work queue are checked, for a restart.
     """
     spec, tasks = await reads.read(row.id, lambda state: _results_of(state.workflows[row.id]))
@@ -53,11 +54,11 @@ async def edited_scripts(
     if row.ended_at_ms and records.is_enabled:  # Pods do not see the daemon's files.
         data = await reads.read(row.id, lambda state: named_paths(state.workflows[row.id]))
     if not data and not (row.base_dir and any(each.first_at_ms for each in tasks)):
-        return {}
+        return {}, []
     record = records.record_of(row)
     edited: dict[str, tuple[str, ...]] = {}
-    await reader.read(lambda: edited.update(_find(row, spec, tasks, data, record)))
-    return edited.copy()
+    _, unread = await reader.read(lambda: edited.update(_find(row, spec, tasks, data, record)))
+    return edited.copy(), unread
 
 
 def _find(

@@ -6,6 +6,7 @@ record of the run's files. Any other task is searched only for what it adds to a
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
@@ -157,7 +158,8 @@ class NamedData:
         directory = "" if row.code or has_inputs(spec.env) else row.base_dir
         project = _Project(row.project, directory, row.code if is_snapshot_unkeyed else "")
         search = await self._open(project, searches)
-        return await self._reader.wait_for(lambda: list(map(search.record, commands)))
+        found, unread = await self._reader.read(lambda: list(map(search.record, commands)), math.inf)
+        return [*(found or ()), Found({}, [], unread, {}, runs_python=False)]
 
     async def _find_outputs(self, attempt: AttemptId, searches: dict[_Project, Search]) -> None:
         """Note what an attempt has added to the directories of the run's cached tasks."""
@@ -170,7 +172,8 @@ class NamedData:
         for (cached_task, name), version in self.later_outputs.watched_for(attempt).items():
             find = partial(search.created_paths, command, Disk(row.base_dir), name, version)
             with suppress(OSError):
-                if paths := await self._reader.wait_for(find):
+                paths, _ = await self._reader.read(find)
+                if paths:
                     self.later_outputs.add(live, cached_task, name, paths, attempt.task)
 
     async def _open(self, project: _Project, searches: dict[_Project, Search]) -> Search:

@@ -5,10 +5,13 @@ from __future__ import annotations
 import glob
 import os
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
 from ffd._host.file_changes.named_paths import KERNEL_PATHS
+from ffd._host.file_changes.sources import tree_root
+from ffd._host.file_changes.stalls import visit
 from ffd._host.file_changes.submitted import read_submitted
 from ffd._portable.command_words import Word, is_source, join_path, may_be_path, parse_command
 from ffd._portable.program_files import FILES_COUNT, locate, used_files
@@ -138,4 +141,7 @@ def _candidates(task: Task, params: dict[str, Any]) -> list[Word]:
 def _expand(word: Word, workdir: str) -> Iterable[Word]:
     if word.role != "glob":
         return [word]
-    return map(Word, islice(glob.iglob(word.text, root_dir=workdir), FILES_COUNT))
+    with suppress(TimeoutError):
+        visit(join_path(workdir, tree_root(word.text)))
+        return list(map(Word, islice(glob.iglob(word.text, root_dir=workdir), FILES_COUNT)))
+    return []

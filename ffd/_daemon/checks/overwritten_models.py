@@ -22,7 +22,8 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from ffd._daemon.checks.reader import FileReader
+from ffd._daemon.checks.reader import FileReader, unread_text
+from ffd._host.file_changes.stalls import visit
 from ffd._portable.program_files import has_name, program_files, read_file
 from ffd.core._cache.cache_key import render_task
 from ffd.core._expr import ExprError
@@ -30,7 +31,7 @@ from ffd.core._packed_env import has_inputs
 from ffd.core._state.apply import State
 from ffd.core._workflow.doubts import new_doubt
 from ffd.core.model import AttemptId
-from ffd.core.reports import AnyReport, ReplicaExited, _DoubtFound
+from ffd.core.reports import AnyReport, ReplicaExited, _DoubtFound, _WarningFound
 
 CHECKED_COUNTS = (2, 4, 8)
 REMEMBERED_COUNT = 1_000  # fan-outs; the oldest is forgotten
@@ -38,7 +39,6 @@ PATHS_COUNT = 16
 CANDIDATES_COUNT = 100
 ENTRIES_COUNT = 3_000  # examined below each path
 DIRECTORY_ENTRIES_COUNT = 500
-TIMEOUT_S = 1.0  # Reports wait for the check, so a slow file system is not checked.
 CLOCK_MARGIN_MS = 10  # A file's time comes from a coarser clock.
 
 _MODEL = re.compile(
@@ -83,7 +83,10 @@ class OverwrittenModelsCheck:
         if not self.note_exit(report):
             return []
         successes = self._due.pop(report.attempt)
-        path = await self._reader.read(partial(_overwritten_model, successes), TIMEOUT_S)
+        path, unread = await self._reader.read(partial(_overwritten_model, successes))
+        if unread:
+            text = unread_text(unread, "whether the items overwrite one model")
+            return [_WarningFound(report.attempt, "unchecked models", text)]
         text = f"the items share {path} and appear to overwrite it, so it may not be the best item's"
         doubt = new_doubt("shared_output", f"{text}; put the item's value in the path")
         return [_DoubtFound(each.attempt, doubt) for each in successes] if path else []
@@ -131,7 +134,10 @@ def _overwritten_model(successes: list[_Success]) -> str:
     if not changed:
         return ""
 
-    sources = "\n".join(program_files(first.command, partial(read_file, first.directory or "/")).values())
+    def read(name: str) -> bytes | None:
+        return read_file("/", visit(os.path.join(first.directory or "/", name)))
+
+    sources = "\n".join(program_files(first.command, read).values())
 
     def is_named(name: str) -> bool:
         return has_name(sources, name) or all(has_name(each.command, name) for each in successes)
@@ -156,7 +162,7 @@ def _models_below(root: str) -> Iterator[tuple[str, int]]:
     prefix = os.path.dirname(root)
     for path in islice(_paths_below(root), ENTRIES_COUNT):
         name = path.removeprefix(prefix)
-        if _MODEL.search(os.path.basename(name)) and not _CACHE.search(name) and os.path.isfile(path):
+        if _MODEL.search(os.path.basename(name)) and not _CACHE.search(name) and os.path.isfile(visit(path)):
             with suppress(OSError):
                 yield path, os.stat(path).st_mtime_ns // 1_000_000
 
@@ -166,7 +172,7 @@ def _paths_below(root: str) -> Iterator[str]:
     yield root
     pending = deque([root])
     while pending:
-        with suppress(OSError), os.scandir(pending.popleft()) as listing:
+        with suppress(OSError), os.scandir(visit(pending.popleft())) as listing:
             for entry in islice(listing, DIRECTORY_ENTRIES_COUNT):
                 if not entry.name.startswith("."):
                     yield entry.path

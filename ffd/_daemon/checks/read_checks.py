@@ -6,8 +6,7 @@ it opens only regular files of limited size, and reveals only whether they have 
 
 from __future__ import annotations
 
-import asyncio
-import os
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
@@ -15,7 +14,7 @@ from pathlib import PurePath
 
 from msgspec.structs import replace
 
-from ffd._daemon.checks.reader import TIMEOUT_S, FileReader
+from ffd._daemon.checks.reader import FileReader
 from ffd._host.file_changes.sources import Disk, Snapshot, Verdict, compare
 from ffd._host.file_changes.versions import FileVersion, Version, decode_version
 from ffd.core.effects import _ReadsCheck
@@ -23,7 +22,7 @@ from ffd.core.reports import _ChangedReads
 from ffd.errors import FfdError
 
 PARENTS_COUNT = 6  # how many levels of a submit directory may be the root of its checkout
-HUNG_THREADS_COUNT = 8  # With so many, no file is checked until one of them returns.
+
 
 ReadBlob = Callable[[str, str], Awaitable[bytes]]  # returns a code snapshot, given its project and digest
 Read = tuple[str, Version]  # name and recorded version
@@ -36,7 +35,6 @@ class ReadChecker:
     def __init__(self, reader: FileReader, read_blob: ReadBlob) -> None:
         self._reader = reader
         self._read_blob = read_blob
-        self._hung: dict[asyncio.Future[None], str] = {}  # the directory in which each scan hangs
 
     async def changes(
         self, check: _ReadsCheck, outputs: Mapping[str, list[str]] | None = None
@@ -78,27 +76,16 @@ class ReadChecker:
         return found
 
     async def _scan_disk(self, base_dir: str, reads: list[Read]) -> Verdicts:
-        """Compare files until one takes too long. Later scans avoid its directory for as long as it hangs."""
-        self._hung = {scan: directory for scan, directory in self._hung.items() if not scan.done()}
-        if not reads or len(self._hung) >= HUNG_THREADS_COUNT:
-            return {}
-        avoided = set(self._hung.values())
+        """Compare the files that answer. There is no limit on the total time, because a hit must be right."""
         verdicts: Verdicts = {}
-        visited = [""]
 
         def compare_all() -> None:
-            for name, version in reads:
-                visited.append(os.path.dirname(os.path.join(base_dir, name)))
-                if visited[-1] not in avoided:
-                    with suppress(OSError, ValueError):
-                        verdicts[name, version] = compare(Disk(base_dir), name, version)
+            for read in reads:
+                with suppress(OSError, ValueError):
+                    verdicts[read] = verdicts.get(read) or compare(Disk(base_dir), *read)
 
-        scan = await self._reader.start(compare_all)
-        visited_count = 0
-        while not scan.done() and visited_count < len(visited):
-            visited_count = len(visited)
-            await asyncio.wait([scan], timeout=TIMEOUT_S)
-        self._hung[scan] = visited[-1]
+        if reads:
+            await self._reader.read(compare_all, math.inf)
         return verdicts.copy()
 
 

@@ -13,6 +13,7 @@ from itertools import islice
 
 from ffd._host.file_changes.named_paths import KERNEL_PATHS, WORDS_COUNT
 from ffd._host.file_changes.sources import change_time_ns
+from ffd._host.file_changes.stalls import visit
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import COMMENT, WORD, join_path, parse_command
 from ffd.core._document.script import command_of, written_paths
@@ -65,7 +66,7 @@ def changed_since(paths: dict[str, str], since_ms: int) -> list[str]:
 
 def _changed_at_ns(path: str) -> int:
     """Return when a file, a link to it, or a file directly in a directory last changed."""
-    status = os.stat(path)
+    status = os.stat(visit(path))
     if status.st_mode & stat.S_ISVTX or path.startswith(KERNEL_PATHS):  # Everyone writes to /tmp.
         return 0
     times = [change_time_ns(status), change_time_ns(os.lstat(path))]

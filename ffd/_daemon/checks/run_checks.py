@@ -13,13 +13,13 @@ from ffd._daemon.checks.edited_scripts import edited_scripts
 from ffd._daemon.checks.file_digests import current_digests
 from ffd._daemon.checks.named_data import NamedData
 from ffd._daemon.checks.overwritten_models import OverwrittenModelsCheck
-from ffd._daemon.checks.reader import FileReader
+from ffd._daemon.checks.reader import FileReader, unread_text
 from ffd._daemon.checks.submitted_files import SubmittedFiles
 from ffd._daemon.dependencies import Dependencies
 from ffd.core.commands import Restart, Retry, Submit
 from ffd.core.effects import CheckArtifacts, Launch
 from ffd.core.model import Workflow
-from ffd.core.reports import AnyReport, ReplicaExited, _ChangedReads, _DoubtFound
+from ffd.core.reports import AnyReport, ReplicaExited, _ChangedReads, _DoubtFound, _WarningFound
 from ffd.plugins._interfaces.records import Attachment
 
 if TYPE_CHECKING:
@@ -46,24 +46,30 @@ class RunChecks:
         skips_data = bool(command.after)
         return await self.records.record(command.spec, command.params, command.base_dir, attachment, skips_data)
 
-    async def at_retry(self, command: Redo, row: Workflow) -> Redo:
-        """Add the present state of a run's files to a retry, its preview or a restart."""
+    async def at_retry(self, command: Redo, row: Workflow) -> tuple[Redo, list[str]]:
+        """Add the state of a run's files to a retry or a restart. Also return the paths that did not answer."""
         updated = command.mended if isinstance(command, Retry) else command.spec
         if not command.code and (updated or isinstance(command, Retry)):
             digests = await current_digests(self._reader, row, updated, self._deps.settings.limits)
             command = replace(command, file_digests=digests)
-        return replace(command, edited_scripts=await edited_scripts(self._reader, self._term.reads, self.records, row))
+        edited, unread = await edited_scripts(self._reader, self._term.reads, self.records, row)
+        return replace(command, edited_scripts=edited), unread
 
     async def before_launch(self, launch: Launch) -> Launch:
         """Report the doubts and warnings about an attempt, and return the launch to send to the runtime."""
         term = self._term
         attempt = launch.attempt
-        launch, edit_doubt = await self.records.check(launch)
-        doubts = (term.submitter_envs.doubt_about(launch), edit_doubt)
-        awaited = await check_awaited_files(self._reader, term.state, term.reads, self._deps.store, attempt)
-        warnings = (term.submitter_envs.warning_about(launch), self.records.warning_about(launch), awaited)
-        if any(doubts) or any(warnings):
-            await term.inbox.report([*(_DoubtFound(attempt, each) for each in doubts if each), *filter(None, warnings)])
+        launch, edit_doubt, unread = await self.records.check(launch)
+        found = [
+            *(_DoubtFound(attempt, doubt) for doubt in (term.submitter_envs.doubt_about(launch), edit_doubt) if doubt),
+            term.submitter_envs.warning_about(launch),
+            self.records.warning_about(launch),
+            await check_awaited_files(self._reader, term.state, term.reads, self._deps.store, attempt),
+        ]
+        if unread:
+            found.append(_WarningFound(attempt, "unchecked files", unread_text(sorted(set(unread)))))
+        if any(found):
+            await term.inbox.report([each for each in found if each])
         return launch
 
     def concerns(self, report: AnyReport) -> bool:

@@ -20,9 +20,9 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -32,7 +32,7 @@ from msgspec.structs import replace
 
 from ffd._daemon.checks.file_history import History, QueueData
 from ffd._daemon.checks.named_files import NamedFiles, is_data, use_key, value_words
-from ffd._daemon.checks.reader import FileReader
+from ffd._daemon.checks.reader import FileReader, unread_text
 from ffd._daemon.dependencies import Dependencies
 from ffd._host.atomic_file import replace_file
 from ffd._host.file_changes.named_paths import NamedVersions
@@ -54,10 +54,11 @@ from ffd.core.effects import Launch, _SubmittedFile
 from ffd.core.model import AttemptId, Workflow, _Doubt
 from ffd.core.reports import _WarningFound
 from ffd.core.spec import Spec, Task
-from ffd.errors import FfdError
+from ffd.errors import FfdError, Unavailable
 from ffd.plugins._interfaces.records import Attachment, Changes
 
 USED_PATHS_COUNT = 10_000  # data files of ended runs that the daemon remembers
+SHARED_WAIT_MS = 500  # how long launches wait for another launch that reads the same files
 REMEMBERED_COUNT = 16  # The items of a fan-out mostly use the same files.
 INLINE_FILES_COUNT = 8  # The status of so few files costs less than a thread.
 # Slurm reports the path from which a script was submitted. A script that looks it up must not be submitted as a copy.
@@ -74,6 +75,7 @@ class Record(msgspec.Struct, omit_defaults=True, eq=False):
         used: For a file that a command names (see `use_key`), the absolute paths of the files that it leads to.
         at_ms: When the files were recorded.
         history: What the tasks got. Records of 0.7.0 and earlier have none.
+        unread: The paths that did not answer when the files were recorded.
     """
 
     files: dict[str, _SubmittedFile] = {}
@@ -82,6 +84,7 @@ class Record(msgspec.Struct, omit_defaults=True, eq=False):
     used: dict[str, list[str]] = {}
     at_ms: int = 0
     history: History = msgspec.field(default_factory=History)
+    unread: list[str] = []
 
     def versions(self, task: str, path: str, since_ms: int, until_ms: int = sys.maxsize) -> list[FileVersion]:
         """Return the versions of a script that a task had in a period, or [] if they are unknown."""
@@ -140,7 +143,7 @@ class SubmittedFiles:
                 self._own_devices.add(path.stat().st_dev)
         self._records: dict[int, Record] = {}
         self._in_use = DataInUse()
-        self._in_order = asyncio.Lock()  # A batch of submissions must reach the core in its order.
+        self._reading: dict[frozenset[str], tuple[asyncio.Event, float]] = {}  # by paths, the end and start of a read
         self._reader = reader
 
     def recover(self) -> None:
@@ -169,24 +172,27 @@ class SubmittedFiles:
         attachment: Attachment | None,
         skips_data: bool = False,
         run: Workflow | None = None,
+        unread: Sequence[str] = (),
     ) -> Attachment | None:
         """Read the files that a run's commands name, and return `attachment`, extended to save their record.
 
         Pass the result with the command that submits, retries or restarts the run. Set `skips_data` if the data files
         are expected to change, because the run's own tasks or the run in its `after` may write them. `run` is the
-        run to retry or restart.
+        run to retry or restart, and `unread` has the paths that the check of its results has left out.
         """
         if not self.is_enabled:
             return attachment
-        named = NamedFiles((*spec.tasks, *spec.finally_tasks), params, base_dir)
+        new_search = partial(NamedFiles, (*spec.tasks, *spec.finally_tasks), params, base_dir)
         previous = self.record_of(run) if run else None
         record = Record()
-        async with self._in_order:
-            if named.words:
-                record = await self._reader.read(lambda: _read_record(spec, named)) or record
+        if new_search().words:
+            found, stalled = await self._reader.read(lambda: _read_record(spec, new_search()))
+            record = found or record
+            unread = (*unread, *stalled)
+        record.unread = sorted(set(unread))
         if skips_data:
             record.files = {path: file for path, file in record.files.items() if not is_data(file)}
-        if not record.files and not (previous and previous.history.round):
+        if not record.files and not record.unread and not (previous and previous.history.round):
             return attachment
 
         def save_before_commit(answer: Answer | FfdError | None) -> Changes:
@@ -208,12 +214,12 @@ class SubmittedFiles:
     def keeps_script(self, workflow: int) -> bool:
         return any(file.content for file in self._records.get(workflow, Record()).files.values())
 
-    async def check(self, launch: Launch) -> tuple[Launch, _Doubt | None]:
-        """Return the launch to send to the runtime, and a doubt if files that the task names have been edited."""
+    async def check(self, launch: Launch) -> tuple[Launch, _Doubt | None, list[str]]:
+        """Return the launch to send to the runtime, a doubt about edited files, and the paths that did not answer."""
         workflow = launch.attempt.workflow
         record = self._records.get(workflow)
         if record is None or launch.report_only:
-            return launch, None
+            return launch, None, []
         now_ms = self._deps.clock.wall_ms()
         if record.first_attempt is None:
             record.first_attempt = launch.attempt
@@ -224,17 +230,42 @@ class SubmittedFiles:
             file for file in _files_of(launch, record) if not self._in_use.by_others(workflow, file.path, record.at_ms)
         )
         edits: dict[_SubmittedFile, FileVersion] = {}
+        unread = record.unread[:] if launch.attempt.item <= 0 else []
         is_cheap = len(files) <= INLINE_FILES_COUNT and all(
             last_device(file.path) in self._own_devices for file in files
         )
         if launch.is_sbatch:
             launch = replace(launch, submitted_files=files)
         elif not (is_cheap and all(map(is_unchanged, files))):
-            edits = await self._reader.read(lambda: find_edits(files, now_ms)) or {}
+            edits, stalled = await self._find_edits(files, now_ms)
+            unread += stalled
         if not (edits or record.history.original or record.history.queues):
-            return launch, None
-        queue_doubt = await self._note_launch(launch.attempt, record, files, edits)
-        return launch, doubt_about_edits([file.name for file in edits]) or queue_doubt
+            return launch, None, unread
+        queue_doubt, stalled = await self._note_launch(launch.attempt, record, files, edits)
+        return launch, doubt_about_edits([file.name for file in edits]) or queue_doubt, unread + stalled
+
+    async def _find_edits(
+        self, files: Sequence[_SubmittedFile], now_ms: int
+    ) -> tuple[dict[_SubmittedFile, FileVersion], list[str]]:
+        """Read a launch's files. Raise Unavailable while they keep another launch waiting.
+
+        The launcher then tries again later. Otherwise, one fan-out with a stalled file would occupy all its workers.
+        """
+        paths = frozenset(file.path for file in files)
+        while paths in self._reading:
+            ended, started_ms = self._reading[paths]
+            with anyio.move_on_after((started_ms + SHARED_WAIT_MS - self._deps.clock.monotonic_ms()) / 1000):
+                await ended.wait()
+            if not ended.is_set():
+                raise Unavailable("the task's files are slow to answer", code="queued")
+        ended = asyncio.Event()
+        self._reading[paths] = (ended, self._deps.clock.monotonic_ms())
+        try:
+            edits, unread = await self._reader.read(lambda: find_edits(files, now_ms))
+        finally:
+            del self._reading[paths]
+            ended.set()
+        return edits or {}, unread
 
     async def _note_launch(
         self,
@@ -242,10 +273,13 @@ class SubmittedFiles:
         record: Record,
         files: Iterable[_SubmittedFile],
         edits: Mapping[_SubmittedFile, FileVersion],
-    ) -> _Doubt | None:
-        """Add a launch to the history. Return a doubt if its work queue has done values from other versions."""
+    ) -> tuple[_Doubt | None, list[str]]:
+        """Add a launch to the history.
+
+        Return a doubt if its work queue has done values from other versions, and the paths that did not answer.
+        """
         if (current := self._state.current(attempt)) is None:
-            return None
+            return None, []
         live, task, _, running = current
         scripts = [file for file in files if not is_data(file)]
         noted = [
@@ -256,13 +290,15 @@ class SubmittedFiles:
 
         queue = task.row.work_queue
         if queue is None or not 0 < done_count(task.items) < queue.count:
-            return None
+            return None, []
         names = [file.name for file in scripts if len(record.versions(attempt.task, file.path, queue.since_at_ms)) > 1]
         if any(item.live is not None and item.live.running_at_ms for item in task.items):
             await self.find_queue_outputs(live, task, record.history.queue_data(attempt.task, queue.since_at_ms))
+        unread: list[str] = []
         if not names and (data := record.history.queue_data(attempt.task, queue.since_at_ms)):
-            names = await self._reader.read(lambda: _names_where(_has_changed, live.row.base_dir, data)) or []
-        return mixed_versions_doubt(live, attempt.task, some(names)) if names else None
+            changed, unread = await self._reader.read(lambda: _names_where(_has_changed, live.row.base_dir, data))
+            names = changed or []
+        return mixed_versions_doubt(live, attempt.task, some(names)) if names else None, unread
 
     def note_queue_data(
         self,
@@ -293,7 +329,7 @@ class SubmittedFiles:
         versions = {name: version for name, version in data.versions.items() if name in names} if data else {}
         if data is None or not versions:
             return
-        grown = await self._reader.read(lambda: _names_where(has_only_grown, row.base_dir, versions))
+        grown, _ = await self._reader.read(lambda: _names_where(has_only_grown, row.base_dir, versions))
         if grown and row.id in self._records:
             data.add_grown(grown)
             self._save(row.id)
@@ -320,13 +356,14 @@ class SubmittedFiles:
             return ()
         if row.id in self._live:
             kept = [file for file in self._records.get(row.id, Record()).files.values() if file.content]
-            names = await self._reader.read(lambda: edited_names(kept, self._deps.clock.wall_ms()))
+            names, unread = await self._reader.read(lambda: edited_names(kept, self._deps.clock.wall_ms()))
             effect = "the run keeps the submitted text; to use the new text, retry after the run has ended"
         else:
             record = self.record_of(row)
-            names = await self._reader.read(lambda: _edited_job_scripts(row, tasks, record))
+            names, unread = await self._reader.read(lambda: _edited_job_scripts(row, tasks, record))
             effect = "the retry submits the current text"
-        return (f"{some(names)} changed after submission, and {effect}",) if names else ()
+        warnings = (f"{some(names)} changed after submission, and {effect}",) if names else ()
+        return (*warnings, unread_text(unread)) if unread else warnings
 
     def forget(self, workflow: int) -> None:
         """Unload the record of a run that has ended, unless a retry has already reopened it."""

@@ -9,6 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
+
+import anyio
 
 from ffd._daemon.write_path.inbox import Inbox
 from ffd.core.effects import Artifact, CheckArtifacts
@@ -21,7 +24,8 @@ from ffd.plugins.ports import Runtime
 if TYPE_CHECKING:
     from ffd._daemon.checks.run_checks import RunChecks
 
-WORKERS_COUNT = 4  # one slow checksum must not delay all other cache hits
+WORKERS_COUNT = 4  # for each run, so that its slow files do not delay the cache hits of other runs
+VERIFIERS_COUNT = 16  # for the artifacts of all runs, whose checksums use the daemon's shared threads
 
 
 class ArtifactChecker:
@@ -42,26 +46,37 @@ class ArtifactChecker:
         self._runtime = runtime
         self._inbox = inbox
         self._checks = checks
+        self._verifiers = asyncio.Semaphore(VERIFIERS_COUNT)
         self._pending: asyncio.Queue[CheckArtifacts] = asyncio.Queue()  # bounded by the number of ready items
 
     def perform(self, effect: CheckArtifacts) -> None:
         self._pending.put_nowait(effect)
 
     def tasks(self) -> list[Callable[[], Awaitable[None]]]:
-        return [self._run_worker] * WORKERS_COUNT
+        return [self._run]
 
-    async def _run_worker(self) -> None:
-        while True:
-            check = await self._pending.get()
-            artifacts = [artifact for _, group in check.items for artifact in group]
-            files = [each for each in artifacts if not each.path.startswith(STORED_SCHEME)]
-            stale = set(await optional.stale_artifacts(self._runtime, check.workflow, files) if files else ())
-            stale.update(
-                [each for each in artifacts if each.path.startswith(STORED_SCHEME) and await self._is_gone(each)]
-            )
-            verdicts = tuple((item, stale.isdisjoint(group)) for item, group in check.items)
+    async def _run(self) -> None:
+        workers: WeakValueDictionary[int, asyncio.Semaphore] = WeakValueDictionary()  # by run
+        async with anyio.create_task_group() as group:
+            while True:
+                check = await self._pending.get()
+                group.start_soon(
+                    self._check, check, workers.setdefault(check.workflow, asyncio.Semaphore(WORKERS_COUNT))
+                )
+
+    async def _check(self, check: CheckArtifacts, workers: asyncio.Semaphore) -> None:
+        artifacts = [artifact for _, group in check.items for artifact in group]
+        files = [each for each in artifacts if not each.path.startswith(STORED_SCHEME)]
+        stored = [each for each in artifacts if each.path.startswith(STORED_SCHEME)]
+        stale: set[Artifact] = set()
+        async with workers:
+            if artifacts:
+                async with self._verifiers:
+                    stale.update(await optional.stale_artifacts(self._runtime, check.workflow, files) if files else ())
+                    stale.update([each for each in stored if await self._is_gone(each)])
             reads = await self._checks.before_hit(check) if self._checks else {}
-            await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts, reads)])
+        verdicts = tuple((item, stale.isdisjoint(group)) for item, group in check.items)
+        await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts, reads)])
 
     async def _is_gone(self, artifact: Artifact) -> bool:
         is_lock = artifact.name == "lock" and artifact.task.startswith(PYTHON_RESOLVER)

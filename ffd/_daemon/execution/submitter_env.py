@@ -88,6 +88,8 @@ class SubmitterEnvs:
             name = path.name.removesuffix(SBATCH_SUFFIX)
             if name.isdecimal() and int(name) in self._live:
                 self._files[int(name)] = path
+                if saved := _checksums(self._deps.variables_dir).load(int(name)):
+                    self._lost_names[int(name)] = saved.lost_names
             else:
                 with suppress(OSError):
                     path.unlink()
@@ -196,7 +198,7 @@ class SubmitterEnvs:
             checksums = _checksums(directory)
             missing = checksums.compare(workflow, plan.saved).missing
             self._lost_names[workflow] = variable_warnings.relevant_names(missing, plan.from_submitter)
-            checksums.save(workflow, plan.saved, salt=self._deps.entropy.random_bytes(16))
+            checksums.save(workflow, plan.saved, self._deps.entropy.random_bytes(16), self._lost_names[workflow])
         path = directory / str(workflow)
         if plan.is_for_sbatch:
             path = path.with_suffix(SBATCH_SUFFIX)

@@ -28,11 +28,12 @@ class Differences(NamedTuple):
     added: frozenset[str] = frozenset()
 
 
-class Checksums(msgspec.Struct, frozen=True):
+class Checksums(msgspec.Struct, frozen=True, omit_defaults=True):
     """The salted checksums of one set of variables."""
 
     salt: bytes
     by_name: dict[str, str]
+    lost_names: str = ""  # the variables that a retry lacks, but the round before it had
 
     @classmethod
     def of(cls, variables: Mapping[str, str], salt: bytes) -> Checksums:
@@ -62,18 +63,21 @@ class VariableChecksums:
             with suppress(OSError):
                 paths[workflow].unlink()
 
-    def save(self, workflow: int, variables: Mapping[str, str], salt: bytes) -> None:
-        content = msgspec.json.encode(Checksums.of(variables, salt))
+    def save(self, workflow: int, variables: Mapping[str, str], salt: bytes, lost_names: str = "") -> None:
+        content = msgspec.json.encode(Checksums(salt, _checksums(salt, variables), lost_names))
         with suppress(OSError):
             self._directory.mkdir(mode=0o700, exist_ok=True)
             replace_file(self._directory / str(workflow), content, durable=False, mode=0o600)
 
     def compare(self, workflow: int, variables: Mapping[str, str]) -> Differences:
+        saved = self.load(workflow)
+        return saved.compare(variables) if saved else Differences()
+
+    def load(self, workflow: int) -> Checksums | None:
         try:
-            saved = msgspec.json.decode((self._directory / str(workflow)).read_bytes(), type=Checksums)
+            return msgspec.json.decode((self._directory / str(workflow)).read_bytes(), type=Checksums)
         except (OSError, msgspec.DecodeError):
-            return Differences()
-        return saved.compare(variables)
+            return None
 
 
 def _checksums(salt: bytes, variables: Mapping[str, str]) -> dict[str, str]:

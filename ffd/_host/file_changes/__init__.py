@@ -7,7 +7,9 @@ compared by its size and modification time.
     sources        reads versions from the disk or a code snapshot, and compares them
     submitted      the scripts of a run, for the checks at a launch and at a retry
     named_paths    the data that a command names, for the checks at a cache hit and in a work queue
+    stalls         announces each access to the daemon's reader
 
-Two modules elsewhere also hash files. `_host.read_recorder` runs in tasks without ffd, and writes the text that
-`versions` reads. `_daemon.checks.file_digests` makes cache keys.
+Three modules elsewhere also hash files. `_host.read_recorder` runs in tasks without ffd, and writes the text that
+`versions` reads. `_daemon.checks.file_digests` makes cache keys, and `_api.submit.unkeyed_files` covers the scripts
+that they leave out.
 """

@@ -26,6 +26,7 @@ from msgspec.structs import replace
 
 from ffd._host import read_recorder as recorder
 from ffd._host.file_changes.sources import Disk, Snapshot, Source, Tree, compare, tree_root
+from ffd._host.file_changes.stalls import visit
 from ffd._host.file_changes.versions import FileVersion, TreeVersion
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import (
@@ -119,7 +120,7 @@ class Search:
     def __init__(self, project: Source | None) -> None:
         self._project = project
         self._prefix = os.path.join(project.root, "") if isinstance(project, Disk) else ""
-        self._read = cache(self._read_text)
+        self._text = cache(self._read_text)
         self._tree = cache(Tree)
         self._tree_times = cache(Tree.change_times)
         self._tree_version = cache(Tree.version)
@@ -134,8 +135,8 @@ class Search:
             source = Disk("/") if os.path.isabs(name) else self._project
             if source is None or self._is_excluded(name, command):
                 continue
-            is_tree = "*" in name or source.is_directory(name)
             try:
+                is_tree = "*" in name or source.is_directory(name)
                 changed_ns = source.changed_ns(tree_root(name))
                 if not is_tree and source.file(name, 0) is None:
                     continue
@@ -226,12 +227,19 @@ class Search:
             return True
         return os.path.isabs(name) and is_system_path(name)
 
+    def _read(self, path: str) -> bytes | None:
+        with suppress(TimeoutError):
+            return self._text(path)
+        return None
+
     def _read_text(self, path: str) -> bytes | None:
         if isinstance(self._project, Snapshot) and not os.path.isabs(path):
             return self._project.read(path)
         path = join_path(self._prefix, path)
         is_wanted = bool(self._prefix) and path.startswith(self._prefix)
-        return read_file("/", path) if is_wanted or (os.path.isabs(path) and not is_system_path(path)) else None
+        if is_wanted or (os.path.isabs(path) and not is_system_path(path)):
+            return read_file("/", visit(path))
+        return None
 
 
 def is_system_path(path: str) -> bool:
@@ -239,5 +247,5 @@ def is_system_path(path: str) -> bool:
     if not path.strip("/") or f"{path}/".startswith(_SYSTEM_DIRS) or os.path.dirname(path).endswith("/bin"):
         return True
     with suppress(OSError, ValueError):
-        return bool(os.stat(path).st_mode & stat.S_ISVTX)
+        return bool(os.stat(visit(path)).st_mode & stat.S_ISVTX)
     return False

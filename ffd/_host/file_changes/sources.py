@@ -21,6 +21,7 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from ffd._host import read_recorder as recorder
+from ffd._host.file_changes.stalls import visit
 from ffd._host.file_changes.versions import FileVersion, ListingVersion, TreeVersion, Version, encode_version
 from ffd._portable.command_words import CODE_SUFFIXES, join_path
 
@@ -41,7 +42,7 @@ _last_read: dict[str, tuple[tuple[int, ...], FileVersion]] = {}  # by path, the 
 def file_version(path: str, hashed_bytes: int) -> FileVersion | None:
     """Return a file's version, with checksums up to the given size, or None if it is not regular. May raise OSError."""
     now_ns = time.time_ns()
-    known = known_version(path)
+    known = known_version(visit(path))
     if known is not None and known.is_hashed == (known.size <= hashed_bytes):
         return known
     status = os.stat(path)
@@ -109,15 +110,15 @@ class Disk(NamedTuple):
         return file_version(os.path.join(self.root, name), hashed_bytes)
 
     def is_directory(self, name: str) -> bool:
-        return os.path.isdir(os.path.join(self.root, name))
+        return os.path.isdir(visit(os.path.join(self.root, name)))
 
     def names(self, directory: str, limit: int) -> list[str]:
-        with os.scandir(os.path.join(self.root, directory)) as entries:
+        with os.scandir(visit(os.path.join(self.root, directory))) as entries:
             return [entry.name for entry in islice(entries, limit)]
 
     def changed_ns(self, name: str) -> int:
         """Return when a file, the names in a directory, or a link to either last changed."""
-        path = os.path.join(self.root, name)
+        path = visit(os.path.join(self.root, name))
         status = os.stat(path)
         return max(change_time_ns(status) or status.st_ctime_ns, change_time_ns(os.lstat(path)))
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from ffd._host.file_changes.sources import file_version, known_version
+from ffd._host.file_changes.stalls import visit
 from ffd._host.file_changes.versions import FileVersion
 from ffd.core._text import some
 from ffd.core._workflow.doubts import new_doubt
@@ -48,6 +49,7 @@ def find_edits(files: Iterable[_SubmittedFile], until_ms: int) -> dict[_Submitte
     edits = {}
     for file in files:
         with suppress(OSError):
+            visit(file.path)
             if is_unchanged(file) or os.stat(file.path).st_ctime_ns // 1_000_000 > (file.until_ms or until_ms):
                 continue
             version = file_version(file.path, HASHED_BYTES)

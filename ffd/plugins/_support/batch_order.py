@@ -1,0 +1,8 @@
+"""The lock with which the daemon keeps the submissions of one API request in order, while it reads their files."""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import ContextVar
+
+batch_order: ContextVar[asyncio.Lock | None] = ContextVar("batch_order", default=None)

@@ -1,0 +1,176 @@
+"""Cross each moment of the daemon's checks with a stalled file and a change of daemon.
+
+A write lease stands in for a hung mount: every `open` of the file waits. The daemon's time limit ends only when the test
+creates the file `give-up`, so another run's commands are known to answer during the stall.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import anyio
+import pytest
+from support.e2e.harness import RealDaemon
+from support.e2e.recorded_reads import write
+from support.e2e.staging import WAIT_S, submit, submit_directory, succeed
+from support.forked_cli import run_ffd
+from support.waiting import eventually
+
+__all__ = ["submit_directory"]  # a fixture
+pytestmark = [pytest.mark.slow, pytest.mark.safety, pytest.mark.skipif(sys.platform != "linux", reason="needs leases")]
+
+PATIENT_DAEMON = """
+import os, runpy
+from ffd._daemon.checks import named_data, reader
+class Limit(float):
+    def __gt__(self, waited_s):
+        return waited_s < reader.LATER_TIMEOUT_S or not os.path.exists("give-up")
+reader.TIMEOUT_S = Limit()
+reader.FileReader.read.__defaults__ = (600,)
+named_data.TIMEOUT_S = 600
+runpy.run_module("ffd.cli.main", run_name="__main__")
+"""
+GATE = "touch began; until [ -e go ]; do sleep 0.02; done"
+FIT = {"run": "sh fit.sh data.csv"}
+GATED = {"gate": {"run": GATE}, "fit": FIT | {"needs": ["gate"]}}
+UNREAD = "data.csv did not answer in time"
+EDITED = "fit.sh changed after submission"
+
+
+class Site(ExitStack):
+    """A daemon with two launch workers, and a file that can stall."""
+
+    def __init__(self, state, changes_daemon):
+        super().__init__()
+        (state / "ffd.toml").write_text("[limits]\nlaunches_count = 2\n")
+        self.daemon = RealDaemon(state, "--pretend", "2x2:H100", "--config", str(state / "ffd.toml"))
+        self.daemon.python_args = ["-c", PATIENT_DAEMON]
+        self.changes_daemon = changes_daemon
+        self.pool = self.enter_context(ThreadPoolExecutor())
+        anyio.run(self.daemon.start)
+        self.callback(self.daemon.stop)
+        self.callback(Path("go").touch)
+        self.callback(signal.signal, signal.SIGIO, signal.signal(signal.SIGIO, signal.SIG_IGN))
+
+    def cli(self, *words):
+        return run_ffd(*words, env={"HOME": str(Path.cwd().parent), "FFD_ADDRESS": self.daemon.address}).stdout
+
+    def stall(self, path):
+        self.file = self.enter_context(Path(path).open())  # noqa: SIM115 - this stack closes it
+        fcntl.fcntl(self.file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+
+    def use_another_run(self):
+        """Take a run in the same directory through all moments, while the daemon waits for the file."""
+        eventually(lambda: fcntl.fcntl(self.file, fcntl.F_GETLEASE) != fcntl.F_WRLCK)
+        tasks = {"t": {"run": "sh other.sh", "cache": True}, "u": {"needs": ["t"], "run": "test -e mended"}}
+        other = submit(self.daemon, tasks, name="other").wait(WAIT_S)
+        write({"mended": ""})
+        other.retry()
+        other.wait(WAIT_S, check=True)
+        other = succeed(self.daemon, tasks, name="other")
+        assert "cached result" in other["t"].why() and not other.doubts
+
+    def request(self, call):
+        """Make a request that stalls. The daemon changes after its answer."""
+        answer = self.pool.submit(call)
+        self.use_another_run()
+        assert not answer.done()
+        write({"give-up": ""})
+        result = answer.result()
+        self.file.close()
+        self.end_stall()
+        return result
+
+    def end_stall(self):
+        """Let the time limit pass, or replace the daemon with one that can read the file."""
+        if self.changes_daemon:
+            self.daemon.kill()
+            self.file.close()
+            anyio.run(self.daemon.start)
+        else:
+            write({"give-up": ""})
+
+    def open_gate(self, path):
+        eventually(Path("began").exists)
+        self.stall(path)
+        write({"go": ""})
+        self.use_another_run()
+        self.end_stall()
+
+
+def at_submission(site):
+    site.stall("data.csv")
+    run = site.request(lambda: submit(site.daemon, GATED))
+    write({"fit.sh": ": edited", "go": ""})
+    return run
+
+
+def at_retry(site):
+    run = submit(site.daemon, {"fit": FIT, "last": {"needs": ["fit"], "run": f"test -e mended; {GATE}"}}).wait(WAIT_S)
+    write({"fit.sh": ": edited"})
+    site.stall("data.csv")
+    site.request(run.retry)
+    write({"go": ""})
+    return run
+
+
+def before_launch(site):
+    run = submit(site.daemon, GATED | {"fit": GATED["fit"] | {"foreach": "range(3)", "run": "sh fit.sh a.yaml"}})
+    eventually(Path("began").exists)
+    write({"fit.sh": ": edited"})
+    site.open_gate("a.yaml")
+    return run
+
+
+def after_cached_exit(site):
+    run = submit(site.daemon, {"fit": {"run": f"{FIT['run']}; {GATE}", "cache": True}})
+    site.open_gate("data.csv")
+    return run
+
+
+def after_fan_out(site):
+    script = f"sh fit.sh; touch ran$FFD_ITEM; {GATE}; date >model.pt"
+    run = submit(site.daemon, {"fit": {"run": script, "foreach": "range(2)"}})
+    eventually(lambda: len(list(Path().glob("ran?"))) == 2)
+    site.open_gate("fit.sh")
+    return run
+
+
+def before_hit(site):
+    tasks = {f"t{number}": {"run": "ls shards", "cache": True} for number in range(5)}
+    succeed(site.daemon, tasks)
+    write({"shards/a": "2"})
+    site.stall("shards/a")
+    run = submit(site.daemon, tasks)
+    site.use_another_run()
+    site.end_stall()
+    return run
+
+
+# For each moment, what the run says after the time limit, and after a change of daemon.
+MOMENTS = {
+    at_submission: ([UNREAD, EDITED], [UNREAD, EDITED]),
+    at_retry: ([UNREAD, "fit.sh changed after fit"], [UNREAD, "fit.sh changed after fit"]),
+    before_launch: (["a.yaml did not answer in time", EDITED], [EDITED]),
+    after_cached_exit: (["could not record all of"], []),
+    after_fan_out: (["fit.sh did not answer in time"], []),
+    before_hit: (["could not read shards"], ["shards changed since"]),
+}
+
+
+@pytest.mark.ci_cases(3)
+@pytest.mark.parametrize("changes_daemon", [False, True])
+@pytest.mark.parametrize("moment", MOMENTS)
+def test_a_stalled_file_delays_only_its_own_run(tmp_path_factory, moment, changes_daemon):
+    write({"fit.sh": ":", "other.sh": ":", "data.csv": "1", "a.yaml": "1", "shards/a": "1"})
+    with Site(tmp_path_factory.mktemp("s"), changes_daemon) as site:
+        run = moment(site).wait(WAIT_S, check=True)
+        said = site.cli("events", run.handle, "-o", "jsonl") + str(run.doubts)
+    expected = MOMENTS[moment][changes_daemon]
+    assert [text for text in expected if text in said] == expected, said
+    assert expected or ("could not" not in said)
