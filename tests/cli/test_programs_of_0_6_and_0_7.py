@@ -79,6 +79,21 @@ def test_an_earlier_runs_results_cause_a_doubt_but_its_logs_do_not(home, store):
         assert doubt["task"] == "mixed" and "/cache/shards/x-w.1.logits;" in doubt["text"]
 
 
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize("store", [False, True])
+def test_results_with_the_names_of_logs_or_caches_cause_a_doubt(home, store):
+    tasks = {
+        name: {"run": f"mkdir -p {name}/cache; date >{name}/{file}", "artifacts": {"a": {"path": name, "store": store}}}
+        for name, file in {"hyp": "$FFD_RUN.out", "data": "cache/$FFD_RUN.npy"}.items()
+    }
+    with workstation(home) as machine:
+        (machine.work / "w.json").write_text(json.dumps({"tasks": tasks}))
+        machine.ffd("run", "w.json")
+        machine.ffd("run", "w.json")
+        assert {doubt["task"] for doubt in machine.json("get", "w.2")["doubts"]} == set(tasks)
+
+
 @pytest.mark.parametrize(
     ("values", "awaited"),
     [(["", "a"], "a"), (["a", ""], ""), (["a", "", "b", "c"], "b,c"), (["", ""], ""), (["a", "b"], "a,b")],

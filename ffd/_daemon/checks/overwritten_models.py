@@ -130,7 +130,9 @@ def _overwritten_model(successes: list[_Success]) -> str:
 
     first_start_ms = min(each.admitted_at_ms for each in successes) - CLOCK_MARGIN_MS
     last_start_ms = max(each.admitted_at_ms for each in successes) - CLOCK_MARGIN_MS
-    changed = {path: at_ms for root in roots for path, at_ms in _models_below(root) if at_ms >= first_start_ms}
+    changed = {
+        path: at_ms for root in roots for path, at_ms in _models_below(root, first.directory) if at_ms >= first_start_ms
+    }
     if not changed:
         return ""
 
@@ -157,9 +159,9 @@ def _overwritten_model(successes: list[_Success]) -> str:
     return ""
 
 
-def _models_below(root: str) -> Iterator[tuple[str, int]]:
+def _models_below(root: str, workdir: str) -> Iterator[tuple[str, int]]:
     """Yield the path and modification time of each file that is named like a model. `root` may be such a file."""
-    prefix = os.path.dirname(root)
+    prefix = root if root == workdir else os.path.dirname(root)  # A project may have any name, such as kv-cache.
     for path in islice(_paths_below(root), ENTRIES_COUNT):
         name = path.removeprefix(prefix)
         if _MODEL.search(os.path.basename(name)) and not _CACHE.search(name) and os.path.isfile(visit(path)):

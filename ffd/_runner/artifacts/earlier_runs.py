@@ -41,7 +41,8 @@ def compare_runs(setup: Setup, name: str, leftovers: Leftovers, records: list[Re
     stale = {file for file, version in versions.items() if earlier_files.get(file) == version}
     written = {file: versions[file] for file in versions if file in stale or leftovers.initial.get(file) != files[file]}
     root = os.path.realpath(leftovers.path)
-    stale_results = [file for file in stale if not is_log_or_cache(os.path.relpath(file, root))]
+    results = {file for file in versions if not is_log_or_cache(os.path.relpath(file, root))}
+    stale_results = stale & results if results else stale  # If all files look like logs, they are the results.
     if stale_results and not is_finished_work:
         records = [*records, TaskWarning(name, "earlier", min(stale_results))]
         work = UNKNOWN

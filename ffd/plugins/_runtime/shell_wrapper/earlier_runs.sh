@@ -3,7 +3,8 @@
 #
 #     run 1    writes four shards. The record `.made` gets `Launch.work_digest`, the checksum and those four files.
 #     run 2    has the same digest and writes nothing. The checksum is the same, so it has skipped finished work.
-#     run 3    writes two shards. The other two are still as in the record, which is reported, except for logs and caches.
+#     run 3    writes two shards. The other two are still as in the record, which is reported, except for logs and caches
+#              beside other files.
 #
 # A doubted artifact is never recorded as finished work, so running the task again does not clear the doubt. Files that
 # the task never wrote, such as .gitkeep, are not listed. Nor are any if several items have filled the directory. Its
@@ -12,6 +13,8 @@
 # `compare_runs NAME PATH FILES_BEFORE DIGEST GROUP` uses `sum` and `is_old` from `register`.
 
 dated_files() { [ ! -d "$1" ] || files_of "$1" | grep -a '|'; } 2>/dev/null
+paths_of() { identities "$1" | sed 's,^[^/]*,,'; }
+results_of() { paths_of "$1" | grep -aEv '__LOG_OR_CACHE__'; }
 
 # shellcheck disable=SC2034 # `list` is for `save`
 compare_runs() {
@@ -29,7 +32,7 @@ compare_runs() {
     [ -z "$is_old" ] || { [ "$work" = "$4" ] || tell "$1" +old inputs -; return; }
   elif [ -n "$is_old" ]; then
     tell "$1" +old - -; return
-  elif [ -n "$stale" ] && stale=$(identities "$stale" | sed 's,^[^/]*,,' | grep -aEv '__LOG_OR_CACHE__'); then
+  elif [ -n "$stale" ] && stale=$(results_of "$stale" || { [ -z "$(results_of "$now")" ] && paths_of "$stale"; }); then
     tell "$1" +earlier - "$2${stale%%"$ffd_newline"*}"; save "$made" - "$2"; return
   fi
   save "$made" "$4 $sum" "$2"
