@@ -6,7 +6,7 @@ The processes of a replica append to one log just before each access, so a fork,
     open("params.yaml")         r       params.yaml     10:5d1f03aa             size and CRC-32
     open("/data/big.bin")       r       /data/big.bin   90000000@1700000000     size and modification time
     os.listdir("shards")        l       shards          1c291ca3/a.csv/b.csv    CRC-32 of the names, and the names
-    open("model.pkl", "wb")     w       model.pkl       -
+    open("model.pkl", "wb")     w       model.pkl       -                       or `a` if it appends
 
 A name is relative if the file is in the *project*: the submit directory or the copy of the snapshot.
 `plugins._runtime.recorded_reads` sets up the recording and reads the log.
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 SETTINGS_VARIABLE = "FFD_READS"  # NAME=VALUE,NAME=VALUE with percent escapes; a name can repeat
 SNAPSHOT_VARIABLE = "FFD_READS_SNAPSHOT"  # the task wrapper's list of the files that it unpacked
 READ, LISTED, WRITTEN = "r", "l", "w"
+APPENDS = "a"  # the value of a write that keeps the old content
 EXPECTED = "e"  # the names that the run's outputs will add to a listed directory
 DROPPED = "d"  # the first read that exceeded a limit
 OPTIONAL = "?"  # starts the version of a file whose absence is no change, because it may be temporary or node-local
@@ -267,7 +268,7 @@ class _Recorder:
             return
         if flags & (os.O_WRONLY | os.O_CREAT | os.O_TRUNC):
             if not os.path.isdir(target):  # `tempfile` names the directory in which it creates a file.
-                self._written(target)
+                self._written(target, value=APPENDS if flags & os.O_APPEND else "-")
             return
         if self._log.is_full:
             return
@@ -315,12 +316,12 @@ class _Recorder:
         self._written(source, source_dir_fd)
         self._written(target, target_dir_fd)
 
-    def _written(self, target: Any, dir_fd: int | None = None) -> None:
+    def _written(self, target: Any, dir_fd: int | None = None, value: str = "-") -> None:
         if (dir_fd is not None and dir_fd >= 0) or ".pyc" in os.fsdecode(target):
             return
         _, name = self._locate(target)
         if name and self._log.claim(WRITTEN, name):
-            self._log.append(WRITTEN, name, "-")
+            self._log.append(WRITTEN, name, value)
 
     def _locate(self, target: Any) -> tuple[str, str]:
         """Return the absolute path that an access stands for, and its name in the log, which is "" if it has none."""

@@ -5,8 +5,14 @@ from __future__ import annotations
 import re
 
 # Searched in a relative path after a leading slash. It is also valid for `grep -E`.
-LOG_OR_CACHE = r"/[.]|[.]tfevents[.]|([.](log|lock|pyc|out|egg-info)|/(__pycache__|cache|logs|wandb))(/|$)"
+_NEVER_A_RESULT = r"/[.]|[.]tfevents[.]|([.](log|lock|pyc|egg-info)|/(__pycache__|logs|wandb))(/|$)"
+LOG_OR_CACHE = rf"{_NEVER_A_RESULT}|([.]out|/cache)(/|$)"
 
 
 def is_log_or_cache(relative_path: str) -> bool:
     return re.search(LOG_OR_CACHE, f"/{relative_path}") is not None
+
+
+def may_be_result(relative_path: str) -> bool:
+    """Return False for a plain log or a hidden file. Programs also put results in `*.out` and `cache/`."""
+    return re.search(_NEVER_A_RESULT, f"/{relative_path}") is None

@@ -160,6 +160,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
         changed_inputs: The new size and checksum, by path, of each changed input in `artifact_warnings`.
         reads: The files that the replica read, if it had a `Launch.recording`.
         named_reads: The inputs that a cached task's command names. The daemon fills in this field.
+        writes: For each path that a recorded replica wrote, whether it appended. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
     """
@@ -189,6 +190,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     reads: _Reads | None = None
     is_stuck: bool = False
     named_reads: _Reads | None = None
+    writes: dict[str, bool] | None = None
 
 
 class LaunchFailed(Report, frozen=True, gc=False):
@@ -361,6 +363,7 @@ class _ChangedReads(msgspec.Struct, frozen=True, gc=False):
     changed: tuple[str, ...] = ()
     unchecked: tuple[str, ...] = ()
     gone: tuple[str, ...] = ()  # those of `changed` that were deleted, or are directories that have lost files
+    overwritten: tuple[str, ...] = ()  # the files that it wrote, and that a later run of the task has replaced
 
 
 class ArtifactsChecked(Report, frozen=True, gc=False):

@@ -364,3 +364,16 @@ def pipeline(): return load.step({str(tmp_path / "data")!r})
         said = cli(daemon, "run", "flow.py").stdout
         assert "warning" not in said and ("cached result" in said) == is_hit, said
         assert list(ffd.connect(daemon.address).run("pipeline")["load"].outputs.values()) == [value]
+
+
+def test_a_work_queue_warns_of_a_directory_that_is_too_large_to_record(daemon):
+    write(QUEUE_FILES | {"fixed": ""} | {f"weights/{number}": "" for number in range(2_001)})
+    run = succeed(daemon, {"t": QUEUE})
+    assert "could not record all of weights" in cli(daemon, "get", f"{run.handle}/t").stdout and not run.doubts
+
+
+def test_the_name_of_the_project_hides_no_overwritten_model(daemon):
+    write({"kv-cache/fit.sh": "date >model.pt"})
+    os.chdir("kv-cache")
+    [doubt] = succeed(daemon, {"t": {"run": "sh fit.sh", "foreach": [1, 2], "max_parallel": 1}}).doubts
+    assert "the items share model.pt" in doubt

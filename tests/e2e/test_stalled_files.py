@@ -1,7 +1,7 @@
 """Cross each moment of the daemon's checks with a stalled file and a change of daemon.
 
-A write lease stands in for a hung mount: every `open` of the file waits. The daemon's time limit ends only when the test
-creates the file `give-up`, so another run's commands are known to answer during the stall.
+A write lease stands in for a hung mount: every `open` of the file waits. The daemon's time limit ends only when the
+test creates the file `give-up`, so another run's commands are known to answer during the stall.
 """
 
 from __future__ import annotations

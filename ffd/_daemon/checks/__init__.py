@@ -10,8 +10,10 @@
 | `after_exit`    | `checkpoint_links`   | A doubt                      |
 |                 | `overwritten_models` | A warning                    |
 |                 | `named_data`         | A warning                    |
+|                 | `write_checks`       | A warning                    |
 |                 | `edited_files`       | The file counts as edited    |
 | `before_hit`    | `read_checks`        | A doubt                      |
+|                 | `write_checks`       | A doubt                      |
 
 A stalled file must delay only the runs that use it, so no check may hold a lock that other runs need.
 """

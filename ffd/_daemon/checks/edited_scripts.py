@@ -46,8 +46,8 @@ async def edited_scripts(
 ) -> tuple[dict[str, tuple[str, ...]], list[str]]:
     """Return the value of `Retry.edited_scripts`, and the paths that did not answer.
 
-    For an unfinished work queue, replaced data counts as well.
-    In a run that has not ended, only tasks with a work queue are checked, for a restart.
+    For an unfinished work queue, replaced data counts as well. In a run that has not ended, only tasks with a work
+    queue are checked, for a restart.
     """
     spec, tasks = await reads.read(row.id, lambda state: _results_of(state.workflows[row.id]))
     data: dict[str, dict[str, str]] = {}

@@ -2,6 +2,7 @@
 
 A cached task's versions go to the core with its exit, to be stored with its result. Those of a work queue go to the
 record of the run's files. Any other task is searched only for what it adds to a cached task's directories.
+`write_checks` uses the same searches for the files that a cached task writes.
 """
 
 from __future__ import annotations
@@ -14,21 +15,23 @@ from itertools import islice
 from typing import NamedTuple
 
 import anyio
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from ffd._daemon.checks.later_outputs import LaterOutputs
 from ffd._daemon.checks.read_checks import ReadBlob, ReadChecker, open_snapshot
 from ffd._daemon.checks.reader import FileReader
 from ffd._daemon.checks.submitted_files import SubmittedFiles
+from ffd._daemon.checks.write_checks import WriteChecks, Written
+from ffd._daemon.checks.written_files import Note
 from ffd._daemon.dependencies import Dependencies
 from ffd._host.file_changes.named_paths import WORDS_COUNT, Command, Found, Search
-from ffd._host.file_changes.sources import Disk, tree_root
+from ffd._host.file_changes.sources import ENTRIES_COUNT, Disk, tree_root
 from ffd._host.file_changes.versions import decode_version, encode_version
 from ffd._host.read_recorder import CLOCK_TICK_NS
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import join_path
 from ffd.core._cache.cache_key import render_task_or_role
-from ffd.core._cache.reads import WRITERS_COUNT, declared_outputs, run_outputs
+from ffd.core._cache.reads import WRITERS_COUNT, WRITES_NOTE, declared_outputs, run_outputs
 from ffd.core._document.script import command_of
 from ffd.core._expr import ExprError
 from ffd.core._packed_env import artifact_locations, has_inputs, program_variables
@@ -63,7 +66,8 @@ class NamedData:
     def __init__(
         self, deps: Dependencies, state: State, reader: FileReader, records: SubmittedFiles, read_blob: ReadBlob
     ) -> None:
-        self.later_outputs = LaterOutputs(state, deps.local_state("later-outputs.json"))
+        self._later_outputs = LaterOutputs(state, deps.local_state("later-outputs.json"))
+        self._writes = WriteChecks(state, reader, deps.local_state("written-files"))
         self._checker = ReadChecker(reader, read_blob)
         self._state = state
         self._records = records
@@ -76,8 +80,19 @@ class NamedData:
             return {}
         for texts in islice(check.reads.items.values(), 1):
             versions = {name: decode_version(name, text) for name, text in texts.items()}
-            self.later_outputs.watch(check.workflow, check.task, versions)
-        return await self._checker.changes(check.reads, self.later_outputs.of_task(check.workflow, check.task))
+            self._later_outputs.watch(check.workflow, check.task, versions)
+        items = {item: dict(texts) for item, texts in check.reads.items.items()}
+        notes = {item: texts.pop(WRITES_NOTE) for item, texts in items.items() if WRITES_NOTE in texts}
+        outputs = self._later_outputs.of_task(check.workflow, check.task)
+        found = await self._checker.changes(replace(check.reads, items=items), outputs)
+        for item, more in (await self._writes.changes(check.workflow, check.task, notes)).items():
+            fields = zip(astuple(found.get(item, _ChangedReads())), astuple(more), strict=True)
+            found[item] = _ChangedReads(*(tuple(dict.fromkeys(first + second)) for first, second in fields))
+        return found
+
+    def forget(self, workflow: int) -> None:
+        self._later_outputs.forget(workflow)
+        self._writes.forget(workflow)
 
     async def record_queue_inputs(self, attempt: AttemptId) -> None:
         """Record the paths that a durable worker has left unchanged up to its first done value.
@@ -97,10 +112,14 @@ class NamedData:
                     self._records.note_queue_data(live, task, each.versions, each.written, inputs)
 
     def concerns(self, report: ReplicaExited) -> bool:
-        return self._needs_versions(report) or self._may_add_outputs(report)
+        return self._needs_versions(report) or self._may_add_outputs(report) or self._may_have_written(report)
+
+    def _may_have_written(self, report: ReplicaExited) -> bool:
+        is_needed = not report.rank or bool(report.writes) or self._needs_versions(report)
+        return is_needed and self._writes.concerns(report.attempt)
 
     def _may_add_outputs(self, report: ReplicaExited) -> bool:
-        return not report.rank and bool(self.later_outputs.watched_for(report.attempt))
+        return not report.rank and bool(self._later_outputs.watched_for(report.attempt))
 
     def _needs_versions(self, report: ReplicaExited) -> bool:
         """Return whether a report is the exit of a worker with done values, or may complete a cached result."""
@@ -134,22 +153,44 @@ class NamedData:
                 if isinstance(report, ReplicaExited) and self._may_add_outputs(report) and not is_hung:
                     with suppress(ExprError, FfdError, OSError):
                         await self._find_outputs(report.attempt, searches)
+        writes = {} if is_hung else await self._record_writes(reports, searches)
         return [
-            self._with_versions(each, found[each.attempt])
+            self._with_versions(each, found[each.attempt], writes.get(each.attempt) or Written(Note(), [], []))
             if type(each) is ReplicaExited and each.attempt in found
             else each
             for each in reports
         ]
 
+    async def _record_writes(
+        self, reports: list[AnyReport], searches: dict[_Project, Search]
+    ) -> dict[AttemptId, Written]:
+        logged: dict[AttemptId, dict[str, bool]] = {}
+        for report in reports:
+            if type(report) is ReplicaExited and self._may_have_written(report):
+                logged.setdefault(report.attempt, {}).update(report.writes or {})
+        written = {}
+        for attempt, paths in logged.items():
+            written[attempt] = Written(Note(), [], ["the files that the task wrote"])
+            with anyio.move_on_after(TIMEOUT_S), suppress(ExprError, FfdError, OSError):
+                search, commands = await self._prepare(attempt, searches)
+                written[attempt] = await self._writes.record(attempt, search, commands, paths)
+        return written
+
     async def _search(self, attempt: AttemptId, searches: dict[_Project, Search]) -> list[Found]:
+        search, commands = await self._prepare(attempt, searches)
+        found, unread = await self._reader.read(lambda: list(map(search.record, commands)), math.inf)
+        return [*(found or ()), Found({}, [], unread, {}, runs_python=False)]
+
+    async def _prepare(self, attempt: AttemptId, searches: dict[_Project, Search]) -> tuple[Search, list[Command]]:
+        """Return the search of an attempt's project, and the command of each of its roles."""
         if (current := self._state.current(attempt)) is None:
-            return []
+            return Search(None), []
         live, task, _, running = current
         spec = task.vertex.spec
         started_at_ms = running.admitted_at_ms
         if spec.kind == "sbatch":  # The job waited in Slurm's queue.
             started_at_ms = running.running_at_ms or started_at_ms
-        known = self.later_outputs.of_task(attempt.workflow, attempt.task)
+        known = self._later_outputs.of_task(attempt.workflow, attempt.task)
         outputs = [join_path(tree_root(name), path) for name, paths in known.items() for path in paths]
         commands = [_command(live, task, role, attempt.item, started_at_ms, outputs) for role in role_tasks(spec)]
 
@@ -157,9 +198,7 @@ class NamedData:
         is_snapshot_unkeyed = task.row.work_queue is None and spec.cache is not None and spec.cache._replaces_snapshot
         directory = "" if row.code or has_inputs(spec.env) else row.base_dir
         project = _Project(row.project, directory, row.code if is_snapshot_unkeyed else "")
-        search = await self._open(project, searches)
-        found, unread = await self._reader.read(lambda: list(map(search.record, commands)), math.inf)
-        return [*(found or ()), Found({}, [], unread, {}, runs_python=False)]
+        return await self._open(project, searches), commands
 
     async def _find_outputs(self, attempt: AttemptId, searches: dict[_Project, Search]) -> None:
         """Note what an attempt has added to the directories of the run's cached tasks."""
@@ -169,12 +208,12 @@ class NamedData:
         row = live.row
         command = _command(live, task, role_tasks(task.vertex.spec)[0], attempt.item, running.admitted_at_ms, [])
         search = await self._open(_Project(row.project, "" if row.code else row.base_dir, row.code), searches)
-        for (cached_task, name), version in self.later_outputs.watched_for(attempt).items():
+        for (cached_task, name), version in self._later_outputs.watched_for(attempt).items():
             find = partial(search.created_paths, command, Disk(row.base_dir), name, version)
             with suppress(OSError):
                 paths, _ = await self._reader.read(find)
                 if paths:
-                    self.later_outputs.add(live, cached_task, name, paths, attempt.task)
+                    self._later_outputs.add(live, cached_task, name, paths, attempt.task)
 
     async def _open(self, project: _Project, searches: dict[_Project, Search]) -> Search:
         if project not in searches and project.code:
@@ -184,23 +223,28 @@ class NamedData:
             searches[project] = Search(Disk(project.directory) if project.directory else None)
         return searches[project]
 
-    def _with_versions(self, report: ReplicaExited, found: list[Found]) -> ReplicaExited:
+    def _with_versions(self, report: ReplicaExited, found: list[Found], written: Written) -> ReplicaExited:
         if (current := self._state.current(report.attempt)) is None:
             return report
         live, task, _, _ = current
         versions = {name: version for each in found for name, version in each.versions.items()}
+        warnings = dict(report.artifact_warnings)
+        if names := list(dict.fromkeys([name for each in found for name in each.incomplete] + written.incomplete)):
+            risk = f"a cache hit can miss an edit there; {_ADVICE}"
+            if task.row.work_queue is not None:
+                retry = f"ffd retry {live.handle}/{report.attempt.task}"
+                risk = f"the results can mix two versions of it; after such an edit, start over with `{retry}`"
+            reason = f"unreadable, or over a limit such as {ENTRIES_COUNT:,} entries"
+            warnings["unrecorded paths"] = f"ffd could not record all of {some(names)} ({reason}), so {risk}"
         if task.row.work_queue is not None:
             self._records.note_queue_data(live, task, versions, [name for each in found for name in each.written])
-            return report
+            return replace(report, artifact_warnings=warnings)
 
-        self.later_outputs.watch(live.row.id, report.attempt.task, versions)
-        warnings = dict(report.artifact_warnings)
-        if names := [name for each in found for name in each.incomplete]:
-            warnings["unrecorded paths"] = (
-                f"ffd could not record all of {some(names)}, so a cache hit can miss an edit there; {_ADVICE}"
-            )
+        self._later_outputs.watch(live.row.id, report.attempt.task, versions)
         run_started_ns = live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS
         older = {path for each in found for path, changed_ns in each.untouched.items() if changed_ns < run_started_ns}
+        if written.note.data:
+            older = set(written.left_out)
         if names := sorted(older.difference(versions, report.reads or ())):
             warnings["written directory"] = (
                 "a directory that the command names changed while it ran, so a cache hit can miss an edit of an input "
@@ -213,6 +257,8 @@ class NamedData:
                 f"command does not name; {_ADVICE}, or see `ffd docs cache-keys#recorded-files`"
             )
         named_reads = {name: encode_version(version) for name, version in versions.items()}
+        if written.note.written or written.note.data:
+            named_reads[WRITES_NOTE] = written.note.encode()
         return replace(report, named_reads=named_reads, artifact_warnings=warnings)
 
 
@@ -225,8 +271,8 @@ def _command(
     started = [each for each in others if each.row.opened_at_ms]
 
     declared = (*artifact_locations(env).values(), *files, checkpoint)
-    outputs = [join_path(workdir, path) for path in declared if path and isinstance(path, str)]
-    outputs += [path for each in (task, *others) for path in declared_outputs(each.vertex.spec)]
+    own = [join_path(workdir, path) for path in declared if path and isinstance(path, str)]
+    outputs = own + [path for each in (task, *others) for path in declared_outputs(each.vertex.spec)]
     outputs = [path for path in outputs if path != "." and not is_inside(workdir, path)]
     cache = task.vertex.spec.cache if task.row.work_queue is None else None
     keyed = [artifact.path for artifact in input_artifacts(live, task, [argv, with_, env])]
@@ -239,6 +285,7 @@ def _command(
         excluded=(*outputs, *keyed, *(cache.files if cache else ())),
         outputs=(*outputs, *later_outputs, *run_outputs(live.dag)),
         ignores_code=cache is not None and bool(cache.key or cache.version),
+        declared=tuple(path for path in own if path in outputs),
         run_started_ns=live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS if started else 0,
         other_commands="\n".join(command_of(each.vertex.spec) for each in started),
     )

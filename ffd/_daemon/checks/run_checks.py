@@ -96,4 +96,4 @@ class RunChecks:
     def forget(self, workflow: int) -> None:
         self._term.submitter_envs.forget(workflow)
         self.records.forget(workflow)
-        self.named_data.later_outputs.forget(workflow)
+        self.named_data.forget(workflow)

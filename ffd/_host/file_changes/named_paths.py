@@ -40,7 +40,7 @@ from ffd._portable.command_words import (
     may_be_path,
     parse_command,
 )
-from ffd._portable.logs_and_caches import is_log_or_cache
+from ffd._portable.logs_and_caches import is_log_or_cache, may_be_result
 from ffd._portable.program_files import commands_of, has_name, inputs_of, read_file, used_files
 
 WORDS_COUNT = 1_000  # of one command or script
@@ -52,6 +52,7 @@ KERNEL_PATHS = ("/proc/", "/sys/", "/dev/std", "/dev/fd/")  # /dev/shm holds ord
 _SYSTEM_DIRS = (*KERNEL_PATHS, "/etc/", "/usr/lib/", "/usr/share/")
 _SHELL_WORD = re.compile(r"""(?:"[^"\n]*"|'[^'\n]*'|[^\s;&|<>"'])+""")
 _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+_LITERAL = re.compile(r"""(>>?|["'])[ "']{0,3}([\w./+@=-]{1,300})""")  # in quotes, or the target of a redirection
 
 NamedVersions = dict[str, FileVersion | TreeVersion]
 
@@ -67,6 +68,7 @@ class Command(NamedTuple):
     excluded: tuple[str, ...] = ()  # what the cache key covers, and the run's declared outputs
     outputs: tuple[str, ...] = ()  # what the run appears to write, which is not part of a named directory
     ignores_code: bool = False
+    declared: tuple[str, ...] = ()  # its own artifacts, inline files and checkpoint
     run_started_ns: int = 0  # when the run's first task started, if that was another one
     other_commands: str = ""  # of the run's tasks that have started
 
@@ -77,6 +79,15 @@ class Found(NamedTuple):
     incomplete: list[str]  # the paths that exceed a limit or cannot be read
     untouched: dict[str, int]  # the change times of the other files in directories that changed while the command ran
     runs_python: bool
+
+
+class Writes(NamedTuple):
+    """The files that changed while a command ran, other than logs."""
+
+    named: list[str]  # those that it was seen to write, or that it or its scripts name
+    appended: set[str]
+    directories: dict[str, dict[str, int]]  # for each named directory with a change, the change times of all its files
+    truncated: list[str]  # those of the directories that have more entries
 
 
 def _path_words(script: str, directory: str, env: Mapping[str, str]) -> list[str]:
@@ -158,14 +169,73 @@ class Search:
         written = [path for path, time in times.items() if time >= command.started_ns and not _UNSTORABLE.search(path)]
         if not written:
             return []
-        used = used_files(parse_command(command.script[:COMMAND_CHARS]), self._read, command.workdir)
-        scripts = [(self._read(path) or b"").decode(errors="replace") for path in used if is_source(path)]
-        text = "\n".join((command.script, *command.values, *command.env.values(), *scripts))
+        text = self.text_of(command)
         created = []
         for path in map(PurePath, written[:PATHS_COUNT]):
             created += [str(each) for each in (path, *path.parents) if each.name and has_name(text, each.name)][:1]
         before = replace(recorded, ignored=(*recorded.ignored, *written, *created), is_optional=False)
         return sorted(set(created)) if created and compare(disk, name, before) == "same" else []
+
+    def covers(self, name: str) -> bool:
+        """Return whether this search finds a name on the disk, rather than in a snapshot or nowhere."""
+        return bool(self._prefix) or os.path.isabs(name)
+
+    def text_of(self, command: Command) -> str:
+        """Return the command with its arguments, variables and scripts."""
+        used = used_files(parse_command(command.script[:COMMAND_CHARS]), self._read, command.workdir)
+        scripts = [(self._read(path) or b"").decode(errors="replace") for path in used if is_source(path)]
+        return "\n".join((command.script, *command.values, *command.env.values(), *scripts))
+
+    def writes(self, command: Command, logged: Mapping[str, bool]) -> Writes:
+        """Find what a command wrote on this machine's disk. `logged` is like `ReplicaExited.writes`."""
+        text = Template(self.text_of(command)[:COMMAND_CHARS]).safe_substitute(command.env)[:COMMAND_CHARS]
+        literals = [
+            (sign, join_path(command.workdir, word))
+            for sign, word in _LITERAL.findall(text)
+            if ">" in sign or may_be_path(word)
+        ]
+        appended = {path for sign, path in literals if sign == ">>"} | {path for path in logged if logged[path]}
+        writes = Writes([], appended - {path for sign, path in literals if sign == ">"}, {}, [])
+        targets = [
+            join_path(command.workdir, word.path)
+            for word in parse_command(command.script[:COMMAND_CHARS])
+            if word.role == "redirection"
+        ]
+        named = dict.fromkeys(self._names(command))
+        any_output = command._replace(excluded=command.declared, ignores_code=False)
+        disk = Disk(self._prefix or "/")
+        for name in dict.fromkeys((*targets, *named, *logged, *(path for _, path in literals[:WORDS_COUNT]))):
+            if not self.covers(name) or self._is_excluded(name, any_output):
+                continue
+            with suppress(OSError, ValueError):  # Most words name no file.
+                if "*" not in name and not disk.is_directory(name):
+                    if disk.changed_ns(name) >= command.started_ns and _may_be_result(name):
+                        writes.named.append(name)
+                elif name in named and len(writes.directories) < TREES_COUNT and not self._is_excluded(name, command):
+                    self._add_written_directory(writes, command, name)
+        return writes
+
+    def _add_written_directory(self, writes: Writes, command: Command, name: str) -> None:
+        rules = self._tree_rules(name, command)
+        tree = self._disk_tree(name, rules)
+        if max(self._tree_times(tree).values(), default=0) >= command.started_ns:
+            times = self.file_times(name, rules).items()
+            writes.directories[name] = {path: time for path, time in times if not self._is_excluded(path, command)}
+            if tree.is_truncated:
+                writes.truncated.append(name)
+
+    def file_times(self, name: str, rules: TreeVersion | None = None) -> dict[str, int]:
+        """Return the change times of the files below a directory on disk, other than logs. May raise OSError."""
+        root = tree_root(name)
+        times = self._tree_times(self._disk_tree(name, rules or TreeVersion()))
+        return {
+            join_path(root, path): time
+            for path, time in times.items()
+            if path != "." and may_be_result(join_path(os.path.basename(root), path)) and not _UNSTORABLE.search(path)
+        }
+
+    def _disk_tree(self, name: str, rules: TreeVersion) -> Tree:
+        return self._tree(Disk("/") if os.path.isabs(name) else self._project, name, rules)
 
     def _add(self, found: Found, command: Command, source: Source, name: str, changed_ns: int | None) -> None:
         """Record a path unless the run has written it. `changed_ns` is None for a tree."""
@@ -240,6 +310,11 @@ class Search:
         if is_wanted or (os.path.isabs(path) and not is_system_path(path)):
             return read_file("/", visit(path))
         return None
+
+
+def _may_be_result(name: str) -> bool:
+    """Judge a file by its name. The names of directories outside the project say nothing about it."""
+    return may_be_result(os.path.basename(name) if os.path.isabs(name) else name)
 
 
 def is_system_path(path: str) -> bool:

@@ -221,6 +221,7 @@ class Tree:
         return replace(
             self._rules,
             count=len(versions),
+            code_count=sum(path.endswith(CODE_SUFFIXES) for path in versions),
             digest=sha256(os.fsencode("\0".join(lines))).hexdigest()[:DIGEST_CHARS],
             is_hashed=is_whole and all(version.is_hashed for version in versions.values()),
             is_truncated=self.is_truncated,
@@ -238,7 +239,7 @@ def tree_root(name: str) -> str:
 def compare(source: Source, name: str, recorded: Version) -> Verdict:
     """Compare a path with its recorded version. Raise OSError if it cannot be read.
 
-    A tree that has lost files, or a listed directory that has lost all, is "gone" like a deleted file.
+    A tree that has lost data, or a listed directory that has lost all, is "gone" like a deleted file.
     """
     gone: Verdict = "same" if recorded.is_optional else "gone"
     try:
@@ -251,6 +252,9 @@ def compare(source: Source, name: str, recorded: Version) -> Verdict:
             tree = Tree(source, name, recorded).version()
             if tree.digest == recorded.digest:
                 return "same"
+            has_all_data = tree.count - tree.code_count >= recorded.count - recorded.code_count
+            if has_all_data and tree.code_count:  # Modules were merged or moved.
+                return "changed"
             return "changed" if tree.count >= recorded.count or tree.is_truncated else gone
         file = source.file(name, min(recorded.size, COMPARED_BYTES) if recorded.is_hashed else 0)
         return "changed" if file is None or recorded.differs_from(file) else "same"

@@ -9,6 +9,7 @@ A cached result is stored with two notes, which a hit compares with the present:
                                                                          seems to read a file that is not an artifact
 
 For example, `prep` writes `rows.csv` with n=1000, then with n=10, and then has a hit for n=1000. The file has 10 rows.
+Where the daemon has seen that write (`_ChangedReads.overwritten`), the series is not needed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Any, Final
 
-from ffd._portable.command_words import WORD, parse_command
+from ffd._portable.command_words import CODE_SUFFIXES, WORD, is_source, parse_command
 from ffd.core._cache.result_cache import ResultCache
 from ffd.core._document.cache import RERUN_HINT, outputs_read, template_sources
 from ffd.core._document.cache_arguments import VERSION_HINT, uncovered_arguments
@@ -80,6 +81,25 @@ def changed_files(before: _Unkeyed | None, live: LiveWorkflow, task: Task, reads
     return [name for name in names if name not in parents]
 
 
+def rerun_reason(results: ResultCache, key: str, live: LiveWorkflow, task: Task, reads: _ChangedReads) -> str:
+    """Return why `rerun_on_change` rejects the result that is cached under `key`, or "" if it does not.
+
+    A task does not run again while an input is gone or unreadable, because it could fail or destroy its outputs. Code
+    that is gone counts as renamed if other code or settings have changed too.
+    """
+    if task.cache is None or not task.cache.rerun_on_change or reads.unchecked:
+        return ""
+    files = changed_files(results.unkeyed_inputs(key), live, task, reads)
+    has_edited_source = any(is_source(name) and name not in reads.gone for name in files)
+    if reads.gone and not (has_edited_source and all(name.endswith(CODE_SUFFIXES) for name in reads.gone)):
+        return ""
+    if files:
+        return f"was made before {some(files)} changed"
+    if reads.overwritten and "cached_overwritten" not in task.accept_doubts:
+        return f"wrote {some(reads.overwritten)}, which a later run has overwritten"
+    return ""
+
+
 def _key_orders(live: LiveWorkflow, task: Task, item: int) -> dict[str, str]:
     """Return a digest of the order of the keys in each argument that contains a dict."""
     try:
@@ -111,6 +131,8 @@ def hit_doubts(
     before = results.unkeyed_inputs(key)
     now = None if before is None else unkeyed_inputs(live, task, item, {})
     reused = f"reused the result of {result.origin.ref}"
+    workflow = result.origin.handle.rpartition(".")[0]
+    drop = f"run again after `ffd cache drop {workflow}/{result.origin.task}`"
     if before is not None and now is not None:
         if changed := _changed(before.arguments, now.arguments):
             names = some([f"`{name}`" for name in changed])
@@ -119,12 +141,19 @@ def hit_doubts(
             names = some([f"`{name}`" for name in changed])
             text = f"{reused}, which had the keys of {names} in another order; if that matters, run with --no-cache"
             doubts.append(new_doubt("cached_argument", text))
-    if problem := _file_problem(changed_files(before, live, task.vertex.spec, reads), reads, bool(live.row.code)):
+    files = changed_files(before, live, task.vertex.spec, reads)
+    if problem := _file_problem(files, reads, bool(live.row.code), drop):
         doubts.append(new_doubt("cached_file", f"{reused}, but {problem}"))
 
     newest_key = results.newest_of(series_of(live, task))
     entry = None if newest_key == key else results.find(newest_key)
-    if entry is not None and (reader := _file_reader(live, task, result, entry[0])):
+    if reads.overwritten:
+        text = (
+            f"{reused}, but a later run has overwritten {some(reads.overwritten)}; {drop}, and declare such files in "
+            "`artifacts`"
+        )
+        doubts.append(new_doubt("cached_overwritten", text))
+    elif entry is not None and (reader := _file_reader(live, task, result, entry[0])):
         text = (
             f"reused a cached result, but has since run with other inputs in {entry[0].origin.handle} and declares no "
             f"artifact, so {reader} may read that run's files; declare them in `artifacts`"
@@ -133,11 +162,11 @@ def hit_doubts(
     return tuple(doubts)
 
 
-def _file_problem(files: list[str], reads: _ChangedReads, has_code: bool) -> str:
+def _file_problem(files: list[str], reads: _ChangedReads, has_code: bool, drop: str) -> str:
     """Say what is wrong with a hit whose `files` have changed, and what to do. Return "" if nothing is."""
     changed = f"{some(files)} changed since" if files else ""
     if reads.gone:
-        return f"{changed}; {some(reads.gone)} is missing in whole or in part, so restore it, or run with --no-cache"
+        return f"{changed}; {some(reads.gone)} is missing in whole or in part, so restore it, or {drop}"
     if reads.unchecked:
         unread = f"ffd could not read {some(reads.unchecked)} to check for changes; run with --no-cache"
         return f"{changed}, and {unread}" if files else unread

@@ -18,6 +18,7 @@ from ffd.core.effects import Launch, _Recording
 from ffd.core.model import _Reads
 from ffd.core.spec import Task
 
+WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's note about its writes; no path has it
 WRITERS_COUNT: Final = 50  # limits both the tasks that are searched for outputs, and the outputs
 RESULT_BYTES: Final = 96 << 10
 CACHE_SHARE: Final = 8  # The reads of one fan-out fill at most this fraction of the cache, so that its results fit.

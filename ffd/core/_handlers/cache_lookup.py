@@ -20,16 +20,15 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core._cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
-from ffd.core._cache.hit_doubts import changed_files, hit_doubts, series_of, unkeyed_inputs
+from ffd.core._cache.hit_doubts import hit_doubts, rerun_reason, series_of, unkeyed_inputs
 from ffd.core._cache.misses import explain_miss, key_parts, may_record
-from ffd.core._cache.reads import COMPLETE_ITEMS_COUNT, added_reads, reads_limit_bytes
+from ffd.core._cache.reads import COMPLETE_ITEMS_COUNT, WRITES_NOTE, added_reads, reads_limit_bytes
 from ffd.core._document.staging import BUCKET_SCHEMES
 from ffd.core._handlers.doubts import raise_for_cached, raise_for_item
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._packed_env import artifact_destination
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
-from ffd.core._text import some
 from ffd.core._workflow.artifact_changes import is_reusable
 from ffd.core._workflow.doubts import of_result
 from ffd.core._workflow.input_artifacts import file_artifacts
@@ -135,14 +134,9 @@ def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
 def _reuse(
     work: StepContext, live: LiveWorkflow, task: LiveTask, number: int, key: str, result: Result, reads: _ChangedReads
 ) -> bool:
-    """Let an item succeed with the cached `result`, which was found under `key`. Return False if it must run instead.
-
-    A task does not run again while an input is gone or unreadable, because it could fail or destroy its outputs.
-    """
-    spec = task.vertex.spec
-    may_rerun = spec.cache is not None and spec.cache.rerun_on_change and not reads.gone and not reads.unchecked
-    if may_rerun and (files := changed_files(work.state.result_cache.unkeyed_inputs(key), live, spec, reads)):
-        _record_rejection(work, live, task, number, result, f"was made before {some(files)} changed")
+    """Let an item succeed with the cached `result`, which was found under `key`. Return False if it must run."""
+    if reason := rerun_reason(work.state.result_cache, key, live, task.vertex.spec, reads):
+        _record_rejection(work, live, task, number, result, reason)
         return False
     attempt = AttemptId(live.row.id, task.vertex.spec.name, number, task.items[number].number)
     raise_for_cached(work, live, attempt, result)
@@ -291,7 +285,8 @@ def note_reads(work: StepContext, task: LiveTask, running: Attempt, report: Repl
     # Only the last exit shows what the whole gang left unchanged. Named data gets its room first.
     recorded = {**known, **added}
     named = {name: recorded.get(name, version) for name, version in (report.named_reads or {}).items()}
-    data = added_reads({}, {name: named[name] for name in named if not name.endswith(".py")}, limit_bytes, False)
+    data = {name: named[name] for name in named if not name.endswith(".py") and name != WRITES_NOTE}
+    data = added_reads({}, data, limit_bytes, False)
     work.exit_reads[report.attempt] = {**data, **added_reads(data, {**recorded, **named}, limit_bytes, False)}
     if added and len(running.places) > 1:
         work.emit(ev.FilesRead(report.attempt, added))

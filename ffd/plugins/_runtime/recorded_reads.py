@@ -22,6 +22,7 @@ from ffd.core.reports import ReplicaExited
 SUFFIX = ".reads"
 PATHS_COUNT = 50  # of each setting, because every process resolves them as it starts
 PATH_CHARS = 300
+WRITES_COUNT = 200  # The last ones are reported, because a program saves its results at its end.
 OWN_NAMES_COUNT = 20  # A listed directory in which the task writes more names is one of its outputs.
 _ESCAPED = re.compile(r"(?![\w./-])[\x00-\x7f]")  # A shell can then read the output of `env` back.
 _STORABLE = re.compile("[^\0\ud800-\udfff]{1,4096}")
@@ -81,7 +82,9 @@ def with_reads(exited: ReplicaExited, log: bytes) -> ReplicaExited:
             f"the task read too many files to record, so a cache hit can miss an edit of {dropped[0][:PATH_CHARS]!r} "
             "or a later file; run with --no-cache after such an edit"
         )
-    return replace(exited, reads=_versions(entries), artifact_warnings=warnings)
+    written = [(name, value) for kind, name, value in entries if kind == recorder.WRITTEN and _STORABLE.fullmatch(name)]
+    writes = {name: value == recorder.APPENDS for name, value in written[-WRITES_COUNT:]}
+    return replace(exited, reads=_versions(entries), writes=writes or None, artifact_warnings=warnings)
 
 
 def _versions(entries: list[tuple[str, str, str]]) -> _Reads:

@@ -1,0 +1,185 @@
+"""With `rerun_on_change`, a pipeline gives the result of an uncached run, or has a doubt."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import anyio
+import pytest
+from support.e2e.recorded_reads import write
+from support.e2e.staging import WAIT_S, daemon, submit, submit_directory, succeed
+from support.forked_cli import run_ffd
+
+__all__ = ["daemon", "submit_directory"]  # fixtures
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
+
+PYTHON = shlex.quote(sys.executable) + " -B"
+RERUN = {"rerun_on_change": True}
+STEPS_COUNT = 12
+PREPARE = """
+import os, sys, {module} as module
+raw = os.popen("cat " + sys.argv[1] + "/raw*").read()  # like a native library, which the recorder does not see
+open(sys.argv[1] + "/rows.csv", "w").write(f"{{raw}} {{module.x}}\\n" * int(sys.argv[2]))
+print("rows=" + sys.argv[2], file=open(os.environ["FFD_OUTPUT"], "a"))
+"""
+TRAIN = "import sys; open('model.pt', 'w').write(open('data/rows.csv').read() + str(sys.argv) + '{edit}')"
+COMMANDS = {
+    "prepare": (f"{PYTHON} prepare.py data {{n}}", "data/rows.csv"),
+    "train": (f"{PYTHON} train.py {{rows}} {{lr}}", "model.pt"),
+    "score": ("cat model.pt >score.txt", "score.txt"),
+}
+CHOICES = {"n": [2, 3], "lr": [1, 2], "module": ["a", "b"], "x": [1, 2], "edit": [1, 2], "raw": ["1", "2", "12", "13"]}
+
+
+def cli(daemon, *words):
+    return run_ffd(*words, env={"HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}).stdout
+
+
+def hits(run):
+    return {row["task"] for row in run.tasks if "with the cached result" in run[row["task"]].why()}
+
+
+def warnings(daemon, run):
+    return re.findall(
+        r"Not recorded: [\w/.]+|could not record all of \w+", cli(daemon, "events", run.handle, "-o", "jsonl")
+    )
+
+
+def project_files(state):
+    code = {"prepare.py": PREPARE.format(**state), "train.py": TRAIN.format(**state)}
+    shards = {f"data/raw{number}.csv": text for number, text in enumerate(state["raw"])}
+    return code | shards | {f"{state['module']}.py": f"x = {state['x']}"}
+
+
+def uncached_score(state, directory):
+    write({directory / name: text for name, text in project_files(state).items()})
+    script = "\n".join(command.format(rows=state["n"], **state) for command, _ in COMMANDS.values())
+    subprocess.run(["sh", "-ec", script], cwd=directory, env=os.environ | {"FFD_OUTPUT": os.devnull}, check=True)
+    return (directory / "score.txt").read_text()
+
+
+@pytest.mark.ci_cases(2)
+@pytest.mark.parametrize("has_artifacts", [False, True])
+@pytest.mark.parametrize("seed", range(5))
+def test_any_sequence_of_changes_gives_the_uncached_result(daemon, tmp_path_factory, seed, has_artifacts):
+    values = {"n": "${{ params.n }}", "lr": "${{ params.lr }}", "rows": "${{ tasks.prepare.outputs.rows }}"}
+    tasks = {name: {"run": command.format(**values), "cache": RERUN} for name, (command, _) in COMMANDS.items()}
+    tasks["prepare"]["outputs"] = {"rows": "int"}
+    tasks["score"]["needs"] = ["train"]
+    for name, (_, path) in COMMANDS.items() if has_artifacts else ():
+        tasks[name]["artifacts"] = {"out": {"path": path}}
+
+    rng = random.Random(seed)
+    history = [{name: choices[0] for name, choices in CHOICES.items()}]
+    files = {}
+    for _ in range(STEPS_COUNT):
+        state = history[-1]
+        for name in files.keys() - project_files(state).keys():
+            os.remove(name)
+        write(dict(project_files(state).items() - files.items()))
+        files = project_files(state)
+        header = {"name": f"p{seed}", "params": {"n": state["n"], "lr": state["lr"]}}
+        run = succeed(daemon, tasks, **header)
+        if run.doubts:  # Only missing data may cause one, and its advice must work.
+            assert "is missing" in run.doubts[0] and len(state["raw"]) < max(len(each["raw"]) for each in history)
+            cli(daemon, *re.search("`ffd (.*?)`", run.doubts[0])[1].split())
+            assert not succeed(daemon, tasks, **header).doubts, history
+        assert Path("score.txt").read_text() == uncached_score(state, tmp_path_factory.mktemp("plain")), history
+
+        run = succeed(daemon, tasks, **header)
+        assert (hits(run), list(run.doubts), warnings(daemon, run)) == (set(tasks), [], []), history
+        name = rng.choice(["n", "raw", *CHOICES])
+        changed = state | {name: rng.choice([value for value in CHOICES[name] if value != state[name]])}
+        history.append(rng.choice(history) if rng.random() < 0.3 else changed)
+
+
+WRITERS = {  # whether going back finds the file overwritten
+    "redirection": ("echo $N >a.out", True),
+    "script": ("sh b.sh", True),
+    "argument": ("echo $N | tee c", True),
+    "directory": ("sh save.sh d model", True),
+    "native": (f"{PYTHON} e.py", True),
+    "computed": (f"{PYTHON} f.py", True),
+    "separate": ("sh save.sh models $N.pt >train.log", False),
+    "same": ("echo 1 >same.txt", False),
+    "appended": (f"echo $N >>all.csv; {PYTHON} g.py", False),
+}
+SCRIPTS = {
+    "save.sh": 'mkdir -p "$1"; echo $N $$ | tee "$1/$2"',
+    "b.sh": "echo $N >b",
+    "e.py": "import os; os.system('echo $N | tee ' + 'e.pt')",
+    "f.py": "import os; open(chr(102), 'w').write(os.environ['N'])",
+    "g.py": "import os; open('g.csv', 'a').write(os.environ['N'])",
+}
+
+
+@pytest.mark.ci_cases(1)
+@pytest.mark.parametrize("cache", [RERUN, True])
+def test_going_back_acts_only_on_overwritten_files(daemon, cache):
+    def run_with(n):
+        return succeed(
+            daemon, {name: {"run": run, "env": {"N": n}, "cache": cache} for name, (run, _) in WRITERS.items()}
+        )
+
+    write(SCRIPTS)
+    run_with("1")
+    run_with("2")
+    daemon.stop()
+    anyio.run(daemon.start)
+    run = run_with("1")
+    overwritten = {name for name, (_, is_overwritten) in WRITERS.items() if is_overwritten}
+    doubted = {doubt.partition(":")[0] for doubt in run.doubts}
+    assert (WRITERS.keys() - hits(run), doubted) == ((overwritten, set()) if cache == RERUN else (set(), overwritten))
+
+
+@pytest.mark.parametrize("fields", [{}, {"foreach": [0, 1]}, {"gang": {"replicas": 2}}])
+def test_a_failed_run_overwrites_a_result_but_a_person_does_not(daemon, fields):
+    def run_with(n):
+        task = {"run": f"N={n} sh save.sh out rows$FFD_ITEM; [ {n} = 1 ]", "cache": RERUN}
+        return submit(daemon, {"t": task | fields}, fail_fast=False).wait(WAIT_S)
+
+    write(SCRIPTS)
+    for n in (1, 2, 1):
+        run_with(n)
+    assert {path.read_text()[0] for path in Path("out").iterdir()} == {"1"}
+    write(dict.fromkeys(Path("out").iterdir(), "mine"))
+    assert not run_with(1).doubts and {path.read_text() for path in Path("out").iterdir()} == {"mine"}
+
+
+@pytest.mark.parametrize("directory", ["out", "data"])
+def test_tasks_that_write_to_one_directory_settle(daemon, directory):
+    write(SCRIPTS | {"data/raw.csv": "1"})
+    tasks = {
+        "a": {"run": f"sh save.sh {directory} a.csv", "cache": RERUN},
+        "b": {"run": f"sh save.sh {directory} $$.pt", "cache": RERUN, "needs": ["a"]},
+        "c": {"run": f"sh save.sh {directory} c.csv", "needs": ["b"]},
+    }
+    for edit in ("", " "):
+        write({"save.sh": SCRIPTS["save.sh"] + edit})
+        for expected in (set(), {"a", "b"}, {"a", "b"}):
+            run = succeed(daemon, tasks)
+            assert (hits(run), list(run.doubts), warnings(daemon, run)) == (expected, [], [])
+
+
+def test_an_old_file_that_a_later_task_keeps_rewriting_ends_in_a_warning(daemon):
+    write(SCRIPTS | {"out/c": "old"})
+    tasks = {"a": {"run": "sh save.sh out a", "cache": RERUN}, "c": {"run": "sh save.sh out c", "needs": ["a"]}}
+    runs = [succeed(daemon, tasks) for _ in range(4)]
+    assert hits(runs[3]) == {"a"} and set(warnings(daemon, runs[2])) == {"Not recorded: out/c"}
+
+
+def test_missing_code_counts_as_renamed_only_beside_other_code(daemon):
+    write({"t.py": "import a", "a.py": "", "src/a.py": "", "src/b.py": ""})
+    tasks = {"t": {"run": f"{PYTHON} t.py", "cache": RERUN}, "tree": {"run": "ls src", "cache": RERUN}}
+    succeed(daemon, tasks)
+    os.remove("a.py")
+    shutil.move("src/a.py", "src/b.py")
+    run = succeed(daemon, tasks)
+    assert hits(run) == {"t"} and "a.py is missing" in run.doubts[0]
