@@ -54,7 +54,7 @@ def test_only_the_error_boundary_catches_every_exception() -> None:
         if isinstance(node, ast.ExceptHandler)
         and (node.type is None or (isinstance(node.type, ast.Name) and node.type.id in ("Exception", "BaseException")))
     ]
-    assert modules == ["error_boundary.py"]
+    assert set(modules) == {"error_boundary.py"}
 
 
 def test_only_the_clock_module_uses_time_or_randomness() -> None:
