@@ -21,6 +21,8 @@ from support.e2e.staging import WAIT_S, submit, submit_directory, succeed
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
+from ffd.client._client import Submission
+
 __all__ = ["submit_directory"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.safety, pytest.mark.skipif(sys.platform != "linux", reason="needs leases")]
 
@@ -33,6 +35,11 @@ class Limit(float):
 reader.TIMEOUT_S = Limit()
 reader.FileReader.read.__defaults__ = (600,)
 named_data.TIMEOUT_S = 600
+def isdir(path, plain=os.path.isdir):  # A directory takes no lease, so a file in it stands in.
+    if os.path.exists(f"{path}/stalls"):
+        open(f"{path}/stalls").close()
+    return plain(path)
+os.path.isdir = isdir
 runpy.run_module("ffd.cli.main", run_name="__main__")
 """
 GATE = "touch began; until [ -e go ]; do sleep 0.02; done"
@@ -127,6 +134,14 @@ def before_launch(site):
     return run
 
 
+def before_launch_after_a_run(site):
+    first = succeed(site.daemon, {"t": {"run": f"touch stalls; echo $PWD/stalls >{Path.cwd()}/where"}}, code=".")
+    reader = {"needs": ["gate"], "run": "echo ${{ run.after_dir }}"}
+    run = submit(site.daemon, GATED | {"fit": reader}, after=first.handle)
+    site.open_gate(Path("where").read_text().strip())
+    return run
+
+
 def after_cached_exit(site):
     run = submit(site.daemon, {"fit": {"run": f"{FIT['run']}; {GATE}", "cache": True}})
     site.open_gate("data.csv")
@@ -157,8 +172,9 @@ MOMENTS = {
     at_submission: ([UNREAD, EDITED], [UNREAD, EDITED]),
     at_retry: ([UNREAD, "fit.sh changed after fit"], [UNREAD, "fit.sh changed after fit"]),
     before_launch: (["a.yaml did not answer in time", EDITED], [EDITED]),
+    before_launch_after_a_run: (["could not check that it still exists"], []),
     after_cached_exit: (["could not record all of"], []),
-    after_fan_out: (["fit.sh did not answer in time"], []),
+    after_fan_out: (["fit.sh did not answer in time"], ["the items share model.pt"]),
     before_hit: (["could not read shards"], ["shards changed since"]),
 }
 
@@ -174,3 +190,17 @@ def test_a_stalled_file_delays_only_its_own_run(tmp_path_factory, moment, change
     expected = MOMENTS[moment][changes_daemon]
     assert [text for text in expected if text in said] == expected, said
     assert expected or ("could not" not in said)
+
+
+def test_a_batch_keeps_its_order_and_warns_of_the_stalled_file(tmp_path_factory):
+    async def submit_batch(daemon):
+        sources = [b"tasks: {t: {run: ls data.csv}}", b"tasks: {t: {run: ls}}"] * 2
+        async with daemon.client() as client:
+            return await client.submit_many([Submission(source=each, base_dir=str(Path.cwd())) for each in sources])
+
+    write({"other.sh": ":", "data.csv": "1"})
+    with Site(tmp_path_factory.mktemp("s"), changes_daemon=False) as site:
+        site.stall("data.csv")
+        results = site.request(lambda: anyio.run(submit_batch, site.daemon))
+    assert [each.workflow for each in results] == [3, 4, 5, 6]
+    assert [UNREAD in str(each.warnings) for each in results] == [True, False] * 2

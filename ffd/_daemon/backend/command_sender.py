@@ -95,6 +95,8 @@ class CommandSender:
                 async with batch_order.get() or nullcontext():
                     attachment = await term.checks.at_submission(command, attachment)
                 answer = await self._submit(term, command, attachment)
+                if isinstance(answer, Accepted) and (more := term.checks.records.submission_warnings(answer.workflow)):
+                    answer = msgspec.structs.replace(answer, warnings=answer.warnings + more)
             else:
                 answer = await term.inbox.ask(command, attachment)
         except Refusal as refusal:

@@ -2,7 +2,7 @@
 
 | Moment          | Check                | If a file does not answer    |
 |-----------------|----------------------|------------------------------|
-| `at_submission` | `submitted_files`    | A warning, at the launches   |
+| `at_submission` | `submitted_files`    | A warning                    |
 | `at_retry`      | `file_digests`       | The request waits            |
 |                 | `edited_scripts`     | A warning                    |
 | `before_launch` | `submitted_files`    | A warning                    |

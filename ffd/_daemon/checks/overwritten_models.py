@@ -30,6 +30,7 @@ from ffd.core._expr import ExprError
 from ffd.core._packed_env import has_inputs
 from ffd.core._state.apply import State
 from ffd.core._workflow.doubts import new_doubt
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, ReplicaExited, _DoubtFound, _WarningFound
 
@@ -106,18 +107,32 @@ class OverwrittenModelsCheck:
         if attempt.item in successes or len(successes) >= max(CHECKED_COUNTS):
             return []
         try:
-            argv, with_, env, _, workdir, _ = render_task(live, task, attempt.item, {})
+            if not successes and (earlier := _earlier_success(live, task)):
+                successes[earlier.item] = _success(live, task, earlier, task.row.opened_at_ms)
+            successes[attempt.item] = _success(live, task, attempt, running.admitted_at_ms)
         except ExprError:
             return []
-
-        values = [value for name, value in env.items() if not _INSTALLATION_VARIABLE.search(name)]
-        module = f"import {spec.function.partition(':')[0]}" if spec.function else ""
-        command = "\n".join((spec.script, " ".join(argv), module, *values, *map(str, with_.values())))
-        directory = os.path.normpath(os.path.join(live.row.base_dir, workdir))
-        if not os.path.isabs(directory) or has_inputs(env):
-            directory = ""
-        successes[attempt.item] = _Success(attempt, running.admitted_at_ms, command, directory)
         return list(successes.values())
+
+
+def _earlier_success(live: LiveWorkflow, task: LiveTask) -> AttemptId | None:
+    """Return an attempt that succeeded under an earlier daemon. After a retry, its files could be of any age."""
+    for index, item in enumerate(islice(task.items, CANDIDATES_COUNT)):
+        if live.row.round == 1 and item.state == "succeeded" and item.number:  # A cache hit has no attempt.
+            return AttemptId(live.row.id, task.vertex.spec.name, index, item.number)
+    return None
+
+
+def _success(live: LiveWorkflow, task: LiveTask, attempt: AttemptId, admitted_at_ms: int) -> _Success:
+    spec = task.vertex.spec
+    argv, with_, env, _, workdir, _ = render_task(live, task, attempt.item, {})
+    values = [value for name, value in env.items() if not _INSTALLATION_VARIABLE.search(name)]
+    module = f"import {spec.function.partition(':')[0]}" if spec.function else ""
+    command = "\n".join((spec.script, " ".join(argv), module, *values, *map(str, with_.values())))
+    directory = os.path.normpath(os.path.join(live.row.base_dir, workdir))
+    if not os.path.isabs(directory) or has_inputs(env):
+        directory = ""
+    return _Success(attempt, admitted_at_ms, command, directory)
 
 
 def _overwritten_model(successes: list[_Success]) -> str:

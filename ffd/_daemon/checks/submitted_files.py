@@ -211,6 +211,10 @@ class SubmittedFiles:
 
         return save_before_commit
 
+    def submission_warnings(self, workflow: int) -> tuple[str, ...]:
+        record = self._records.get(workflow)
+        return (unread_text(record.unread),) if record and record.unread else ()
+
     def keeps_script(self, workflow: int) -> bool:
         return any(file.content for file in self._records.get(workflow, Record()).files.values())
 
