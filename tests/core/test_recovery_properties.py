@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from random import Random
 
 import pytest
@@ -10,6 +11,7 @@ from support import effort
 
 from ffd.core import events as ev
 from ffd.core._policy import Policy
+from ffd.core._scheduler.cycle import Cycle
 from ffd.core._scheduler.retry_placement import suspect_to_avoid
 from ffd.core._views.cluster import queue_pages
 from ffd.core._views.why import explain
@@ -189,7 +191,21 @@ def check_history(seed: int) -> int:
     return len(cluster.of(ev.RecoveryStarted))
 
 
-PAST_FAILURES = (85743156, 23262246, 76888250, 21021887, 21021907, 63840600)
+@pytest.fixture(autouse=True)
+def no_repeated_tries(monkeypatch) -> None:
+    """Fail if a cycle spends its budget on one gang. The next cycles would do the same, which only looks slow."""
+    schedule = Cycle._schedule
+    recent = deque(maxlen=10)
+
+    def checked(cycle, candidate):
+        recent.append((cycle, candidate.entry))
+        assert recent.count(recent[0]) < recent.maxlen
+        return schedule(cycle, candidate)
+
+    monkeypatch.setattr(Cycle, "_schedule", checked)
+
+
+PAST_FAILURES = (85743156, 23262246, 76888250, 21021887, 21021907, 63840600, 87278119)
 
 
 @pytest.mark.scaled

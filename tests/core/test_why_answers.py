@@ -14,6 +14,7 @@ from hypothesis import given, settings
 from msgspec.structs import replace
 from support import effort
 from support.core.explain_world import DIRECTORY, NAMES, SEPARATOR, World
+from support.core.faulty_cluster import BUG, MINUTE_MS, FaultyCluster
 from support.core.why_worlds import Recipe, recipes
 
 from ffd._cli.viewing.why import text
@@ -72,6 +73,13 @@ def test_every_cause_of_waiting_has_the_form() -> None:
         for page in (*world.pages, *explanations(world.cluster, list(world.handles.values()))):
             check_form(page)
             reasons.add(page.reason)
+
+    paced = FaultyCluster(pace_outages=True, is_checked=False)
+    workflows = paced.add_many(48, behavior=BUG)
+    paced.run(MINUTE_MS)
+    for page in explanations(paced, workflows):
+        check_form(page)
+        reasons.add(page.reason)
     assert reasons >= {*BLOCKERS, "needs"}
 
 

@@ -200,6 +200,13 @@ def test_following_the_advice_starts_the_gang(seed: int) -> None:
     assert advised_count
 
 
+def test_the_advice_also_covers_a_starving_gang_of_the_project() -> None:
+    world = random_world(2618342702)
+    assert world.state.ready_queue.holds
+    follow(world, advice(world))
+    assert world.state.workflows[GANG].tasks["t"].items[0].state == "running"
+
+
 @effort.each_seed(range(1), fresh=3)
 def test_asking_changes_no_tenant_and_no_later_decision(seed: int) -> None:
     def outcome(world: Cluster) -> object:

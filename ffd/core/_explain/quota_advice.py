@@ -24,7 +24,7 @@ from ffd.core._explain.checks import CheckResults
 from ffd.core._explain.examination import MAX_ACTIVE_ATTEMPTS
 from ffd.core._explain.what_if import amount_argument, next_proposal, rounded_up
 from ffd.core._policy import preempts_by_priority
-from ffd.core._queue.groups import Lane, Shape
+from ffd.core._queue.groups import ENTRY_WORKFLOW, Lane, Shape
 from ffd.core._quota.admission import possible_usages
 from ffd.core._quota.tenant_tree import Tenant, TenantTree
 from ffd.core._resources import MODEL_PREFIX, Amounts, add_amounts
@@ -76,6 +76,10 @@ def _plans(state: State, it: PendingItem) -> list[Plan]:
     for lane in _lanes_below(state, project):
         add_amounts(pending, {resource: amount * lane.count for resource, amount in lane.kind.shape.asked.items()}, 1)
     with_pending = [_with_pending(usage, pending) for usage in usages]
+    # A starving gang of the project uses a new quota first, but a dry run does not plan its hold again.
+    holds = [hold for hold in state.ready_queue.holds.values() if project in hold.tenant.chain()]
+    if any(not hold.reservation.places and hold.reservation.entry[ENTRY_WORKFLOW] != it.live.row.id for hold in holds):
+        usages = []
 
     plans: list[Plan] = []
     for usage in (*usages, *with_pending):

@@ -559,7 +559,8 @@ class Cycle:
         if lane.kind.shape.blocked_at == state.capacity.version:  # No gang with this request fits.
             self._skipped_shapes.add(lane.kind.shape)
             return
-        if lane.blocked_at == state.capacity.version:
+        # An earlier cycle's mark does not count, because the queue would offer the same gang again without end.
+        if lane.blocked_at == state.capacity.version and lane.blocked_in_cycle == state.ready_queue.cycle_count:
             return  # Only this lane's gangs are known not to fit, and the queue already skips a blocked lane.
 
         # The gang fits but is held back. The others of its kind run about as long, so they would be held back too.
