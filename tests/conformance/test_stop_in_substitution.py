@@ -162,12 +162,15 @@ def test_only_a_trap_for_the_stop_turns_the_guard_off(line: str, is_own: bool) -
         "IFS=-:; set -a; trap '' HUP; trap -p HUP; env | grep -c -e _ffd_mark= -e FUNC_trap",
         "s=TERM; trap 'echo urgent' URG; trap : $s; kill -URG $$",
         'trap : INT; f() { echo a; }; sh -c "$(declare -f); f"',
+        ". ./lists.sh",
+        "cd .; source 'lists.sh' a; . ./missing.sh",
         "trap : INT; f() { echo a; }; export -f $(compgen -A function); bash --posix -c f",
         "set -o posix; trap 'echo bye' 0",
     ],
 )
 def test_the_watch_for_traps_changes_no_trap(shell: str, script: str, tmp_path: Path) -> None:
     program = old_bash() if shell == "bash4" else shell
+    (tmp_path / "lists.sh").write_text('f() { echo a; }\nsh -c "$(declare\t-f); f"\n')
     plain, watched = (
         subprocess.run([program, "-euc", text], capture_output=True, cwd=tmp_path)
         for text in (script, with_stop_traps(f"x=$(echo); {script}"))
