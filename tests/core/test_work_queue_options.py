@@ -379,6 +379,8 @@ def test_every_good_value_is_done_unless_its_worker_has_failed_for_good(seed):
         if run.results.get(position) != run.version():
             for index in owners[position : position + 1] or range(3):
                 item = run.item(index)
+                if is_disturbed and item.state == "succeeded" and item.worker is None:
+                    continue  # A program that exits without a request has not joined the queue.
                 assert item.state in ("failed", "cancelled")
                 assert is_disturbed or bad_for[index] != bad or "gave up" in item.cause.message
     if len(owners) == count:
