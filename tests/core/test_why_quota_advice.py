@@ -10,6 +10,7 @@ from support import effort
 from support.core.busy_cluster import FOREVER, HOUR, MINUTE, SECOND, Busy
 
 from ffd.core import events as ev
+from ffd.core._explain.quota_advice import UNLESS_OVERTAKEN
 from ffd.core._invariants import check
 from ffd.core._policy import Policy
 from ffd.core._quota.parsing import quota_changes
@@ -193,7 +194,7 @@ def test_following_the_advice_starts_the_gang(seed: int) -> None:
     advised_count = 0
     for number in range(seed * WORLDS_PER_SEED, (seed + 1) * WORLDS_PER_SEED):
         world = random_world(number)
-        if text := advice(world):
+        if (text := advice(world)) and UNLESS_OVERTAKEN not in text:
             advised_count += 1
             follow(world, text)
             assert world.state.workflows[GANG].tasks["t"].items[0].state == "running", (number, text)
@@ -208,10 +209,21 @@ def test_the_advice_also_covers_a_starving_gang_of_the_project() -> None:
 
 
 @pytest.mark.parametrize("seed", [488916958, 1000194, 1001058])
-def test_no_advice_in_two_commands_between_which_other_work_could_start(seed: int) -> None:
+def test_no_promise_for_two_commands_between_which_other_work_starts(seed: int) -> None:
     world = random_world(seed)
     assert world.state.workflows[GANG].tasks["t"].items[0].state == "ready"
-    assert not advice(world)
+    assert not advice(world) or UNLESS_OVERTAKEN in advice(world)
+
+
+def test_advice_in_two_commands_also_covers_other_pending_work() -> None:
+    world = displaced("lab gpus.nominal=8")
+    world.start(project="lab/llm")
+    text = advice(world)
+    assert text.endswith(
+        f"{UNLESS_OVERTAKEN}: ffd quota set lab/llm gpus.nominal=48 && ffd quota set lab gpus.nominal=48"
+    )
+    follow(world, text)
+    assert world.item(GANG).state == "running"
 
 
 @effort.each_seed(range(1), fresh=3)

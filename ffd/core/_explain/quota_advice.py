@@ -9,7 +9,7 @@ preempts them instead. Suppose that a gang of `lab/llm` needs 64 GPUs:
 
 The first plan changes only `lab/llm`, and the second also `lab`. The advice is the first plan with which a dry run of
 the scheduler starts the gang or preempts for it. The project's other pending work may use a new quota first, so further
-plans cover that work too, but only in one command. A plan lowers no quota, and keeps the borrowing and lending limits.
+plans cover that work too. A plan lowers no quota, and keeps the borrowing and lending limits.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from ffd.core.model import Quota
 
 MAX_PLANS = 6  # dry runs for one explanation
 CURABLE_REASONS = ("quota", "order", "space", "reservation")
+UNLESS_OVERTAKEN = ", unless its project's other work starts between the commands"
 
 Plan = dict[Tenant, Amounts]  # the new nominal quotas, from the project upward
 
@@ -63,7 +64,9 @@ def quota_advice(state: State, it: PendingItem, results: CheckResults, now_ms: i
             return ""
         price = f"preempt {counted(len(proposal.victims), 'gang')} and " if proposal.victims else ""
         commands = " && ".join(_command(tenant, nominals) for tenant, nominals in plan.items())
-        return f"ask an operator for a quota, with which it would {price}start: {commands}"
+        pending_count = sum([lane.count for lane in _lanes_below(state, state.tenancy.nodes[it.live.row.project])])
+        condition = UNLESS_OVERTAKEN if len(plan) > 1 and pending_count > 1 else ""
+        return f"ask an operator for a quota, with which it would {price}start{condition}: {commands}"
     return ""
 
 
@@ -81,7 +84,6 @@ def _plans(state: State, it: PendingItem) -> list[Plan]:
     if any(not hold.reservation.places and hold.reservation.entry[ENTRY_WORKFLOW] != it.live.row.id for hold in holds):
         usages = []
 
-    has_other_work = sum([lane.count for lane in _lanes_below(state, project)]) > 1
     plans: list[Plan] = []
     for usage in (*usages, *with_pending):
         plan: Plan = {}
@@ -91,8 +93,8 @@ def _plans(state: State, it: PendingItem) -> list[Plan]:
                 break  # Do not promise a tenant more than the cluster has.
             if nominals:
                 plan = {**plan, tenant: nominals}
-            if len(plan) > 1 and has_other_work:
-                break  # The other work could take the quota or the nodes between two commands.
+            if len(plan) > 1 and usage not in with_pending:
+                break  # The other work could take the quota between two commands.
             if plan and plan not in plans:
                 plans.append(plan)
     return sorted(plans, key=lambda plan: sum(map(len, plan.values())))
