@@ -58,7 +58,7 @@ def test_gangs_beyond_the_quota_share_a_service(
     uploads, call = [], Api.call
 
     async def recording_call(api, method, path, kind, body=None, *others, **options):
-        if body and "binaryData" in body:
+        if isinstance(body, bytes) or "binaryData" in (body or ()):  # The SDK is sent as protobuf if possible.
             uploads.append(path)
         return await call(api, method, path, kind, body, *others, **options)
 
