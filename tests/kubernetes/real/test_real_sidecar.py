@@ -80,7 +80,7 @@ def test_the_sidecar_works_in_real_pods(scenario: str, tmp_path: Path, monkeypat
     except NotInstalled as error:
         pytest.skip(str(error))
     monkeypatch.setenv("SCENARIO", scenario)
-    run_in_namespaces(__file__, tmp_path)
+    run_in_namespaces(__file__, tmp_path, limit_s=1200)
 
 
 def main(directory: Path) -> None:

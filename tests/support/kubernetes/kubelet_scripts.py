@@ -33,8 +33,10 @@ def run_in_namespaces(script: str, tmp_path: Path, limit_s: float = LIMIT_S) -> 
         pytest.skip(str(error))
     command = ["unshare", *NAMESPACES, sys.executable, script, str(tmp_path)]
     env = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, Path(__file__).parents[2:4]))}  # tests and the checkout
-    result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=limit_s)
-    remove_cgroups(tmp_path)
+    try:
+        result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, timeout=limit_s)
+    finally:
+        remove_cgroups(tmp_path)
     print(result.stdout, end="")
     assert result.returncode == 0, result.stderr
 
