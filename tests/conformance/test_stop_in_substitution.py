@@ -197,6 +197,23 @@ def test_a_sourced_trap_turns_the_guard_off_while_it_is_set(line: str, is_marked
     assert ("SIGURG" in done.stdout) == is_marked
 
 
+@pytest.mark.parametrize(
+    ("line", "is_searched"),
+    [
+        ("source FILE", True),
+        ("a && . 'FILE'", True),
+        ("if a; then source FILE; fi", True),
+        ("for i in 1; do\n  . FILE\ndone", True),
+        ("detect --source FILE", False),
+        ("jq . FILE", False),
+        ("cp source FILE", False),
+    ],
+)
+def test_only_a_sourced_file_is_read_before_the_start(line: str, is_searched: bool) -> None:
+    script = f"x=$(echo)\n{line}"
+    assert ("FILE" in with_stop_traps(script).removesuffix(script)) == is_searched
+
+
 @pytest.mark.parametrize("ending", ["true", "exit 3", "false", "echo $unset", "if", "./missing", "kill -USR1 $$"])
 def test_the_guard_changes_no_status_or_line_number(shell: str, ending: str) -> None:
     script = f"x=$(echo)\n{ending}"
