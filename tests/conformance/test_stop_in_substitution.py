@@ -20,6 +20,7 @@ from ffd._portable.process_tree import POD_STOP_FILE
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import STAY_AS_PARENT, stop_hook
 from ffd.plugins._runtime.launch import SHELL_WAITS, with_stop_traps
 from ffd.plugins._runtime.local import stops
+from ffd.plugins._support.cut_off_arguments import has_unsafe_rm
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
@@ -162,6 +163,8 @@ def test_only_a_trap_for_the_stop_turns_the_guard_off(line: str, is_own: bool) -
         "IFS=-:; set -a; trap '' HUP; trap -p HUP; env | grep -c -e _ffd_mark= -e FUNC_trap",
         "s=TERM; trap 'echo urgent' URG; trap : $s; kill -URG $$",
         'trap : INT; f() { echo a; }; sh -c "$(declare -f); f"',
+        'trap : INT; f() { echo a; }; sh -c "$(declare -f 2>/dev/null); f"',
+        "trap : INT; f() { echo a; }; { declare -f && echo f; } | sh",
         ". ./lists.sh",
         "cd .; source 'lists.sh' a; . ./missing.sh",
         "trap : INT; f() { echo a; }; export -f $(compgen -A function); bash --posix -c f",
@@ -195,6 +198,23 @@ def test_a_sourced_trap_turns_the_guard_off_while_it_is_set(line: str, is_marked
     script = with_stop_traps('. /dev/stdin; echo "$(trap -p URG)"')
     done = subprocess.run(["bash", "-euc", script], input=line, capture_output=True, text=True)
     assert ("SIGURG" in done.stdout) == is_marked
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "rm -r out/$(slow)",
+        'if a; then /bin/rm -r "out/`slow`"; fi',
+        'old=$(slow); rm -r "out/${old:?}"',
+        "rm part$((n + 1)); echo $(date)",
+        "confirm $(date)  # rm $(slow)",
+    ],
+)
+def test_an_rm_in_a_sourced_file_overrules_its_trap_like_one_in_the_script(line: str, tmp_path: Path) -> None:
+    (tmp_path / "lib.sh").write_text(f"trap 'exit 143' TERM\nclean() {{\n{line}\n}}\n")
+    script = with_stop_traps('. ./lib.sh; echo "$(trap -p URG)"')
+    done = subprocess.run(["bash", "-euc", script], capture_output=True, text=True, cwd=tmp_path, check=True)
+    assert ("SIGURG" in done.stdout) == has_unsafe_rm(line)
 
 
 @pytest.mark.parametrize(
