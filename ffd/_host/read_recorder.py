@@ -7,6 +7,7 @@ The processes of a replica append to one log just before each access, so a fork,
     open("/data/big.bin")       r       /data/big.bin   90000000@1700000000     size and modification time
     os.listdir("shards")        l       shards          1c291ca3/a.csv/b.csv    CRC-32 of the names, and the names
     open("model.pkl", "wb")     w       model.pkl       -                       or `a` if it appends
+    sqlite3.connect("runs.db")  s       runs.db         -
 
 A name is relative if the file is in the *project*: the submit directory or the copy of the snapshot.
 `plugins._runtime.recorded_reads` sets up the recording and reads the log.
@@ -33,6 +34,7 @@ SETTINGS_VARIABLE = "FFD_READS"  # NAME=VALUE,NAME=VALUE with percent escapes; a
 SNAPSHOT_VARIABLE = "FFD_READS_SNAPSHOT"  # the task wrapper's list of the files that it unpacked
 READ, LISTED, WRITTEN = "r", "l", "w"
 APPENDS = "a"  # the value of a write that keeps the old content
+CONNECTED = "s"  # a SQLite database, which may be read or written
 EXPECTED = "e"  # the names that the run's outputs will add to a listed directory
 DROPPED = "d"  # the first read that exceeded a limit
 OPTIONAL = "?"  # starts the version of a file whose absence is no change, because it may be temporary or node-local
@@ -40,6 +42,7 @@ OPTIONAL = "?"  # starts the version of a file whose absence is no change, becau
 READS_COUNT = 1_000
 DIRECTORY_READS_COUNT = 20  # applies after half of `READS_COUNT`, so that a data set leaves room for other files
 WRITES_COUNT = 2_000
+DATABASES_COUNT = 20
 LOG_BYTES = 4 << 20
 HASHED_FILE_BYTES = 16 << 20
 HASHED_TOTAL_BYTES = 64 << 20  # for each process; after that, only small files are hashed
@@ -117,6 +120,7 @@ class _Log:
         self._has_dropped = False
         self._read: set[str] = set()
         self._written: set[str] = set()
+        self._connected: set[str] = set()
         self._directory_counts: dict[str, int] = {}
 
     @property
@@ -130,7 +134,7 @@ class _Log:
         self._catch_up()
         if not self._needs(kind, name):
             return False
-        if kind != WRITTEN and not self._has_room(name):
+        if kind in (READ, LISTED) and not self._has_room(name):
             self._has_dropped = True
             self.append(DROPPED, name, "-")
             return False
@@ -149,6 +153,8 @@ class _Log:
             return False
         if kind == WRITTEN:
             return name in self._read or len(self._written) < WRITES_COUNT
+        if kind == CONNECTED:
+            return name not in self._connected and len(self._connected) < DATABASES_COUNT
         return name not in self._read and (self._has_room(name) or not self._has_dropped)
 
     def _has_room(self, name: str) -> bool:
@@ -160,6 +166,8 @@ class _Log:
     def _note(self, kind: str, name: str) -> None:
         if kind == WRITTEN:
             self._written.add(name)
+        elif kind == CONNECTED:
+            self._connected.add(name)
         elif kind == DROPPED:
             self._has_dropped = True
         elif name not in self._read:
@@ -261,6 +269,7 @@ class _Recorder:
             "os.rename": self._renamed,
             "os.remove": self._written,
             "shutil.rmtree": self._written,
+            "sqlite3.connect": self._connected,
         }
 
     def _opened(self, target: Any, mode: str | None, flags: int) -> None:
@@ -322,6 +331,14 @@ class _Recorder:
         _, name = self._locate(target)
         if name and self._log.claim(WRITTEN, name):
             self._log.append(WRITTEN, name, value)
+
+    def _connected(self, database: Any) -> None:
+        target = os.fsdecode(database)
+        if target.startswith("file:"):
+            target = target[len("file:") :].partition("?")[0]
+        _, name = self._locate(target)
+        if name and target not in ("", ":memory:") and self._log.claim(CONNECTED, name):
+            self._log.append(CONNECTED, name, "-")
 
     def _locate(self, target: Any) -> tuple[str, str]:
         """Return the absolute path that an access stands for, and its name in the log, which is "" if it has none."""

@@ -160,8 +160,8 @@ class ReplicaExited(Report, frozen=True, gc=False):
         changed_inputs: The new size and checksum, by path, of each changed input in `artifact_warnings`.
         reads: The files that the replica read, if it had a `Launch.recording`.
         named_reads: The inputs that a cached task's command names. The daemon fills in this field.
-        writes: For each path that a recorded replica wrote, whether it appended or read the file first. Only the
-            daemon uses this field.
+        writes: For each path that a recorded replica wrote, whether it appended or read the file first. A SQLite
+            database that it opened counts as appended. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
     """

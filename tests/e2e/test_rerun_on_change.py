@@ -208,6 +208,33 @@ def test_going_back_adds_no_row_twice(daemon):
     assert says_updated == {"db": True, "listed": True, "side": False, "shell": False}
 
 
+def test_going_back_adds_no_row_to_a_file_whose_name_is_computed(daemon):
+    insert = "uri=True).executescript(f'create table if not exists r(n); insert into r values({sys.argv[1]})')"
+    adding = {
+        "url": f"{PYTHON} insert.py $N sqlite:///study",
+        "uri": f"{PYTHON} insert.py $N 'sqlite:///file:trials?mode=rwc'",
+        "variable": "OUT=all.csv; echo $N >> $OUT",
+        "dated": 'echo $N | tee -a "scores_$(date +%Y).csv"',
+    }
+    others = {
+        "output": 'echo n=$N >> "$FFD_OUTPUT"',
+        "log": 'D=.; echo $N >> "$D/train.log"  # >> $OUT',
+        "memory": f"{PYTHON} insert.py $N :memory:",
+        "reader": f"{PYTHON} -c \"import sqlite3; sqlite3.connect('in' + 'put').execute('select * from r')\"",
+    }
+    write({"insert.py": f"import sqlite3, sys; sqlite3.connect(sys.argv[2].removeprefix('sqlite:///'), {insert}"})
+    subprocess.run([sys.executable, "insert.py", "0", "input"], check=True)
+    for n in (1, 2, 1):
+        commands = {name: f"N={n}; echo $N >last_{name}.txt; {text}" for name, text in (adding | others).items()}
+        commands["tracked"] = f"{PYTHON} insert.py {n} sqlite:///tracker"
+        tasks = {name: {"run": text, "cache": RERUN} for name, text in commands.items()}
+        tasks["output"]["outputs"] = {"n": "int"}
+        run = succeed(daemon, tasks)
+    assert hits(run) == {*adding, "tracked"}
+    assert {doubt.partition(":")[0] for doubt in run.doubts} == set(adding)
+    assert Path("all.csv").read_text() == "1\n2\n"
+
+
 def test_overlapping_runs_keep_their_own_files_in_one_directory(daemon):
     def start(n):
         return submit(daemon, {"t": {"run": f"N={n} sh fit.sh models", "cache": RERUN}})

@@ -39,6 +39,7 @@ from ffd.core.reports import _ChangedReads
 
 WRITTEN_COUNT = 100  # in one note
 DATA_COUNT = 400  # in one note
+ADDED_COUNT = 5  # in one note
 UNCLEAR_RUNS_COUNT = 2
 SQLITE_HEADER = b"SQLite format 3\0"
 SHARDS_COUNT = 16  # of a task's record, so that an exit in a large fan-out rewrites little
@@ -54,6 +55,7 @@ class Note(msgspec.Struct, omit_defaults=True):
     started_ns: int = 0
     run: tuple[int, int] = (0, 0)  # its number and round
     item: int = 0  # its index in that run
+    added: list[str] = []  # what else it may have added rows to: databases, and `Writes.unresolved`
 
     def encode(self) -> str:
         return recorder.OPTIONAL + msgspec.json.encode(self).decode()
@@ -100,7 +102,12 @@ class WrittenFiles:
         self, note: Note, item: int, search: Search, command: Command, logged: Mapping[str, bool]
     ) -> Writes:
         """Add the files that an item wrote to the task's record and to `note`."""
-        writes = search.writes(command, self._with_other_replicas(item, logged))
+        of_replicas = self._with_other_replicas(item, logged)
+        # A tracker's database is no result, so it only prevents a rerun, unless the command names it.
+        databases = [path for path, is_appended in of_replicas.items() if is_appended and self._is_database(path)]
+        writes = search.writes(command, {path: of_replicas[path] for path in of_replicas if path not in databases})
+        changed = [path for path in databases if self._has_commits_since(path, command.started_ns)]
+        note.added = (note.added + changed + writes.unresolved)[:ADDED_COUNT]
         versions = self._versions(list(dict.fromkeys(writes.named + writes.presumed))[:WRITTEN_COUNT])
         certain = writes.named if len(self._tasks[self._task].items) > SMALL_FANOUT_COUNT else logged
         note.run = (self._row.id, self._row.round)
@@ -220,7 +227,7 @@ class WrittenFiles:
                 unchecked=tuple(path for path, verdict in (data | rewritten).items() if verdict is None),
                 gone=tuple(path for path in data if data[path] == "gone"),
                 overwritten=overwritten,
-                updated=tuple(filter(self._is_updated_in_place, results)) if overwritten else (),
+                updated=(*filter(self._is_updated_in_place, results), *note.added) if overwritten else (),
             )
         return found
 
@@ -249,8 +256,16 @@ class WrittenFiles:
 
     def _is_updated_in_place(self, path: str) -> bool:
         last = self._last_write(path)
-        if last.is_updated or last.is_appended:
-            return True
+        return last.is_updated or last.is_appended or self._is_database(path)
+
+    def _has_commits_since(self, database: str, since_ns: int) -> bool:
+        for path in (database, f"{database}-wal"):  # While another process has it open, only its log may change.
+            with suppress(OSError):
+                if self._disk.changed_ns(path) >= since_ns:
+                    return True
+        return False
+
+    def _is_database(self, path: str) -> bool:
         with suppress(OSError):
             if self._disk.file(path, 0):  # A pipe would block.
                 with open(os.path.join(self._disk.root, path), "rb") as file:

@@ -55,6 +55,8 @@ _SYSTEM_DIRS = (*KERNEL_PATHS, "/etc/", "/usr/lib/", "/usr/share/")
 _SHELL_WORD = re.compile(r"""(?:"[^"\n]*"|'[^'\n]*'|[^\s;&|<>"'])+""")
 _UNSTORABLE = re.compile("[\0\ud800-\udfff]")
 _LITERAL = re.compile(r"""(>>?|["'])[ "']{0,3}([\w./+@=-]{1,300})""")  # in quotes, or the target of a redirection
+# A target such as `$OUT/all.csv`, which only the shell can resolve. ffd's own variables name files of a single run.
+_COMPUTED_APPEND = re.compile(r""">>[ "]{0,3}(?!\$\{?FFD_)([^\s;&|<>"$`]{0,300}[$`][^\s;&|<>]{0,300})""")
 _TEE_APPEND = re.compile(r"\btee +(?:-a|--append) ")
 
 NamedVersions = dict[str, FileVersion | TreeVersion]
@@ -93,6 +95,7 @@ class Writes(NamedTuple):
     appended: set[str]
     directories: dict[str, dict[str, int]]  # for each named directory with a change, the change times of all its files
     truncated: list[str]  # those of the directories that have more entries
+    unresolved: list[str]  # the targets of `>>` that the shell computes, as the script spells them
 
 
 def _path_words(script: str, directory: str, env: Mapping[str, str]) -> list[str]:
@@ -201,7 +204,10 @@ class Search:
     def writes(self, command: Command, logged: Mapping[str, bool]) -> Writes:
         """Find what a command wrote on this machine's disk. `logged` is like `ReplicaExited.writes`."""
         text = Template(self.text_of(command)[:COMMAND_CHARS]).safe_substitute(command.env)[:COMMAND_CHARS]
-        words = _LITERAL.findall(_TEE_APPEND.sub(">>", text))
+        redirecting = _TEE_APPEND.sub(">>", text)
+        words = _LITERAL.findall(redirecting)
+        computed = [word.replace('"', "") for word in _COMPUTED_APPEND.findall(COMMENT.sub("", redirecting))]
+        unresolved = [word for word in computed if may_be_result(word) and not _UNSTORABLE.search(word)]
         settings = self._settings_of(command)
         words += [("", word) for word in dict.fromkeys(WORD.findall(settings))]  # YAML needs no quotes.
         text += f"\n{settings}"
@@ -209,7 +215,7 @@ class Search:
             (sign, join_path(command.workdir, word)) for sign, word in words if ">" in sign or may_be_path(word)
         ]
         appended = {path for sign, path in literals if sign == ">>"} | {path for path in logged if logged[path]}
-        writes = Writes([], [], appended - {path for sign, path in literals if sign == ">"}, {}, [])
+        writes = Writes([], [], appended - {path for sign, path in literals if sign == ">"}, {}, [], unresolved)
         targets = [
             join_path(command.workdir, word.path)
             for word in parse_command(command.script[:COMMAND_CHARS])

@@ -85,6 +85,8 @@ def with_reads(exited: ReplicaExited, log: bytes) -> ReplicaExited:
     written = [(name, value) for kind, name, value in entries if kind == recorder.WRITTEN and _STORABLE.fullmatch(name)]
     read_first = {name for kind, name, _ in entries if kind == recorder.READ}  # No read is logged after a write.
     writes = {name: value == recorder.APPENDS or name in read_first for name, value in written[-WRITES_COUNT:]}
+    databases = [name for kind, name, _ in entries if kind == recorder.CONNECTED and _STORABLE.fullmatch(name)]
+    writes = dict.fromkeys(databases[: recorder.DATABASES_COUNT], True) | writes
     return replace(exited, reads=_versions(entries), writes=writes or None, artifact_warnings=warnings)
 
 
@@ -102,7 +104,7 @@ def _versions(entries: list[tuple[str, str, str]]) -> _Reads:
         if len(reads) == recorder.READS_COUNT:
             break
         if (
-            kind in (recorder.DROPPED, recorder.EXPECTED)
+            kind not in (recorder.READ, recorder.LISTED)
             or not _STORABLE.fullmatch(name)
             or _is_below_any(name, written)
         ):
