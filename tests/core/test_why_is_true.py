@@ -34,7 +34,8 @@ ROLE_REQUESTS = (
 # In seed 211, a reservation passes to a gang of another project that has the same request.
 FIXED_SEEDS = (*range(7), 211)
 # In seed 91863183, a retry stops avoiding a node before the other node is free.
-FIXED_FAULT_SEEDS = (*range(3), 91863183)
+# In seed 91928970, a node returns after a gang has reserved unequal GPUs.
+FIXED_FAULT_SEEDS = (*range(3), 91863183, 91928970)
 # In seed 88858431, a task is already stopping.
 FIXED_ROLE_SEEDS = (0, 88858431)
 SEEDS = pytest.mark.parametrize(
@@ -214,6 +215,39 @@ def test_sixth_job_is_not_told_the_start_of_the_second() -> None:
     assert second.answer.when == "It should start in 59m59s."
     assert sixth.answer.when == "No start estimate: it is behind 4 gangs."
     assert sixth.start_at_ms == second.start_at_ms
+
+
+@pytest.mark.parametrize(("new_gpus", "used"), [(4, {"n1", "n2"}), (2, {"n0", "n1"})])
+def test_a_reservation_of_unequal_gpus_ends_when_enough_equal_ones_join(new_gpus: int, used: set[str]) -> None:
+    inventory = (Node("n0", "A100", 4), Node("n1", "H100", 4))
+    world = exact_cluster(inventory)
+    hour, day = Timeouts(run_ms=HOUR_MS), Timeouts(run_ms=24 * HOUR_MS)
+    world.send(submit(spec(task("t", resources=gpus(4, "H100"), timeouts=hour))))
+    world.send(submit(spec(task("t", resources=gpus(4), gang=Gang(2), timeouts=hour))))
+    world.send(submit(spec(task("t", resources=gpus(4), timeouts=day))))
+    world.run(1_000)
+    assert "reservation on n0, n1" in answers(world)[2].checks[-2].detail
+
+    world.send(InventoryReported((*inventory, Node("n2", "H100", new_gpus))))
+    world.run(HOUR_MS)
+    admitted = [event for _, event in world.event_log if isinstance(event, ev.ItemAdmitted)]
+    assert {place.node for event in admitted if event.attempt.workflow == 2 for place in event.places} == used
+
+
+def test_a_starvation_hold_moves_to_equal_gpus_that_join() -> None:
+    inventory = (Node("n0", "A100", 4), Node("n1", "H100", 4))
+    world = exact_cluster(inventory, Policy(starvation_ms=HOUR_MS, overtakes_count=1))
+    minute, day = Timeouts(run_ms=MINUTE_MS), Timeouts(run_ms=24 * HOUR_MS)
+    world.send(submit(spec(task("t", resources=gpus(4, "H100"), timeouts=day))))
+    world.send(submit(spec(task("t", resources=gpus(4), gang=Gang(2), timeouts=day))))
+    held = []
+    for present in (inventory, (*inventory, Node("n2", "H100", 4))):
+        world.send(InventoryReported(present))
+        for _ in range(2):
+            world.send(submit(spec(task("t", resources=gpus(1), timeouts=minute))))
+            world.run(HOUR_MS)
+        held += [{place.node for place in hold.reservation.places} for hold in world.state.ready_queue.holds.values()]
+    assert held == [{"n0", "n1"}, {"n1", "n2"}]
 
 
 def test_other_tenants_that_are_ahead_are_counted_instead_of_a_start_time() -> None:

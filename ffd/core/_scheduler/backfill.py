@@ -68,6 +68,7 @@ class Reservation(NamedTuple):
         also_kept: The earlier placements of a postponed reservation, as (places, counts_on). They stay reserved too.
         rules: The rule under which each of the `victims` is preempted (see `victim_rules`).
         key: The key in `State.reservations`, if it may differ from the lane's shape (see `parallel_preemption`).
+        inventory_version: The version of the inventory for which the `places` were chosen.
     """
 
     entry: Entry
@@ -82,6 +83,7 @@ class Reservation(NamedTuple):
     also_kept: tuple[tuple[tuple[Place, ...], tuple[AttemptId, ...]], ...] = ()
     rules: tuple[int, ...] = ()
     key: Shape | None = None
+    inventory_version: int = 0
 
     @property
     def alternatives(self) -> Iterator[Reservation]:
@@ -133,6 +135,7 @@ def reserve(
         places=places,
         counts_on=_attempts_on_nodes(state, ended, places),
         made_at_count=state.ready_queue.admitted_count,
+        inventory_version=state.capacity.inventory_version,
     )
 
 

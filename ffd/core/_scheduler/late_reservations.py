@@ -30,6 +30,7 @@ from ffd.core._quota.admission import allowed_models, spent_budget
 from ffd.core._role_request import by_node
 from ffd.core._scheduler.backfill import Reservation, affinity_domains, can_estimate_start
 from ffd.core._scheduler.end_times import sorted_end_times
+from ffd.core._scheduler.fit.placement import is_needless_mix
 from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes
 from ffd.core._scheduler.node_expiry import reserve_before_expiry
 from ffd.core._scheduler.queue_order import head_of
@@ -63,15 +64,16 @@ def expire_reservations(state: State, now_ms: int) -> dict[Shape, Reservation]:
 def _update_ordinary_reservation(state: State, shape: Shape, reservation: Reservation, now_ms: int) -> None:
     """Keep, postpone or remove a reservation that was not created by preemption.
 
-    Remove it if no pending gang has the request `shape`, or if a reserved node is unavailable. Postpone it if its start
-    time has passed, or was unknown and can now be estimated. If postponing fails, remove it.
+    Remove it if no pending gang has the request `shape`, if a reserved node is unavailable, or if it mixes GPUs
+    although enough equal ones have since joined. Postpone it if its start time has passed, or was unknown and can now
+    be estimated. If postponing fails, remove it.
     """
     capacity = state.capacity
     has_pending_gangs = bool(shape.kinds_count)
     has_lost_node = any(
         place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
     )
-    if not has_pending_gangs or has_lost_node:
+    if not has_pending_gangs or has_lost_node or has_outdated_mix(state, shape, reservation):
         _remove_reservation(state, shape)
         return
 
@@ -85,6 +87,17 @@ def _update_ordinary_reservation(state: State, shape: Shape, reservation: Reserv
         return
     state.reservations[shape] = postponed
     state.ready_queue.stamp += 1  # Makes the scheduler reconsider the gangs that were held back.
+
+
+def has_outdated_mix(state: State, shape: Shape, reservation: Reservation) -> bool:
+    """Return whether a reservation mixes GPUs although enough equal ones have joined. All its nodes must exist.
+
+    Its gang then waits for the equal GPUs, so the reserved nodes are of no use.
+    """
+    if not reservation.places or reservation.inventory_version == state.capacity.inventory_version:
+        return False
+    limits = _node_limits(state, shape, reservation)
+    return limits is not None and is_needless_mix(state.capacity, shape.ask, shape.gang, reservation.places, *limits)
 
 
 def remove_unfunded_reservations(state: State) -> None:
@@ -208,14 +221,10 @@ def _reserve_again(state: State, shape: Shape, reservation: Reservation, now_ms:
     """
     if len(reservation.also_kept) > MAX_KEPT_PLACEMENTS:
         return None
-    workflow = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
-    if workflow is None:
+    limits = _node_limits(state, shape, reservation)
+    if limits is None:
         return None
-
-    task_name = workflow.dag.names[reservation.entry[ENTRY_TASK]]
-    domains = affinity_domains(state, workflow, workflow.dag.tasks[task_name])
-    min_replicas = shape.sizes()[-1]
-    models = allowed_models(state.tenancy, workflow.tenant, shape.ask, min_replicas)
+    domains, models = limits
 
     with state.capacity.trial() as trial:
         for node in reservation.late_nodes:
@@ -229,6 +238,19 @@ def _reserve_again(state: State, shape: Shape, reservation: Reservation, now_ms:
         late_nodes=reservation.late_nodes,
         also_kept=reservation.also_kept,
     )
+
+
+def _node_limits(
+    state: State, shape: Shape, reservation: Reservation
+) -> tuple[frozenset[str], tuple[str, ...] | None] | None:
+    """Return the domains and GPU models that a reservation's gang may use, or None if its workflow no longer exists."""
+    workflow = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+    if workflow is None:
+        return None
+    task_name = workflow.dag.names[reservation.entry[ENTRY_TASK]]
+    domains = affinity_domains(state, workflow, workflow.dag.tasks[task_name])
+    min_replicas = shape.sizes()[-1]
+    return domains, allowed_models(state.tenancy, workflow.tenant, shape.ask, min_replicas)
 
 
 def _is_overdue(state: State, attempt: AttemptId, now_ms: int) -> bool:

@@ -38,6 +38,7 @@ from ffd.core._scheduler.backfill import Reservation, affinity_domains, conflict
 from ffd.core._scheduler.end_times import FOREVER_MS, sorted_end_times
 from ffd.core._scheduler.eviction import SimulatedEviction
 from ffd.core._scheduler.fit.feasibility import unschedulable_reason
+from ffd.core._scheduler.late_reservations import has_outdated_mix
 from ffd.core._scheduler.node_expiry import exclude_expiring_nodes
 from ffd.core._scheduler.queue_order import Candidate, head_of, item_of
 from ffd.core._scheduler.recovery_holds import active_holds, set_aside
@@ -101,7 +102,7 @@ def update_holds(state: State) -> None:
         if _postpone_if_ineligible(state, lane, live, task):
             continue
 
-        if previous is not None and not _is_outdated(state, previous, waits_for_nodes=waits_for_nodes):
+        if previous is not None and not _is_outdated(state, lane, previous, waits_for_nodes=waits_for_nodes):
             # Keep the plan, but follow any change to the workflow.
             holds[lane] = previous._replace(tenant=live.tenant, priority=live.row.priority)
             continue
@@ -273,7 +274,7 @@ def _waits_behind_own_project(state: State, candidate: Candidate) -> bool:
     return False
 
 
-def _is_outdated(state: State, hold: Hold, *, waits_for_nodes: bool) -> bool:
+def _is_outdated(state: State, lane: Lane, hold: Hold, *, waits_for_nodes: bool) -> bool:
     """Return whether a hold needs a new plan. `waits_for_nodes` is False while its gang still waits for quota."""
     reservation = hold.reservation
     capacity = state.capacity
@@ -281,6 +282,8 @@ def _is_outdated(state: State, hold: Hold, *, waits_for_nodes: bool) -> bool:
         return True  # The quota has become free, so it is time to hold nodes too.
     if any(place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places):
         return True  # A held node is gone or takes no new work.
+    if has_outdated_mix(state, lane.kind.shape, reservation):
+        return True
     # If every awaited attempt has ended and the gang is still pending, the plan has failed.
     return not any(map(state.is_live, reservation.counts_on))
 
@@ -327,6 +330,7 @@ def _plan_hold(state: State, candidate: Candidate, previous: Hold | None, *, hol
         counts_on=_awaited_attempts(state, live.tenant, held_places, must_end),
         # A starving gang has already been overtaken `overtakes_count` times, so do not count from zero again.
         made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,
+        inventory_version=state.capacity.inventory_version,
     )
     usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
     return Hold(reservation, live.tenant, usage, live.row.priority)

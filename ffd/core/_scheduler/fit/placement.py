@@ -149,6 +149,23 @@ def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...
     return all(place.node == places[0].node for place in places)
 
 
+def is_needless_mix(
+    space: ClusterCapacity,
+    ask: Resources,
+    gang: Gang,
+    places: tuple[Place, ...],
+    domains: frozenset[str],
+    models: Models,
+) -> bool:
+    """Return whether `places` mix hardware that `find_places` would no longer mix. Gangs with roles are not checked."""
+    fit_index = fit_index_of(space)
+    if gang.roles or fit_index.groups.is_uniform or _is_uniform(space, ask, places):
+        return False
+    indices = [space.nodes[place.node].index for place in places]
+    choices = model_choices(space, ask, gang, len(places), domains, models)
+    return not any(fit_index.vectors(ask, node_set).capacity[indices].all() for node_set in choices)
+
+
 def has_capacity(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:
     """Return whether equal replicas fit now, where `counts` maps each node name to its number of replicas."""
     return all(name in space.nodes and space.nodes[name].fit_count(ask) >= count for name, count in counts.items())
