@@ -64,9 +64,9 @@ GANG = """
 import ffd, time
 me = ffd.current()
 ffd.should_stop()  # handle SIGTERM from now on
+ffd.barrier("started")  # a cancel would interrupt it, so it precedes the points for which the test waits
 for step in range(3):
     ffd.progress(10 * me.attempt + step, loss=me.rank)
-ffd.barrier("reported")
 while me.attempt == 2 and not ffd.should_stop():
     time.sleep(0.01)
 ffd.progress(10 * me.attempt + 3, loss=me.rank)
