@@ -212,6 +212,26 @@ async def test_partially_ungated_gang_is_fully_ungated_after_restart(world: Kube
 
 
 @in_cluster
+async def test_a_gate_that_outlasts_a_crash_does_not_count_against_the_node(world: KubernetesWorld) -> None:
+    async def fail(request: web.Request) -> web.StreamResponse:
+        return error_response(500, "InternalError", "unavailable")
+
+    def has_crashed() -> bool:
+        return any(pod.get("status", {}).get("phase") == "Failed" for pod in world.api.pods())
+
+    world.api.on_request("PATCH", world.name(A, 1), fail)
+    launch = world.order(A, Wish(exit_code=3), 2)
+    async with opened(world) as watched:
+        with pytest.raises(Unavailable):
+            await watched.launch(launch)
+        await eventually_async(has_crashed)
+    async with opened(world) as watched:
+        await watched.launch(launch)
+        reports = await watched.exits(A, 2)
+    assert [(type(report), report.kind) for report in reports] == [(ReplicaExited, "")] * 2
+
+
+@in_cluster
 async def test_attempt_waiting_for_quota_can_be_stopped(world: KubernetesWorld) -> None:
     """The exhausted quota also prevents the runtime from creating a tombstone pod."""
     world.api.quota = 2

@@ -51,6 +51,7 @@ from ffd.plugins._runtime.kubernetes.leader_label import LeaderLabel
 from ffd.plugins._runtime.kubernetes.lifecycle.cleanup_delay import CleanupDelay
 from ffd.plugins._runtime.kubernetes.lifecycle.gang_services import GangServices
 from ffd.plugins._runtime.kubernetes.lifecycle.held_pods import HeldPods
+from ffd.plugins._runtime.kubernetes.lifecycle.late_starts import has_failed_by_itself
 from ffd.plugins._runtime.kubernetes.lifecycle.node_failures import NodeFailures
 from ffd.plugins._runtime.kubernetes.lifecycle.object_repair import repair_objects
 from ffd.plugins._runtime.kubernetes.lifecycle.ownership import Ownership
@@ -421,13 +422,13 @@ class KubernetesRuntime(PodStreams):
     async def _assemble(self, launch: Launch) -> None:
         """Let Kubernetes schedule a gang once all of its pods exist and none has failed.
 
-        This method creates the shared Service and removes the pods' scheduling gates. A pod that has already succeeded
-        does not block the others. That case arises if a previous daemon crashed after removing only some gates.
+        This method creates the shared Service and removes the pods' scheduling gates. If an earlier call removed only
+        some gates, a program may have exited since. It does not block the others, even if it crashed, because
+        `late_starts` would otherwise blame their nodes for not starting them.
         """
         ranks = self._attempts.get(launch.attempt, {})
-        if len(ranks) < len(launch.places) or any(
-            member.is_over and member.outcome.exit_code != 0 for member in ranks.values()
-        ):
+        failed = (member for member in ranks.values() if member.is_over and member.outcome.exit_code != 0)
+        if len(ranks) < len(launch.places) or not all(map(has_failed_by_itself, failed)):
             return
         if len(launch.places) > 1:
             await self._creator.services.provide_shared(ranks[0].pod.metadata.namespace)

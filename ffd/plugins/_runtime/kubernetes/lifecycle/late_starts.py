@@ -49,7 +49,7 @@ class LateStarts:
         """Remember a replica if it is the first that may have given up."""
         outcome = replica.outcome
         late_after_ms = max(outcome.ended_at_ms, outcome.started_at_ms + SKEW_S * 1000)
-        if outcome.ended_at_ms and late_after_ms < self._late_after_ms and _has_failed_by_itself(replica):
+        if outcome.ended_at_ms and late_after_ms < self._late_after_ms and has_failed_by_itself(replica):
             self._first_failure = replica
             self._late_after_ms = late_after_ms
 
@@ -60,7 +60,7 @@ class LateStarts:
         """
         if replica.verdict is None and self._first_failure and replica.outcome.started_at_ms > self._late_after_ms:
             replica.verdict = verdict_of(replica, "launch", _late_reason(self._first_failure))
-        elif self._pending and _has_failed_by_itself(replica):
+        elif self._pending and has_failed_by_itself(replica):
             await self._wait_for_starts(min(SKEW_S, replica.outcome.started_at_ms / 1000 + SKEW_S - time.time()))
             for late in filter(_is_pending, self._pending):
                 reason = _late_reason(replica, self._pending_reason(late))
@@ -89,7 +89,7 @@ def _is_pending(replica: Replica) -> bool:
     return replica.outcome.stage == "waiting" and not replica.pod.metadata.deletion_timestamp
 
 
-def _has_failed_by_itself(replica: Replica) -> bool:
+def has_failed_by_itself(replica: Replica) -> bool:
     """Return whether a replica's program failed, and neither ffd, Kubernetes nor the task wrapper knows why."""
     outcome = replica.outcome
     has_failed = outcome.stage == "ended" and outcome.has_run and outcome.exit_code != 0
