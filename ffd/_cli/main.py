@@ -100,6 +100,9 @@ COMMANDS: dict[str, CommandEntry] = {
     "port-forward": CommandEntry(
         DEBUGGING, "debugging.port_forward:port_forward", "Forward a local port to a running task."
     ),
+    "ssh-proxy": CommandEntry(
+        DEBUGGING, "debugging.ssh_proxy:ssh_proxy", "Let ssh, scp, rsync, git and editors reach a running task."
+    ),
     "stack": CommandEntry(DEBUGGING, "debugging.stack:stack", "Print the Python stack of each rank of a running task."),
     "nodes": CommandEntry(CAPACITY, "capacity.cluster:nodes", "List, cordon and drain nodes."),
     "gpus": CommandEntry(
@@ -152,7 +155,7 @@ COMMAND_SUGGESTIONS = {
     "pause": "suspend", "hold": "suspend", "unpause": "resume", "continue": "resume", "release": "resume",
     "top": "tui", "dashboard": "tui", "ui": "tui, or web",
     "rerun": "retry", "validate": "lint", "check": "lint", "help": "--help, or docs",
-    "man": "docs", "manual": "docs",
+    "man": "docs", "manual": "docs", "ssh": "exec, or ssh-proxy",
 }  # fmt: skip
 
 

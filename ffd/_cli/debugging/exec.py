@@ -110,7 +110,7 @@ async def _run(client: Client, first: pb.ExecRequest) -> int:
                 group.cancel_scope.cancel()
 
     async def send_input() -> None:
-        async for data in _read_input():
+        async for data in read_input():
             await send.send(pb.ExecRequest(stdin=data))
         await send.send(pb.ExecRequest(close_input=True))
 
@@ -163,7 +163,7 @@ class Printer:
         return next((code for _, code in sorted(self._exit_codes.items()) if code), 0)
 
 
-async def _read_input() -> AsyncIterator[bytes]:
+async def read_input() -> AsyncIterator[bytes]:
     while data := await in_thread(_read_some):
         yield data
 

@@ -65,6 +65,29 @@ def port_forward(session: Session, target: Target, ports: tuple[int, int], rank:
     session.call(work)
 
 
+async def pin_replica(client: Client, replica: pb.ReplicaRef, port: int) -> pb.PortForwardResponse:
+    """Check access to a running replica, and return its name and a reference that no newer run can take over.
+
+    Nothing connects to `port`, which only appears in the audit log.
+    """
+    found = pb.PortForwardResponse()
+
+    async def remember(response: pb.PortForwardResponse) -> None:
+        found.CopyFrom(response)
+
+    await client._port_forward(pb.PortForwardRequest(replica=replica, port=port, check_only=True), None, remember)
+    found.replica.attempt = replica.attempt
+    return found
+
+
+async def final_state(client: Client, replica: pb.ReplicaRef) -> str:
+    """Return the state of a pinned replica's task if it has finished, and otherwise ""."""
+    for item in await client.items(replica.ref, replica.task, after=replica.item - 1, limit=1):
+        if item.state in TERMINAL:
+            return item.state
+    return ""
+
+
 class _Forwarder:
     def __init__(self, client: Client, port: int) -> None:
         self._client = client
@@ -73,12 +96,7 @@ class _Forwarder:
         self._last_warning = ""
 
     async def run(self, replica: pb.ReplicaRef, local_port: int) -> None:
-        async def remember(response: pb.PortForwardResponse) -> None:
-            self._found = response
-            self._found.replica.attempt = replica.attempt
-
-        check = pb.PortForwardRequest(replica=replica, port=self._port, check_only=True)
-        await self._client._port_forward(check, None, remember)
+        self._found = await pin_replica(self._client, replica, self._port)
         try:
             listener = socket.create_server((HOST, local_port))
         except OSError as error:
@@ -100,12 +118,9 @@ class _Forwarder:
             listener.close()
 
     async def _final_state(self) -> str:
-        """Return the task's state if it has finished, and otherwise ""."""
-        replica = self._found.replica
+        """Return the task's state if it is known to have finished, and otherwise ""."""
         with suppress(Unavailable):
-            for item in await self._client.items(replica.ref, replica.task, after=replica.item - 1, limit=1):
-                if item.state in TERMINAL:
-                    return item.state
+            return await final_state(self._client, self._found.replica)
         return ""
 
     async def _accept(self, listener: socket.socket, group: TaskGroup) -> None:

@@ -52,6 +52,15 @@ def make_images(directory: Path, busybox: Path, with_python: bool) -> None:
     )
 
 
+def make_image_with_programs(path: Path, name: str, busybox: Path, files: dict[str, Path]) -> None:
+    """Build a BusyBox image that adds `files`, by their paths in the image, and the libraries that they need."""
+    tools = subprocess.run([busybox, "--list"], capture_output=True, text=True, check=True).stdout.split()
+    links = {f"bin/{tool}": "busybox" for tool in tools if tool != "busybox"}
+    linked = subprocess.run(["ldd", *files.values()], capture_output=True, text=True).stdout
+    libraries = {library: Path(library) for library in re.findall(r"(/\S+) \(0x", linked)}
+    _pack(path, name, {"bin/busybox": busybox, **libraries, **files}, links)
+
+
 def _pack(
     path: Path, name: str, files: dict[str, Path], links: dict[str, str], entrypoint: tuple[str, ...] = ()
 ) -> None:
