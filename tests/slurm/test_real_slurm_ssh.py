@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.full, pytest.mark.safety, needs_openssh]
 
 @pytest.mark.timeout(900)
 def test_ssh_reaches_tasks_on_compute_nodes(tmp_path_factory: pytest.TempPathFactory) -> None:
-    with slurm_user(settings("main").replace("[daemon]\n", '[daemon]\ntokens_file = "tokens.toml"\n')) as user:
+    with slurm_user('[daemon]\ntokens_file = "tokens.toml"\n' + settings("main")) as user:
         token = user.ffd("daemon", "token", "ana", "--project", "*", "--permission", "exec").strip()
         user.start_daemon()
         ssh = Ssh(tmp_path_factory.mktemp("ssh"), f"unix:{user.env['FFD_STATE']}/ffd.sock", token)

@@ -142,7 +142,7 @@ class TaskServer(asyncssh.SSHServer):
         self._start(channel)
         return channel
 
-    def connection_requested(  # type: ignore[override]  # The annotation omits the documented awaitable.
+    def connection_requested(
         self, dest_host: str, dest_port: int, orig_host: str, orig_port: int
     ) -> Awaitable[PortChannel]:
         if dest_host.lower() not in LOOPBACK_NAMES:

@@ -11,7 +11,7 @@ import anyio
 import pytest
 from support.e2e import ssh_scenario as scenario
 from support.e2e.harness import RealDaemon
-from support.e2e.ssh_scenario import FFD, SFTP_SERVER, TASK, Ssh
+from support.e2e.ssh_scenario import FFD, SFTP_SERVER, Ssh
 from support.kubernetes.images import PYTHON, make_image_with_programs
 from support.kubernetes.kubelet_scripts import CONFIG, DAEMON, run_in_namespaces
 from support.kubernetes.real_nodes import GATEWAY, programs, real_cluster
@@ -64,14 +64,15 @@ def make_images(directory: Path) -> None:
     files = {f"bin/{name}": Path(shutil.which(name)).resolve() for name in names}
     files[SFTP_SERVER] = Path(SFTP_SERVER)
     (directory / "passwd").write_text("user:x:1000:1000::/tmp:/bin/sh\n")
-    busybox = next(programs().rglob("busybox"))
+    busybox = programs() / "bin/busybox"
     make_image_with_programs(directory / "nameless.tar", NAMELESS, busybox, files)
     make_image_with_programs(directory / "tools.tar", TOOLS, busybox, {**files, "etc/passwd": directory / "passwd"})
 
 
 def check_images(ssh: Ssh) -> None:
     images = {"plain": PYTHON, "tools": TOOLS, "nameless": NAMELESS}
-    tasks = {name: {**TASK, "image": image, "resources": SMALL} for name, image in images.items()}
+    script = "cd /dev/shm; touch marker; exec sleep 3000"  # Without Python, a task cannot get code.
+    tasks = {name: {"run": script, "image": image, "resources": SMALL} for name, image in images.items()}
     with ssh.running_tasks("files", tasks, has_code=False):
         probe = "id -u; command -v sshd; grep -s :1000: /etc/passwd"
         assert ssh.run("files.1.plain.ffd", probe)[1] == b"1000\n"

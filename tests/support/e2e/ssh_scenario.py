@@ -105,16 +105,20 @@ class Ssh:
         assert self.admin.run("exec", "box.1/work", "--", "sh", "-c", NO_SLEEPERS)[0] == 0
 
     @contextmanager
-    def running_tasks(self, name: str, tasks: Mapping[str, object]) -> Iterator[None]:
-        """Run a workflow, each of whose tasks has a working directory of its own, until the block exits."""
+    def running_tasks(self, name: str, tasks: Mapping[str, object], *, has_code: bool = True) -> Iterator[None]:
+        """Run a workflow until the block exits. Enter the block once each task is in a directory with `marker`."""
         project = self.directory / name
         project.mkdir(exist_ok=True)
-        (project / "run.json").write_text(json.dumps({"name": name, "code": ".", "tasks": tasks}))
+        (project / "marker").touch()
+        workflow = {"name": name, "tasks": tasks}
+        if has_code:
+            workflow["code"] = "."
+        (project / "run.json").write_text(json.dumps(workflow))
         code, _, error = self.admin.run("submit", str(project / "run.json"))
         assert code == 0, error
         try:
             for task in tasks:
-                probe = ("exec", f"{name}/{task}", "--", "/bin/sh", "-c", "test -e run.json")
+                probe = ("exec", f"{name}/{task}", "--", "/bin/sh", "-c", "test -e marker")
                 eventually(lambda probe=probe: self.admin.run(*probe), lambda result: result == (0, b"", ""))
             yield
         finally:
@@ -281,7 +285,7 @@ def check_file_tools(ssh: Ssh, host: str) -> None:
         (ssh.directory / "received").unlink()
         code, _, error = ssh.tool(*tool, f"{host}:absent", "received")
         assert code and "No such file" in error and "hint" not in error, error
-    assert ssh.run(host, "ls run.json copy?; git init -q --bare repo")[1] == b"copy0\ncopy1\ncopy2\nrun.json\n"
+    assert ssh.run(host, "ls marker copy?; git init -q --bare repo")[1] == b"copy0\ncopy1\ncopy2\nmarker\n"
     git = ("git", "-C", "pushed", "-c", "user.name=test", "-c", "user.email=test@localhost")
     assert ssh.tool("git", "init", "-q", "pushed")[0] == 0
     (ssh.directory / "pushed/file").write_text("text")
