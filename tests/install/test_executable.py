@@ -21,6 +21,7 @@ from pathlib import Path
 
 import pytest
 from support.doc_pages import write_readme_files
+from support.e2e.ssh_scenario import TASK, Ssh, check_context, needs_openssh
 from support.installed_artifacts import check_sdk_task, check_shell_tasks
 from support.servers.certificates import write_certificate
 from support.servers.lifecycle import from_conda_forge, installed
@@ -144,7 +145,7 @@ def test_the_core_is_compiled_and_every_library_loads(bare: Machine) -> None:
                 ctypes.CDLL(path)
         for point in importlib.metadata.distribution("flowforge-daemon").entry_points:
             point.load()
-        import aiokafka, asyncpg, clickhouse_connect, kubernetes_asyncio, nats, obstore, redis
+        import aiokafka, asyncpg, asyncssh, clickhouse_connect, kubernetes_asyncio, nats, obstore, redis
         print(os.confstr("CS_GNU_LIBC_VERSION"))
     """
     assert bare.run(f"{bare.bundle()}/bin/python3", "-I", "-c", program) == f"glibc {GLIBC}\n"
@@ -180,6 +181,13 @@ def test_a_gang_reads_an_output(bare: Machine) -> None:
 def test_the_manual_is_included(bare: Machine) -> None:
     assert "python-workflows" in bare("docs")
     assert bare("docs", "changelog").startswith("# Changelog")
+
+
+def test_the_ssh_library_comes_with_its_licence_and_source(bare: Machine) -> None:
+    packages = f"{bare.bundle()}/lib/python*/site-packages"
+    notices = bare.run("/bin/sh", "-c", f"cat {packages}/asyncssh-*.dist-info/licenses/*")
+    assert "Copyright (c)" in notices and "Eclipse Public License - v 2.0" in notices
+    bare.run("/bin/sh", "-c", f"test -s {packages}/asyncssh/connection.py")
 
 
 def test_the_daemon_serves_the_web_interface(bare: Machine) -> None:
@@ -366,6 +374,15 @@ def test_tasks_survive_the_daemons_death_and_the_replacement_of_the_file(host: M
         assert f"finished 1 {host.directory}/venv\n" in host("logs", "long/task")
         assert f"{host.directory}/venv" in host("describe", "long/task", "-o", "json")
         host("run", host.write("later", {"task": {"run": "true"}}))
+
+
+@needs_openssh
+def test_the_executable_serves_ssh(host: Machine) -> None:
+    address = f"unix:{host.directory}/s"
+    ssh = Ssh(host.directory / "user", address, ffd=[host.ffd])
+    ssh.env |= host.env
+    with host.serving('"loaded"', "daemon", "run", "--listen", address), ssh.running_tasks("box", {"work": TASK}):
+        check_context(ssh)
 
 
 def test_the_readme_example(host: Machine) -> None:
