@@ -39,7 +39,9 @@ def test_every_task_has_a_host_name(workflow: str, number: int, task: str) -> No
     assert target_of(f"{workflow}.{number}.{task}.ffd") == Target(f"{workflow}.{number}", task)
 
 
-@pytest.mark.parametrize("name", ["", "a..b", "a.1.2", "a.1.b.2", "a.b.c", "a b", "$(a)", "a;b", "a/b", "-a", "a\n", "ä"])
+@pytest.mark.parametrize(
+    "name", ["", "a..b", "a.1.2", "a.1.b.2", "a.b.c", "a b", "$(a)", "a;b", "a/b", "-a", "a\n", "ä"]
+)
 def test_other_host_names_are_refused(name: str) -> None:
     with pytest.raises(click.BadParameter, match=r"expected RUN\.ffd or RUN\.TASK\.ffd"):
         target_of(f"{name}.ffd")

@@ -15,6 +15,7 @@ from support.e2e import ssh_scenario as scenario
 from support.e2e.exec_scenario import WAIT_S, finish
 from support.e2e.harness import RealDaemon
 from support.e2e.ssh_scenario import FFD, HOST, TASK, Ssh, proxy_of, running
+from support.waiting import eventually
 
 from ffd._runner.shell.activity import open_files
 
@@ -103,9 +104,18 @@ def test_only_the_tasks_ports_are_forwarded_and_the_proxy_never_listens(ssh: Ssh
     with (
         ssh.running_tasks("box", {"work": TASK}),
         socket.create_server(("127.0.0.1", 0)) as outside,
-        socket.create_server(str(ssh.directory / "agent"), family=socket.AF_UNIX),
+        running(subprocess.Popen(["ssh-agent", "-D", "-a", ssh.directory / "agent"], stdout=subprocess.DEVNULL)),
     ):
-        options = ("-A", "-o", "IdentityAgent=agent", "-R", "0:localhost:1", "-R", f"{ssh.directory}/remote:localhost:1")
+        eventually((ssh.directory / "agent").exists)
+        options = (
+            "-A",
+            "-o",
+            "IdentityAgent=agent",
+            "-R",
+            "0:localhost:1",
+            "-R",
+            f"{ssh.directory}/remote:localhost:1",
+        )
         with running(ssh.start(*options, HOST, f"python3 -c '{SERVER}'")) as server:
             port = int(server.stdout.readline())
             assert b"cannot forward connections from the task" in server.stderr.readline()
