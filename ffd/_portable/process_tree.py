@@ -209,13 +209,17 @@ class ProgramProcesses:
         if code in (-signal.SIGTERM, 128 + signal.SIGTERM) and not self._stopping:
             self.note_sigterm()
 
+    def has_stop_file(self) -> bool:
+        """Return whether the runtime has confirmed that the task is being stopped."""
+        return os.path.exists(self._stop_file)
+
     def terminate_rest(self) -> bool:
         """If the task is being stopped, send SIGTERM to the program's remaining processes, except `tee`.
 
         Use this when SIGTERM went only to the main process, such as a shell, which exited and left its children
         running. Return whether there was any process to signal.
         """
-        if not os.path.exists(self._stop_file):
+        if not self.has_stop_file():
             return False
         targets = [process for process in self._stopping if not process.is_tee()]
         for process in targets:
@@ -235,7 +239,7 @@ class ProgramProcesses:
             return False
         if time.monotonic() < self._shutdown_ends_at_s and os.path.exists(self._stop_file + SHUTDOWN_SUFFIX):
             return True
-        return time.monotonic() < self._needs_stop_file_at_s or os.path.exists(self._stop_file)
+        return time.monotonic() < self._needs_stop_file_at_s or self.has_stop_file()
 
     def wait(self) -> None:
         while self.is_stopping():

@@ -49,6 +49,11 @@ class DaemonLink:
         with suppress(FfdError):
             self._retries.run_once(lambda target: self._try(target, "phase", body))
 
+    def try_phase(self, phase: str, parts: dict[str, str]) -> dict[str, Any]:
+        """Report a phase once, and return the daemon's answer. Raise `Unavailable` if no leader has answered."""
+        body = {"rank": self._env.rank, "phase": phase, "parts": parts}
+        return dict(self._retries.run_once(lambda target: self._try(target, "phase", body)))
+
     def _warn_of_lost_progress(self, text: str, *, is_directory_lost: bool = False) -> None:
         """Send a warning for `ffd describe`. It is tried only once, so that it never delays the attempt's exit."""
         parts = {"warning": text, "directory": "lost"} if is_directory_lost else {"warning": text}

@@ -5,32 +5,38 @@
 
 Each replica probes only itself, so the cost does not grow with the gang, and the daemon's `timeout.start` covers the
 wait. It probes the address that the others were given, which also tests that this address is reachable.
+
+See also `service_restarts`, which reports restarts, and `service_watch`, which ends a program that no longer answers.
 """
 
 from __future__ import annotations
 
-import http.client
 import os
 import signal
 import socket
 import threading
 import time
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from itertools import count
-from typing import TypedDict
-from urllib.parse import quote
+from typing import Protocol, TypedDict
 
+from ffd._portable.process_tree import POD_STOP_FILE, ProgramProcesses
 from ffd._runner.processes import children_by_parent
+from ffd._runner.service_probe import FIRST_PAUSE_S, MAX_PAUSE_S, probe
+from ffd._runner.service_restarts import Restart, RestartReporter
+from ffd._runner.service_watch import Watch, Watched
 from ffd._runner.setup import Setup, StagingError
 from ffd.errors import FfdError
 from ffd.sdk.lines import notice
 
-LOOPBACK = "127.0.0.1"  # where many servers listen by default, although other pods cannot connect to it
-PROBE_TIMEOUT_S = 10.0
-FIRST_PAUSE_S, MAX_PAUSE_S = 0.05, 1.0  # between probes
 PHASE_REPEAT_S = 30.0  # A new leader does not know the phase.
 FIRST_BACKOFF_S, MAX_BACKOFF_S = 0.5, 8.0  # before a restart
+STOPPED_CODES = (0, -signal.SIGTERM, 128 + signal.SIGTERM)  # A stop can reach the program before the wrapper.
+# How long the wrapper's exit waits for the report of a restart. If the service itself fails, a delay would let a client
+# exit first, and become the gang's cause.
+REPORT_AFTER_STOP_S, REPORT_AFTER_FAILURE_S = 5.0, 0.25
+STACKS_COUNT = 8  # Later restarts of a silent program add no stacks to the log.
 SET_CHILD_SUBREAPER = 36  # the prctl option that makes a process adopt its orphaned descendants
 
 
@@ -40,6 +46,16 @@ class ServicePlan(TypedDict, total=False):
     restart_count: int
     port: str  # the name of the port to probe, if the role has `ready`
     path: str  # the path of an HTTP probe, or "" for a TCP probe
+    lost_after_s: float  # `ready.lost_after`, if the role has it
+
+
+class ProgramRun(Protocol):
+    """What the task wrapper knows about the latest run of the program."""
+
+    pid: int | None  # None unless its main process is running
+    processes: ProgramProcesses | None
+    was_stopped: bool
+    has_exited_before_stop: bool
 
 
 class Service:
@@ -53,6 +69,9 @@ class Service:
         self._address = addresses[index] if index < len(addresses) else ""  # An MPI or Ray worker has none.
         self._problem = "not probed yet" if self._address else ""  # why the last probe failed
         self._has_ended = threading.Event()
+        self._restarts = RestartReporter(masks_secrets=not setup.is_pod)
+        self._watch: Watch | None = None  # that of the program's latest run
+        self._lost_count = 0
 
     def run(self, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
         """Run the program until it is stopped or has no restart left. Return the last result of `run_program`.
@@ -60,10 +79,12 @@ class Service:
         That function returns the exit code or negated signal, and whether the program was asked to stop.
         """
         threading.Thread(target=self._report_when_ready, daemon=True).start()
+        was_stopped = True  # SIGTERM raises an exception between two runs of the program.
         try:
             code, was_stopped = self._run_with_restarts(run_program)
         finally:
             self._has_ended.set()
+            self._restarts.finish(REPORT_AFTER_STOP_S if was_stopped else REPORT_AFTER_FAILURE_S)
         if self._problem:
             message = f"{self._label} was never ready on port {self._plan['port']} ({self._address}): {self._problem}"
             if code == 0 and not was_stopped:  # A clean exit must not let the other programs start.
@@ -75,22 +96,66 @@ class Service:
     def _run_with_restarts(self, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
         limit, backoff_s = self._plan["restart_count"], FIRST_BACKOFF_S
         if not limit:
-            return run_program()
+            return self._run_once(run_program, can_restart=False)
         _adopt_orphans()
         own_children = set(_children())
         for number in count(1):
-            code, was_stopped = run_program()
-            if was_stopped or os.path.exists(self._setup.env.get("FFD_STOP_FILE", "")):
-                return code, True
+            code, was_stopped = self._run_once(run_program, can_restart=number <= limit)
+            was_stopped = was_stopped or self._is_stopping()
             ending = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+            # A client can fail of this exit so quickly that the stop of the gang is here already.
+            if number <= limit and (not was_stopped or self._has_failed_before_stop(code)):
+                self._announce(number, code, f"{self._label} {ending}; restart {number} of {limit} in {backoff_s:g} s")
+            if was_stopped:
+                return code, True
             if number > limit:
                 notice(f"{self._label} {ending}, and has no restart left (`restart: {limit}`)")
                 break
             _kill_children(except_for=own_children)  # They may hold the service's port or GPUs.
-            notice(f"{self._label} {ending}; restart {number} of {limit} in {backoff_s:g} s")
+            if self._watch is not None:
+                self._watch.is_cleaned_up.set()
+                if self._watch.has_failed_attempt:
+                    return code, True
             time.sleep(backoff_s)  # SIGTERM ends the wrapper here.
             backoff_s = min(2 * backoff_s, MAX_BACKOFF_S)
         return code, False
+
+    def _run_once(self, run_program: Callable[[], tuple[int, bool]], can_restart: bool) -> tuple[int, bool]:
+        """Run the program, and watch it if the role has `ready.lost_after`."""
+        if "lost_after_s" not in self._plan or not self._address:
+            return run_program()
+        plan = self._plan
+        watched = Watched(self._label, self._address, plan["path"], plan["lost_after_s"], self._is_stopping, self._kill)
+        wants_stacks = self._lost_count < STACKS_COUNT or not can_restart
+        watch = self._watch = Watch(watched, can_restart, wants_stacks)
+        watch.start()
+        try:
+            return run_program()
+        finally:
+            watch.has_exited.set()
+            self._lost_count += bool(watch.problem)
+
+    def _is_stopping(self) -> bool:
+        program = self._setup.program
+        has_signal = program is not None and program.was_stopped
+        return has_signal or os.path.exists(self._setup.env.get("FFD_STOP_FILE", POD_STOP_FILE))
+
+    def _has_failed_before_stop(self, code: int) -> bool:
+        if self._watch is not None and self._watch.problem:
+            return True
+        program = self._setup.program
+        return program is not None and program.has_exited_before_stop and code not in STOPPED_CODES
+
+    def _kill(self) -> None:
+        program = self._setup.program
+        if program is not None and program.pid is not None and program.processes is not None:
+            program.processes.kill()
+
+    def _announce(self, number: int, code: int, line: str) -> None:
+        """Tell the log and the daemon about a restart."""
+        notice(line)
+        problem = self._watch.problem if self._watch is not None else ""
+        self._restarts.add(Restart(number, code, time.monotonic(), line, problem))
 
     def _wait_for_host_name(self, pause_s: float) -> bool:
         """Wait `pause_s`, and then until this replica's host name resolves. Return False if the program ends first."""
@@ -110,8 +175,11 @@ class Service:
             return
         pause_s, repeat_at_s = FIRST_PAUSE_S, 0.0
         while self._problem:
+            watch = self._watch
             previous, self._problem = self._problem, probe(self._address, self._plan["path"])
             if not self._problem:
+                if watch is not None:  # The first request of a client may already hang the server.
+                    watch.note_passed()
                 notice(f"{self._label} is ready at {self._address}")
                 break
             if self._problem != previous or time.monotonic() >= repeat_at_s:
@@ -124,35 +192,6 @@ class Service:
             self._setup.daemon.wait_for_gang("ready")
         except FfdError as error:
             notice(f"cannot report that {self._label} is ready: {error.message}")
-
-
-def probe(address: str, path: str) -> str:
-    """Probe HOST:PORT once, without any proxy. Return what went wrong, or "" if the server is ready.
-
-    With `path`, an HTTP GET must get a status from 200 to 399, as on Kubernetes. Otherwise a connection is enough.
-    """
-    host, _, port = address.rpartition(":")
-    try:
-        if not path:
-            socket.create_connection((host, int(port)), PROBE_TIMEOUT_S).close()
-            return ""
-        with closing(http.client.HTTPConnection(host, int(port), timeout=PROBE_TIMEOUT_S)) as connection:
-            connection.request("GET", quote(path, safe="%/:?&=@+,;"))
-            with connection.getresponse() as response:
-                return "" if 200 <= response.status < 400 else f"GET {path} returned the status {response.status}"
-    except OSError as error:
-        # The second connection shows that the program has not begun to listen just after the probe.
-        if isinstance(error, ConnectionRefusedError) and _accepts(LOOPBACK, port) and not _accepts(host, port):
-            return f"the program listens only on {LOOPBACK}; make it listen on 0.0.0.0"
-        return error.strerror or str(error)
-    except http.client.HTTPException:
-        return "the response is not HTTP; leave out `ready.path` for a TCP probe"
-
-
-def _accepts(host: str, port: str) -> bool:
-    with suppress(OSError), socket.create_connection((host, int(port)), PROBE_TIMEOUT_S):
-        return True
-    return False
 
 
 def _adopt_orphans() -> None:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ffd._runner.flight_recorder.watch import DumpWatch
     from ffd._runner.inputs.shared_inputs import SharedInputs, SharingPlan
     from ffd._runner.python_env.setup import PythonHost
-    from ffd._runner.service_role import ServicePlan
+    from ffd._runner.service_role import ProgramRun, ServicePlan
 
 
 class Plan(TypedDict, total=False):
@@ -116,6 +116,7 @@ class Setup:
         copies: The signature of each file that was copied from the snapshot or an input, by absolute path.
         shared_inputs: The read-only inputs, or None if all inputs are copied.
         dump_watch: What reports a distributed program's flight recorder dumps, or None.
+        program: The latest run of the program, or None before the first.
         s3_python: The interpreter that copies from and to S3, or "" if the task needs none.
         checkpoint: The link from a relative `checkpoint.path` to the checkpoint directory, or None.
         fills_checkpoint: Whether this replica provides the checkpoint directory's initial files.
@@ -135,6 +136,7 @@ class Setup:
         self.directory = plan["directory"] and os.path.realpath(plan["directory"])
         self.shared_inputs: SharedInputs | None = None
         self.dump_watch: DumpWatch | None = None
+        self.program: ProgramRun | None = None
         self.s3_python = ""
         self.copies: dict[str, tuple[int, ...]] = {}
         self.checkpoint: CheckpointLink | None = None

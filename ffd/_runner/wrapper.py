@@ -357,6 +357,7 @@ class _SignalHandler:
         pid: The program's PID, or None unless it is running.
         processes: The program and its descendants, or None until it has started.
         was_stopped: Whether SIGTERM has arrived.
+        has_exited_before_stop: Whether the program ended before any sign of a stop.
     """
 
     def __init__(self, failure_store: FailureStore, forwards_signals: bool) -> None:
@@ -365,6 +366,7 @@ class _SignalHandler:
         self.pid: int | None = None
         self.processes: ProgramProcesses | None = None
         self.was_stopped = False
+        self.has_exited_before_stop = False
         self.dump_watch: DumpWatch | None = None
 
     def handle(self, number: int, frame: object) -> None:
@@ -396,7 +398,7 @@ def _run(
     Uploading the `artifacts` with `store_on_failure` takes time. If there are any, `failure_store` therefore kills a
     stopped program that outlasts its grace period.
     """
-    signals = _SignalHandler(failure_store, forwards_signals=setup.plan.get("forwards_stop", False))
+    signals = setup.program = _SignalHandler(failure_store, forwards_signals=setup.plan.get("forwards_stop", False))
     previous_handlers = {number: signal.signal(number, signals.handle) for number in GROUP_SIGNALS}
     _raise_if_stopped(previous_handlers[signal.SIGTERM])
     started_s = time.time()
@@ -446,6 +448,7 @@ def _wait_for_program(pid: int, processes: ProgramProcesses, signals: _SignalHan
     status = _wait_for_child(pid)
     signals.pid = None  # The PID can now be reused, so it must get no more signals.
     code = os.waitstatus_to_exitcode(status)
+    signals.has_exited_before_stop = not signals.was_stopped and not processes.has_stop_file()
 
     if signals.forwards_signals:  # The wrapper forwards SIGTERM only to `pid`, so the others still need it.
         processes.terminate_rest()

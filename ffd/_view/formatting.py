@@ -96,6 +96,8 @@ def exit_description(cause: Cause) -> str:
     elif shell_signal:
         detail = f"128 + {shell_signal}"
     description = f"{code} ({detail})" if detail else code
+    if message.startswith(f"{code}; "):  # The program printed no error, and ffd has added a remark.
+        return description + message.removeprefix(code)
     message = message.removeprefix(f"{code}: ")  # the program's error follows the exit status
     return f"{description}: {message}" if message not in ("", code) else description
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 KnownReason = Literal[
-    "run-time", "max-run-time", "idle", "step", "idle-gpus", "start",
+    "run-time", "max-run-time", "idle", "step", "idle-gpus", "start", "service-lost",
     "priority", "fair-share", "reclaim", "recovery", "drain", "restart", "nan", "restore", "nothing-saved",
     "user", "budget",
 ]  # fmt: skip

@@ -43,6 +43,7 @@ from ffd.core._handlers.faults.driver_problems import warn_running_attempts
 from ffd.core._handlers.faults.hangs import dumps_read, stacks_judged
 from ffd.core._handlers.faults.outages import take_turn
 from ffd.core._handlers.faults.rests import end_rests
+from ffd.core._handlers.faults.service_failures import service_lost, service_restarted
 from ffd.core._handlers.faults.streak_review import review_streaks
 from ffd.core._handlers.idle_gpus import gpus_idle
 from ffd.core._handlers.nvlink_warning import nvlink_unavailable
@@ -123,6 +124,8 @@ HANDLE: dict[type, Stage] = {
     reports._AttentionChecked: attention.attention_checked,
     reports._DoubtFound: doubts.doubt_found,
     reports._WarningFound: doubts.warning_found,
+    reports._ServiceRestarted: service_restarted,
+    reports._ServiceLost: service_lost,
     reports._StepSeen: attention.step_seen,
     reports.OutputsReported: report_handlers.outputs_reported,
     reports.CheckpointReported: report_handlers.checkpoint_reported,

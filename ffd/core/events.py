@@ -23,6 +23,7 @@ from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core._row_parts.rest import Rest
+from ffd.core._row_parts.service_restarts import ServiceRestarts
 from ffd.core.model import (
     AttemptId,
     Cause,
@@ -540,8 +541,8 @@ class AttemptStopping(Event, frozen=True, gc=False):
 class OutputsSet(Event, frozen=True, gc=False):
     """A running attempt set some of its outputs, replacing any earlier values with the same names.
 
-    `warnings` describes invalid or undeclared outputs, keyed by output name. `metric_values` and `changed_inputs`
-    are added to the same fields of `Attempt`.
+    `warnings` describes invalid or undeclared outputs, keyed by output name. `metric_values`, `changed_inputs` and
+    `service_restarts` are added to the same fields of `Attempt`.
     """
 
     attempt: AttemptId
@@ -549,6 +550,7 @@ class OutputsSet(Event, frozen=True, gc=False):
     warnings: dict[str, str] | None = None
     metric_values: dict[str, tuple[int, str]] | None = None
     changed_inputs: _ChangedInputs | None = None
+    service_restarts: ServiceRestarts | None = None
 
 
 class FailureArtifactsStored(Event, frozen=True, gc=False):

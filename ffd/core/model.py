@@ -22,6 +22,7 @@ from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep
 from ffd.core._row_parts.node_problem import NodeProblem, StuckReplica
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core._row_parts.rank_states import ReplicaDumps
+from ffd.core._row_parts.service_restarts import ServiceRestarts
 from ffd.core._row_parts.skip import Skip
 from ffd.core.spec import Request, Resources
 
@@ -442,6 +443,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     value_done_at_ms: int = 0  # when it last did a value of a durable work queue
     has_only_failed_values: bool | None = None  # all that it took had failed before; None until it takes one
     first_started_at_ms: int = 0  # when a replica first started, if it has GPUs and that was before `running_at_ms`
+    service_restarts: dict[int, ServiceRestarts] | None = None  # by rank
 
     @property
     def _is_multi_node(self) -> bool:

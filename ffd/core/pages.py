@@ -244,7 +244,7 @@ class ValuePage(Page, frozen=True, kw_only=True):
 
 
 class WarningPage(Page, frozen=True, kw_only=True):
-    """A warning of a successful task.
+    """A warning of a task that has ended.
 
     Attributes:
         item: The first item that has it, or -1 if it concerns the whole task.
@@ -281,7 +281,8 @@ class TaskPage(Page, frozen=True, kw_only=True):
         current_values: The value that each worker is doing, oldest first, up to 1,000.
         failed_values: The first 1,000 values that have failed and are not done yet.
         failed_values_count: The number of all such values.
-        warnings: Up to ten distinct warnings of a successful task, apart from its doubts.
+        warnings: Up to ten distinct warnings of a successful task, apart from its doubts. A task that has ended without
+            success has only those about restarted services.
         warnings_count: The number of all such warnings.
     """
 

@@ -287,6 +287,25 @@ class _WarningFound(Report, frozen=True, gc=False):
     text: str
 
 
+class _ServiceRestarted(Report, frozen=True, gc=False):
+    """A service's program failed `age_ms` ago, and starts again. The other fields are those of `ServiceRestarts`."""
+
+    attempt: AttemptId
+    rank: int
+    number: int
+    age_ms: int
+    error: str
+    is_complete: bool = True
+
+
+class _ServiceLost(Report, frozen=True, gc=False):
+    """A replica has reached `ready.lost_after`, and cannot restart. `problem` is why its last probe failed."""
+
+    attempt: AttemptId
+    rank: int
+    problem: str
+
+
 class _StepSeen(Report, frozen=True, gc=False):
     """An attempt's program has reported a training step. The first one shows whether it resumed from a checkpoint.
 
@@ -457,6 +476,8 @@ AnyReport = (
     | _AttentionChecked
     | _DoubtFound
     | _WarningFound
+    | _ServiceRestarted
+    | _ServiceLost
     | _StepSeen
     | OutputsReported
     | InputsRead

@@ -278,6 +278,7 @@ class _Probe(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     port: str  # one of the role's `ports`
     path: str = ""
+    lost_after_ms: int = 0  # how long a replica that was ready may fail the probe, or 0 if it is not probed again
 
 
 class _RoleProgram(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

@@ -38,6 +38,7 @@ from ffd.core._scheduler.pending_item import label
 from ffd.core._state.apply import State
 from ffd.core._text import counted
 from ffd.core._views.gang_roles import watched_ranks
+from ffd.core._views.service_warnings import run_restarts
 from ffd.core._views.streaks import with_current_streak
 from ffd.core._views.workflows import item_pages
 from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
@@ -138,7 +139,8 @@ async def complete(
 
 
 def _warnings(live: LiveWorkflow, task: str, item: int) -> list[str]:
-    return [*live.warnings(task, item), *stuck_warnings(live, task, item), *driver_warnings(live, task, item)]
+    of_replicas = [*stuck_warnings(live, task, item), *driver_warnings(live, task, item)]
+    return [*live.warnings(task, item), *of_replicas, *run_restarts(live, task, item)]
 
 
 def _runtime_problems_of(term: LoadedTerm, workflow: int) -> str:

@@ -16,7 +16,8 @@
 
 Two more phases serve `store_on_failure` (`ffd._runner.artifacts.failure_store`), and never wait. "program-ended" may
 have the program's exit code, and answers whether all programs of the gang have ended, and whether a retry
-follows. "stored-on-failure" records artifacts. `uploads` has the phases about space in the blob store.
+follows. "stored-on-failure" records artifacts. `uploads` has the phases about space in the blob store, and
+`service_phases` those about a service's failures.
 
 The three phases with `parts` store a gang's artifacts (`ffd._runner.artifacts.gang_exchange`). Each counts for the
 earlier ones too, because the wrapper of release 0.3.0 or older reports only the last. With gang roles, only the lead

@@ -131,6 +131,7 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
     "ready": {
         "port": FieldDoc("One of the role's `ports`."),
         "path": FieldDoc("The path of an HTTP GET request, such as `/health`. Without it, the probe only opens a TCP connection."),
+        "lost_after": FieldDoc("Keep probing a replica that has been ready, and end its program once it has passed no probe for this long, so that `restart` or `retry` applies. Needs `path`. At least `1s`."),
     },
     "retry": {
         "max": FieldDoc("The maximum number of retries, not counting the first attempt.", default="1, or no limit with `window`"),

@@ -192,6 +192,7 @@ class RawReady(Raw, frozen=True, gc=False):
 
     port: str
     path: str | UnsetType = UNSET
+    lost_after: Duration | UnsetType = UNSET
 
 
 class RawRole(Raw, frozen=True, gc=False, rename={"with_": "with"}):

@@ -26,8 +26,8 @@ from msgspec.structs import replace
 from ffd._portable.task_fields import merge_fields
 from ffd.core._document.diagnostics import Path, quote
 from ffd.core._document.expansion import Budget, has_path
-from ffd.core._document.raw import RawRole, RawTask
-from ffd.core._document.scalars import InvalidScalar, check_name
+from ffd.core._document.raw import RawReady, RawRole, RawTask
+from ffd.core._document.scalars import InvalidScalar, check_name, duration_ms
 from ffd.core._document.tasks import TaskReader
 from ffd.core._expr import nearest
 from ffd.core._roles import join_roles
@@ -36,6 +36,7 @@ from ffd.core.spec import Gang, Task, Template, _GangRole, _Probe, _RoleProgram
 MAX_ROLES: Final = 8  # Kueue admits at most this many kinds of pod together
 MAX_PORTS: Final = 16  # per role
 MAX_RESTARTS: Final = 1_000
+MIN_LOST_AFTER_MS: Final = 1_000
 _PROGRAM_FIELDS: Final = ("run", "command", "args", "call", "with", "sbatch")
 _OVERRIDES: Final = ("image", "python", "env", "files", "secrets", "resources")
 _GANG_FIELDS: Final = ("replicas", "launcher")
@@ -188,7 +189,8 @@ class RoleReader:
             faults.add((*path, "restart"), message, code="limit")
         if role.ready is UNSET:
             return _RoleProgram(part.kind, ports=ports, restart_count=restart_count)
-        probe = _Probe(role.ready.port, "" if role.ready.path is UNSET else role.ready.path)
+        lost_after_ms = self._lost_after_ms(role.ready, (*path, "ready"))
+        probe = _Probe(role.ready.port, "" if role.ready.path is UNSET else role.ready.path, lost_after_ms)
         if probe.port not in ports and not faults.touches((*path, "ports")):
             hint = nearest(probe.port, ports) or "name it in the role's `ports`, e.g. ports: [http]"
             faults.add((*path, "ready", "port"), f"the gang role has no port {quote(probe.port)}", hint=hint)
@@ -196,6 +198,25 @@ class RoleReader:
             message = f"expected the path of a URL without spaces, such as /health, got {quote(probe.path)}"
             faults.add((*path, "ready", "path"), message)
         return _RoleProgram(part.kind, ports=ports, ready=probe, restart_count=restart_count)
+
+    def _lost_after_ms(self, ready: RawReady, ready_path: Path) -> int:
+        """Compile `ready.lost_after`. Return 0 if it is absent or invalid."""
+        if ready.lost_after is UNSET:
+            return 0
+        path = (*ready_path, "lost_after")
+        if ready.path is UNSET and not self._faults.touches((*ready_path, "path")):
+            message = "`lost_after` needs an HTTP probe, because a frozen server still accepts TCP connections"
+            self._faults.add(path, message, hint="add `path` to `ready`, e.g. path: /health", key=True)
+        try:
+            lost_after_ms = duration_ms(ready.lost_after)
+        except InvalidScalar as error:
+            self._faults.add(path, error.message, hint=error.hint)
+            return 0
+        if lost_after_ms < MIN_LOST_AFTER_MS:
+            hint = "allow for the server's longest pause, e.g. lost_after: 5m, or remove the field"
+            self._faults.add(path, f"expected a duration of at least 1s, got {quote(ready.lost_after)}", hint=hint)
+            return 0
+        return lost_after_ms
 
     def _check_files(self, parts: Mapping[str, Task], path: Path) -> None:
         """Refuse different contents for one path, because the roles may run in the same working directory."""

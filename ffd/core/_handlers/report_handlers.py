@@ -32,6 +32,7 @@ from ffd.core._handlers.faults.early_errors import EarlyError, note_failure, not
 from ffd.core._handlers.faults.hangs import explained, note_missing_dumps
 from ffd.core._handlers.faults.peer_errors import new_evidence
 from ffd.core._handlers.faults.root_cause import add_program_error, is_root_cause, keep_program_error
+from ffd.core._handlers.faults.service_failures import with_service_failure
 from ffd.core._handlers.faults.stuck_replicas import record_stuck_replica
 from ffd.core._handlers.quarantine import review_hardware
 from ffd.core._handlers.result_doubts import crash_doubts, discarded_output_doubts, exit_doubts
@@ -256,7 +257,7 @@ def _role_failure(
     if failure is None:
         failure = failure_of(spec.gang, attempt, report.rank, cause, report.at_ms, tail)
 
-    # If the start timeout blamed this replica's readiness probe, report that timeout together with the replica's log.
+    # If a timeout blamed this replica's readiness probe, report that timeout together with the replica's log.
     return with_unready_log(attempt, report.rank, failure, tail)
 
 
@@ -352,6 +353,7 @@ def _replica_ended(
     outcome, attempt_cause = _outcome(root_cause or attempt.stop_cause, cause, replica_count)
     if attempt_cause is not None:
         attempt_cause = explained(attempt_cause, spec.gang, item, attempt)
+        attempt_cause = with_service_failure(attempt_cause, spec, item, attempt)
     outcome, attempt_cause = worker_outcome(task, report.attempt.item, outcome, attempt_cause)
     all_metric_values = attempt.metric_values or metric_values  # A gang has collected its values in the attempt.
     if outcome == "succeeded" and all_metric_values:

@@ -42,7 +42,7 @@ def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
     blamed_rank = min(late_without_probe or list(late_roles))
     role_name = late_roles[blamed_rank]
 
-    replica = _replica_text(task, role_name, blamed_rank)
+    replica = replica_text(task, role_name, blamed_rank)
     if len(late_roles) > 1:
         replica += f" (and {len(late_roles) - 1} more)"
     probe = task.role_programs[role_name].ready
@@ -53,12 +53,13 @@ def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
 
 
 def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str) -> Cause | None:
-    """Attach a service's log to the start timeout that it caused, so that the user sees why it never became ready.
+    """Attach a service's log to the timeout that its probe caused, so that the user sees why it did not answer.
 
     Replica `rank` has exited with the failure `cause`, if any, and `tail` is the end of its log. Return the failure to
     record, which is still `cause` if the timeout did not blame this replica.
     """
-    timeout = _probe_timeout(attempt)
+    stop = attempt.stop_cause
+    timeout = stop if stop is not None and stop.reason == "service-lost" else _probe_timeout(attempt)
     if timeout is None or timeout.rank != rank:
         return cause
     if cause is not None and cause.kind != "error":
@@ -75,21 +76,21 @@ def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
     role = task.gang.role_of(rank)
     if role is None or _probe_timeout(attempt) is None:
         return None
-    message = f"{_replica_text(task, role.name, rank)} did not start {_within_text(task, attempt)}"
+    message = f"{replica_text(task, role.name, rank)} did not start {_within_text(task, attempt)}"
     return Cause("launch", message, reason="start")
 
 
 def _probe_timeout(attempt: Attempt) -> Cause | None:
     """Return the attempt's stop cause if it is stopping because a probe did not pass in time, or else None."""
     stop = attempt.stop_cause
-    if stop is None or stop.kind != "timeout":
+    if stop is None or stop.kind != "timeout" or stop.reason == "service-lost":
         return None
     if attempt.running_at_ms:
         return None  # All replicas had started, so this was not the start timeout.
     return stop
 
 
-def _replica_text(task: Task, role_name: str, rank: int) -> str:
+def replica_text(task: Task, role_name: str, rank: int) -> str:
     index_in_role = rank - task.gang.ranks_of(role_name).start
     return f"replica {index_in_role} of gang role {role_name}"
 

@@ -110,7 +110,8 @@ def is_held_cause(cause: Cause) -> bool:
     preempted for another gang, because the purpose of those stops is to free the nodes.
     """
     if cause.kind == "timeout":
-        return cause.reason in ("idle", "step")  # The gang hung. The other timeouts are meant to free its nodes.
+        # The gang hung. The other timeouts are meant to free its nodes.
+        return cause.reason in ("idle", "step", "service-lost")
     if cause.kind in REQUEUED_CAUSES:
         # A drain names the one node that the gang must leave. A preemption for another gang names none.
         return bool(cause.node)

@@ -1,4 +1,4 @@
-"""List the distinct warnings of a successful task.
+"""List the distinct warnings of a task that has ended. Without success, only restarts of services are listed.
 
 Thousands of items may each have their own text for one problem, such as an invalid `loss`. So that these hide no other
 problem, the list begins with the first text of each key in `Item.warnings`, continues with the second, and so on.
@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ffd.core._views.service_warnings import item_restarts
 from ffd.core._workflow.doubts import concerning
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.pages import TaskPage, WarningPage
@@ -24,8 +25,10 @@ def with_warnings(page: TaskPage, live: LiveWorkflow, own_warnings: Sequence[str
     item_counts: Counter[str] = Counter()  # by text
     text_counts: Counter[str] = Counter()  # by key
     firsts = [(0, -1, text) for text in own_warnings if text]  # (number among its key's texts, item, text)
-    for index, item in enumerate(live.tasks[page.name].items):
-        keys = {text: key for key, text in (item.warnings or {}).items()}
+    task = live.tasks[page.name]
+    for index, item in enumerate(task.items):
+        warnings = item.warnings if task.row.state == "succeeded" else item_restarts(item)
+        keys = {text: key for key, text in (warnings or {}).items()}
         for text, key in keys.items():
             if text not in item_counts:
                 firsts.append((text_counts[key], index, text))

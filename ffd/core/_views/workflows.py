@@ -25,6 +25,7 @@ from ffd.core._text import DRIVER_PROBLEM, LOST_DIRECTORY, LOST_PROGRESS, NO_NVL
 from ffd.core._trials.copies import copy_pages, mapped_copies
 from ffd.core._views.gang_roles import role_pages, workflow_gpu_millis
 from ffd.core._views.measured_use import last_uses
+from ffd.core._views.service_warnings import item_restarts
 from ffd.core._views.task_warnings import with_warnings
 from ffd.core._views.work_queue import with_work_queue
 from ffd.core._workflow.checkpoints.kept import MAX_CHECKPOINTS_COUNT, is_released
@@ -196,6 +197,8 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
     if task.row.state == "succeeded" and page.warning:
         own_warnings = [_checkpoint_warning(task), *stuck_warnings(live, name)]
         page = with_warnings(page, live, own_warnings)
+    elif spec.gang.roles and task.row.state in TERMINAL and page.warning:
+        page = with_warnings(page, live, ())
     return with_work_queue(page, task, now_ms)
 
 
@@ -217,7 +220,8 @@ def _first_warning(task: LiveTask) -> str:
     For a fan-out, return the warnings of the first item that has any, followed by e.g. `(and 2 more items)`.
     """
     has_succeeded = task.row.state == "succeeded"
-    is_searched = task.row.state in ("open", "failed") and len(task.items) <= _MAX_WARNED_ITEMS
+    states = ("open", "failed", "cancelled") if task.vertex.spec.gang.roles else ("open", "failed")
+    is_searched = task.row.state in states and len(task.items) <= _MAX_WARNED_ITEMS
     if not (has_succeeded or is_searched or task.row.has_needed_attention):
         return ""
     warned = [item for item in task.items if (item.warnings if has_succeeded else _early_warning(item))]
@@ -254,7 +258,7 @@ def _early_warning(item: Item) -> str:
         warnings[LOST_PROGRESS] = warnings[LOST_DIRECTORY]
     texts = [each.text for each in item.attention]
     texts += [warnings[key] for key in (LOST_PROGRESS, NO_NVLINK, DRIVER_PROBLEM, SHARED_QUEUE) if key in warnings]
-    return "; ".join(texts)
+    return "; ".join([*texts, *item_restarts(item).values()])
 
 
 def _with_doubts(warning: str, live: LiveWorkflow, name: str, number: int = -1) -> str:
@@ -268,7 +272,7 @@ def _with_doubts(warning: str, live: LiveWorkflow, name: str, number: int = -1) 
 
 
 def _item_warning(item: Item) -> str:
-    if item.attention and item.state != "succeeded":
+    if item.state != "succeeded" and (item.attention or (item.live is not None and item_restarts(item))):
         return _early_warning(item)
     return warning_text(item.warnings) or _early_warning(item)
 

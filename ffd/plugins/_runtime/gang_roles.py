@@ -93,4 +93,6 @@ def service_plan(role: _RoleLaunch) -> dict[str, object]:
     plan: dict[str, object] = {"restart_count": role.restart_count}
     if role.ready is not None:
         plan |= {"port": role.ready.port, "path": role.ready.path}
+        if role.ready.lost_after_ms:
+            plan["lost_after_s"] = role.ready.lost_after_ms / 1000
     return plan

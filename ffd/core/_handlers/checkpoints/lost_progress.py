@@ -9,6 +9,7 @@ from __future__ import annotations
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core._handlers.faults.driver_problems import driver_warning
+from ffd.core._handlers.faults.service_failures import restart_warnings
 from ffd.core._handlers.nvlink_warning import nvlink_warning
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._text import LOST_DIRECTORY, LOST_PROGRESS, NEEDS_ATTENTION
@@ -41,12 +42,15 @@ def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> Non
 def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, outcome: str) -> dict[str, str] | None:
     """Return the warnings, by name, that an item keeps after its attempt ends with `outcome`, or None if it has none.
 
-    These are the given `warnings` about outputs, plus any about NVLink, the driver, NaN values or lost progress.
+    These are the given `warnings` about outputs, plus any about NVLink, the driver, restarted services, NaN values or
+    lost progress.
     """
     # Leave out the lost-progress warning for now, because it may no longer apply.
     all_warnings = {name: text for name, text in warnings.items() if name not in (LOST_PROGRESS, LOST_DIRECTORY)}
     all_warnings.update(nvlink_warning(attempt))
     all_warnings.update(driver_warning(attempt))
+    if attempt.service_restarts or item.warnings:
+        all_warnings.update(restart_warnings(item, attempt, outcome))
 
     if item.attention and outcome == "succeeded":
         # Turn an alert about NaN values into a warning, so that it is cached together with the doubtful result.
