@@ -17,9 +17,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.timeout(600)]
 
 
 @pytest.fixture
-def scenario(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scenario]:
+def scenario(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenario]:
     directory = tmp_path_factory.mktemp("s")
-    daemon = RealDaemon(directory / "d", "--pretend", "2x1:H100")
+    monkeypatch.chdir(directory)
+    (directory / "secrets/hub").mkdir(parents=True, mode=0o700)
+    (directory / "secrets/hub/key").touch(mode=0o600)
+    (directory / "secrets/hub/key").write_text("s3cr3t-value")
+    (directory / "ffd.toml").write_text(f'[local]\nsecrets_dir = "{directory}/secrets"\n')
+    daemon = RealDaemon(directory / "d", "--pretend", "2x1:H100", "--config", str(directory / "ffd.toml"))
     anyio.run(daemon.start)
     try:
         run = partial(run_ffd, "--address", daemon.address)
