@@ -59,6 +59,11 @@ EDITS = [
     ("run: 'echo params.p'", "run: 'echo params.p'", True),
     ("run: a, cache: {files: [same]}", "run: a, cache: {files: [same], ttl: 1d}", True),
     (roles("run: b"), roles("run: b, resources: {cpus: 1}"), True),
+    (
+        roles("run: b, service: true, ports: [p]"),
+        roles("run: b, service: true, ports: [p], ready: {port: p, path: /, lost_after: 5m}"),
+        True,
+    ),
     (roles("run: b"), roles("run: c"), False),
     (roles("run: b"), roles("run: b, image: i"), False),
     (roles("run: b"), roles("run: b, env: {A: b}"), False),

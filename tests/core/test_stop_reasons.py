@@ -123,6 +123,11 @@ REASONS = {
         "roles: {main: {run: a}, helper: {run: b, service: true}}",
         script={"t#1:1": Behaviour(run_ms=5_000)},
     ),
+    "lost service": Reason(
+        "passed no probe for 5m",
+        "roles: {a: {run: a}, b: {run: b, service: true, ports: [p], ready: {port: p, path: /, lost_after: 5m}}}",
+        send(reports._ServiceLost(FIRST, 1, "no response")),
+    ),
     "leader": Reason(
         "outlives rank 0", "gang: {replicas: 2, success: leader}", script={"t#1:0": Behaviour(run_ms=5_000)}
     ),
@@ -150,6 +155,7 @@ CAUSE_REASONS = {
     "priority": "priority", "reclaim": "reclaim", "fair share": "fair-share", "recovery": "recovery",
     "run timeout": "run-time", "project's run time": "max-run-time", "idle timeout": "idle", "step timeout": "step",
     "start timeout": "start", "idle GPUs": "idle-gpus", "NaN": "nan", "restore": "restore", "budget": "budget",
+    "lost service": "service-lost",
 }  # fmt: skip
 
 
@@ -224,7 +230,7 @@ def test_a_new_way_to_stop_a_task_joins_the_list() -> None:
     counts = {name: len(re.findall(r"emit\((?:ev\.)?AttemptStopping\(", source)) for name, source in sources.items()}
     running = {"_step": 1, "attention": 1, "cancel_item": 2, "readers": 1, "completion": 1, "drain": 1, "budgets": 1}
     running |= {"failure_artifacts": 1, "idle_gpus": 1, "report_handlers": 3, "restart": 1, "restore": 1, "timers": 1}
-    running |= {"work_queue": 1}
+    running |= {"service_failures": 1, "work_queue": 1}
     not_started = {"launch": 1, "path_waits": 1, "queue_timeouts": 1}
     assert {name: count for name, count in counts.items() if count} == running | not_started
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import sys
+import time
 from collections.abc import Iterator
 from functools import partial
 
@@ -10,7 +13,7 @@ import anyio
 import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.incident_scenario import Site
-from support.e2e.service_scenario import Scenario
+from support.e2e.service_scenario import CRASH, Gang, Scenario
 from support.forked_cli import run_ffd
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.timeout(600)]
@@ -45,3 +48,36 @@ def test_the_cause_of_a_trainer_mentions_the_crash_of_its_server(scenario: Scena
 
 def test_a_hung_server_without_a_restart_is_the_cause(scenario: Scenario) -> None:
     scenario.check_lost()
+
+
+@pytest.mark.safety
+def test_a_warning_has_no_secret(scenario: Scenario) -> None:
+    scenario.check_secret("hub/key", f"{CRASH}***")
+
+
+@pytest.mark.full
+def test_a_server_is_not_ended_while_its_trainer_saves(scenario: Scenario) -> None:
+    gang = Gang(scenario.site, "saving", scenario.host, "saving", restart=1, checkpoint={"grace": "5m"})
+    scenario.site.ffd("cancel", gang.name)
+    gang.wait_for("saving")
+    gang.order("hang")
+    time.sleep(12)  # three times `lost_after`
+    gang.order("finish")
+    gang.end()
+    assert gang.count("starts") == 1 and "lost_after" not in gang.log() and not gang.item().get("warning")
+
+
+@pytest.mark.full
+def test_a_paused_replica_keeps_its_server(scenario: Scenario) -> None:
+    gang = Gang(scenario.site, "paused", scenario.host, "patient", restart=1)
+    group = os.getpgid(int((gang.orders / "1.starts").read_text()))  # includes the task wrapper
+    assert group != os.getpgrp()
+    os.killpg(group, signal.SIGSTOP)
+    try:
+        time.sleep(8)  # twice `lost_after`
+    finally:
+        os.killpg(group, signal.SIGCONT)
+    gang.wait_for("answers", gang.count("answers") + 3)
+    gang.order("finish")
+    gang.end()
+    assert gang.count("starts") == 1 and not gang.item().get("warning")

@@ -78,7 +78,7 @@ def test_a_service_without_a_dns_record_says_so(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     env = {"FFD_ROLE": "web", "NODE_RANK": "0", "FFD_HOSTS": "pod.ffd", "FFD_ADDRS_web_http": "pod.ffd:1"}
     plan = {"service": {"restart_count": 0, "port": "http", "path": ""}, "dns_delay_s": 0}
-    setup = SimpleNamespace(plan=plan, env=env, daemon=SimpleNamespace(phase=phases.put))
+    setup = SimpleNamespace(plan=plan, env=env, is_pod=True, daemon=SimpleNamespace(phase=phases.put))
     with pytest.raises(StagingError, match=r"never ready on port http \(pod.ffd:1\): its host name does not resolve"):
         Service(setup).run(run_program)
     # The runtimes would report no log lines for the exit code 0.

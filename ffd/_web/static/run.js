@@ -214,7 +214,7 @@ function overview(data) {
   /** @param {Api.TaskPage} task */
   const gpu = ({ use }) => (typeof use?.overall.gpu_percent === "number" ? format.percent(use.overall.gpu_percent) : "");
   /** @param {Api.TaskPage} task */
-  const remark = (task) => task.reason || format.causeText(task.cause) || task.warning
+  const remark = (task) => [task.reason || format.causeText(task.cause), task.warning].filter(Boolean).join("; ")
     || (task.reused_from ? `cached from ${task.reused_from}` : format.some(task.nodes));
   const list = table(shown, [
     ["Task", (task) => link(href(["runs", run.id, "tasks", task.name]), task.name, "strong")],

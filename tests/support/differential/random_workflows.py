@@ -48,7 +48,7 @@ READ_PARAMS = "python3 -c 'import ffd; print(ffd.params()[\"b\"])'"
 SERVER = {
     "service": True,
     "ports": ["http"],
-    "ready": {"port": "http", "path": "/b"},
+    "ready": {"port": "http", "path": "/b", "lost_after": "10m"},
     "restart": 1,
     "env": {"ANSWER": "${{ params.b }}"},
     "run": 'cd "$FFD_SPOOL_DIR" && echo "$ANSWER" > b && exec python3 -m http.server -b 127.0.0.1 "$FFD_PORT_http"',

@@ -1,6 +1,6 @@
 """A server and its trainer for `service_scenario`. Both take orders from files in the directory $ORDERS.
 
-serve   adds a line to ATTEMPT.starts, and answers HTTP requests
+serve   adds its PID to ATTEMPT.starts, and answers HTTP requests
 train   creates ATTEMPT.training, and holds a connection to the server until ATTEMPT.finish exists
 """
 
@@ -26,7 +26,7 @@ def file(name: str) -> Path:
 
 def note(name: str) -> None:
     with file(name).open("a") as lines:
-        lines.write("x\n")
+        lines.write(f"{os.getpid()}\n")
 
 
 def take(order: str) -> bool:
