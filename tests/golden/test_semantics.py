@@ -179,6 +179,10 @@ class Transcript:
         attempt = AttemptId(1, task, int(item or 0), int(number))
         if kind == "started":
             return self.cluster.send(reports.ReplicaStarted(attempt, fields["rank"]))
+        if kind == "lost":
+            return self.cluster.send(reports._ServiceLost(attempt, fields["rank"], "no response"))
+        if kind == "restarted":
+            return self.cluster.send(reports._ServiceRestarted(attempt, fields["rank"], 1, 0, "exit code 1"))
         return self.cluster.send(reports.ReplicaExited(attempt, fields["rank"], exit_code=fields["code"]))
 
     def _event_lines(self) -> list[str]:
@@ -237,6 +241,8 @@ ACTIONS: dict[str, Callable[[Transcript, str], Any]] = {
     "nodes": lambda t, rest: t.send(reports.InventoryReported(_nodes({**t.nodes, "count": int(rest)}))),
     "started": lambda t, rest: t.report("started", rest),
     "exited": lambda t, rest: t.report("exited", rest),
+    "lost": lambda t, rest: t.report("lost", rest),
+    "restarted": lambda t, rest: t.report("restarted", rest),
 }
 
 
