@@ -22,7 +22,9 @@ def test_the_run_and_its_task_show_the_restart(page, code):
         run = daemon.submit({"name": "rl", "tasks": {"rl": {"roles": roles}}})
         request(daemon.port, f"/api/v1/workflows/{run}/events", Accept="text/event-stream")  # ends with the run
         page.goto(f"{daemon.url}/ui/#/runs/{run}")
-        assert "exit code 1: MemoryError: <full>" in page.locator("td", has_text=WARNING).first.inner_text()
+        assert "exit code 1: MemoryError: <full>" in page.locator(".notice", has_text=WARNING).inner_text()
+        page.get_by_role("link", name="Overview").click()
+        page.locator("td", has_text=WARNING).first.wait_for()
         page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/rl?tab=details")
         page.locator("dd", has_text=WARNING).first.wait_for()
         page.goto("about:blank")

@@ -36,6 +36,7 @@ export function taskPanel(signal, data, name, buttons) {
   const titles = index === undefined ? FANOUT_TABS : ITEM_TABS;
   const tab = Object.hasOwn(titles, param("tab")) ? param("tab") : Object.keys(titles)[0];
   const [sidebar, heading, content] = [h("nav", { class: "sidebar", "aria-label": "Tasks" }), h("div", { class: "title" }), h("div")];
+  const warning = h("div");
   const source = () => [{ run: data.run.id, task: name, item: index, isLive: !format.hasEnded((subject.item ?? subject.task).state) }];
   const log = tab === "logs" ? logPanel(signal, subject, index ?? 0) : undefined;
   const live = log?.element
@@ -53,6 +54,9 @@ export function taskPanel(signal, data, name, buttons) {
       h("span", { class: "muted" }, index === undefined ? [format.countsText(task.counts), format.doneValues(task)].filter(Boolean).join(" · ")
         : item && [format.pairs(format.variables(item)), format.progress(withoutCopies(item.progress)), format.doneValues(task)].filter(Boolean).join(" · ")),
       h("div", { class: "buttons" }, (item || index === undefined) && buttons(subject)));
+    // A run with one task opens on a log, which does not show that the service of another gang role has restarted.
+    const text = task.roles?.length && tab !== "details" && (item ?? task).warning;
+    patch(warning, Boolean(text) && h("p", { class: "notice" }, `Warning: ${text}`));
     if (log && item?.task_prefix) {
       log.element.remove();
       patch(content, tasksOfCopy(data, item.task_prefix));
@@ -88,7 +92,7 @@ export function taskPanel(signal, data, name, buttons) {
   /** @param {string} each */
   const tabHref = (each) => (each === "source" ? runHref(data.run, each) : taskHref(data.run, name, { item: found.fanout && index, tab: each }));
   return {
-    element: h("div", { class: "task" }, sidebar, h("div", {}, heading, tabs({ ...titles, source: "Source" }, tab, tabHref), reader?.errors, extras?.errors, content, live)),
+    element: h("div", { class: "task" }, sidebar, h("div", {}, heading, warning, tabs({ ...titles, source: "Source" }, tab, tabHref), reader?.errors, extras?.errors, content, live)),
     draw({ run, tasks }) {
       const position = tasks.findIndex((each) => each.name === name);
       const task = tasks[position] ?? subject.task;
