@@ -13,6 +13,7 @@ from ffd._view.formatting import exit_description, why_task
 from ffd.core import events as ev
 from ffd.core._state.reload import load_ended
 from ffd.core._views.service_warnings import run_restarts
+from ffd.core._views.why import explain
 from ffd.core._views.workflows import task_pages
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId, Cause
@@ -68,6 +69,10 @@ def page_of(world: Cluster) -> tuple[TaskPage, list[str]]:
     """Return the task's page, and the warnings of `ffd why`."""
     state = world.state if 1 in world.state.workflows else load_ended(world.ledger.rows_of(1), world.limits)
     return task_pages(state, 1)[0], run_restarts(state.workflows[1])
+
+
+def summary_of(world: Cluster) -> str:
+    return explain(load_ended(world.ledger.rows_of(1), world.limits), 1, "", -1, world.now_ms).answer.summary
 
 
 def cause_of(world: Cluster) -> Cause:
@@ -126,6 +131,16 @@ def test_only_a_recent_restart_is_mentioned(minutes: int, is_mentioned: bool) ->
     world.send(restarted(age_ms=minutes * MINUTE_MS))  # The daemon was down when it happened.
     end(world, 7)
     assert ("shortly before" in cause_of(world).message) == is_mentioned
+
+
+def test_the_summary_of_why_names_the_role() -> None:
+    crashed, lost = running(), running()
+    crashed.send(restarted())
+    lost.send(_ServiceLost(FIRST, 2, "no response"))
+    for world in (crashed, lost):
+        end(world, 7)
+    assert summary_of(crashed) == "demo.1 failed: t: gang role trainer: exit code 7."
+    assert summary_of(lost) == f"demo.1 failed: t: {REPLICA} passed no probe for 5m."
 
 
 def test_a_restart_long_after_the_failure_is_not_mentioned() -> None:

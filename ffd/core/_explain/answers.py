@@ -118,6 +118,10 @@ def _error_texts(cause: Cause) -> list[str]:
         error = f"rank {cause.tail_rank} reported {own_exception(cause.tail)[0]}"
     elif cause.tail_rank is not None and (line := error_line(cause.tail)):
         error = f"rank {cause.rank} was late; rank {cause.tail_rank}: {line}"
+    elif cause.reason == "service-lost":
+        error = cause.message.partition(" (")[0]
+    elif code.startswith("gang role "):  # The role must stay in the summary, but the remarks that ffd adds need not.
+        error = cause.message.partition("; ")[0]
     elif not error or cause.kind not in ("error", "gpu-error") or not code.startswith(("exit code", "killed by")):
         return []
     error = without_preamble(error)
