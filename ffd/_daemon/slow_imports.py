@@ -21,6 +21,7 @@ DAEMON_MODULES = (
     "ffd._daemon.app",
     "ffd._daemon.backend.diff.run_diff",
     "ffd._daemon.backend.explanations",
+    "ffd._daemon.backend.service_phases",
     "ffd._daemon.checks.run_checks",
     "ffd._daemon.execution.executor",
     "ffd._daemon.jobs.schedule_runner",

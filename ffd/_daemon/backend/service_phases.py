@@ -17,6 +17,7 @@ from typing import Annotated
 import anyio
 import msgspec
 
+from ffd._daemon.backend.staging import SERVICE_PHASES
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.idle_stacks import CAPTURE_S
 from ffd._daemon.loaded_term import LoadedTerm
@@ -32,7 +33,7 @@ from ffd.errors import FfdError, Refusal
 from ffd.protocol.shapes import StagingState
 from ffd.protocol.stack_shapes import StackReport
 
-RESTARTED, SILENT, LOST = PHASES = ("service-restarted", "service-silent", "service-lost")
+RESTARTED, SILENT, LOST = SERVICE_PHASES
 LOG_BYTES = 2 << 20  # the end of the log that is searched; a late report is followed by the next run's output
 LOG_WAIT_MS, LOG_POLL_MS = 3_000, 200  # A pod's output reaches the log store with a delay.
 LOG_READ_S = 2.0
@@ -55,7 +56,7 @@ class Restart(msgspec.Struct, frozen=True):
 async def answer_phase(
     term: LoadedTerm, deps: Dependencies, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str]
 ) -> StagingState:
-    """Answer one of `PHASES`."""
+    """Answer one of `SERVICE_PHASES`."""
     current = term.state.current(attempt)
     assert current is not None
     spec = current[1].vertex_of(attempt.item).spec

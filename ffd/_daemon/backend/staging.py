@@ -58,6 +58,7 @@ from ffd.errors import Refusal
 from ffd.protocol.shapes import StagingState
 
 READY, FINISHED = "ready", "finished"
+SERVICE_PHASES = ("service-restarted", "service-silent", "service-lost")
 _NEXT_PHASES = {"listed": "uploaded", "uploaded": FINISHED, FINISHED: ""}  # the phases with `parts`, in order
 _ENDED, _LEADING, _JOINING = "program-ended", "leading", "joining"
 _RANK = re.compile(r"[0-9]{1,9}")

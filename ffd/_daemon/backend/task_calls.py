@@ -9,8 +9,7 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from ffd._daemon.backend import service_phases
-from ffd._daemon.backend.staging import report_phase
+from ffd._daemon.backend.staging import SERVICE_PHASES, report_phase
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.metric_sources import SERVICE_OFFSET
 from ffd._daemon.execution.report_pacing import spread_ms
@@ -143,8 +142,10 @@ class TaskCalls(ABC):
     ) -> StagingState:
         await self.check(attempt)
         term, wait_s = self.require_leader(), spread_ms(wait_ms, 0, self._chance()) / 1000
-        if phase in service_phases.PHASES:
-            return await service_phases.answer_phase(term, self._deps, attempt, rank, phase, parts)
+        if phase in SERVICE_PHASES:
+            from ffd._daemon.backend.service_phases import answer_phase  # Commands without a daemon must not load it.
+
+            return await answer_phase(term, self._deps, attempt, rank, phase, parts)
         return await report_phase(term, attempt, rank, phase, parts, self._deps.clock.wall_ms(), wait_s)
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str, wait_ms: int = 0) -> BarrierState:
