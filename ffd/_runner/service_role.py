@@ -84,7 +84,7 @@ class Service:
             code, was_stopped = self._run_with_restarts(run_program)
         finally:
             self._has_ended.set()
-            self._restarts.finish(REPORT_AFTER_STOP_S if was_stopped else REPORT_AFTER_FAILURE_S)
+            self._finish_reports(was_stopped)
         if self._problem:
             message = f"{self._label} was never ready on port {self._plan['port']} ({self._address}): {self._problem}"
             if code == 0 and not was_stopped:  # A clean exit must not let the other programs start.
@@ -92,6 +92,13 @@ class Service:
             notice(message)
             code = code or -signal.SIGTERM  # The runtimes report the end of the log only for a failure.
         return code, was_stopped
+
+    def _finish_reports(self, was_stopped: bool) -> None:
+        try:
+            self._restarts.finish(REPORT_AFTER_STOP_S if was_stopped else REPORT_AFTER_FAILURE_S)
+        except BaseException:  # The first SIGTERM can follow the stop file, and interrupt the wait.
+            self._restarts.finish(REPORT_AFTER_STOP_S)
+            raise
 
     def _run_with_restarts(self, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
         limit, backoff_s = self._plan["restart_count"], FIRST_BACKOFF_S
