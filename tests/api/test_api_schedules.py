@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 from support.api.shared_daemon import Shared, shared_daemon
 
 from ffd._api.http.schedule_routes import IGNORED_BODY_WARNING
+from ffd._api.limits import ApiLimits
 from ffd._api.operations.schedule_contents import schedule_digest
 from ffd.client._client import Client
 from ffd.errors import Refusal
@@ -149,8 +151,9 @@ async def test_invalid_parameters_start_nothing(shared: Shared) -> None:
 
 async def test_http_ignores_every_body_without_parameters(shared: Shared) -> None:
     await shared.users["ana"].set_schedule("s", NEVER, STORED)
-    with_params = b'{"params": {"model": "x"}, "ref": "main"}'
+    with_params = b'{"params": {"model": "x"}}'
     others = [b'{"ref": "main"}', b'{"params": [1]}', b"[1]", b"a=1", b"\xff\xfe", b'{"params": {', b"[" * 100_000]
+    others += [b'{"params": {"model": "x"}, "ref": "main"}', b'{"method": "ping", "params": {"unknown": 1}}']
     cases = [(body, "large", [IGNORED_BODY_WARNING]) for body in others]
     cases += [
         (b"", "large", []),
@@ -163,6 +166,19 @@ async def test_http_ignores_every_body_without_parameters(shared: Shared) -> Non
             status, reply = await http(shared, "POST", "s:run", data=body, headers={"Content-Type": kind})
             assert (status, reply["warnings"]) == (200, warnings), body[:40]
             assert (await shared.owner.get(str(reply["workflow"]))).params["model"] == model
+
+
+async def test_http_ignores_a_body_that_is_too_large_to_read(shared: Shared) -> None:
+    await shared.users["ana"].set_schedule("s", NEVER, STORED)
+    payload = b" " * (ApiLimits().message_bytes + 1)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield payload
+
+    for body in (io.BytesIO(payload), chunks()):  # with and without a declared length
+        status, reply = await http(shared, "POST", "s:run", data=body)
+        assert (status, reply.get("warnings")) == (200, [IGNORED_BODY_WARNING])
+    assert await started_count(shared) == 2
 
 
 async def test_an_idempotency_key_never_returns_a_run_with_other_parameters(shared: Shared) -> None:

@@ -99,7 +99,8 @@ class Route(NamedTuple):
         newer: The type that replaces `reply` and `event` if the client requests the public event format (`version=1`).
         waits: Whether the handler may block indefinitely. If so, it has no timeout and is interrupted at shutdown.
         transfer: The handler of a route with binary bodies, which it streams itself. It is run as if `waits` were set.
-        decodes_body: Whether the handler gets the body as bytes of any content type. `body` then only documents it.
+        decodes_body: Whether the handler gets the body as bytes of any content type, or None if it is too large.
+            `body` then only documents it.
         preference: The word in the header `Prefer` with which a poller asks for a cheaper answer. It is not a query
             parameter, because an older daemon would refuse that.
     """

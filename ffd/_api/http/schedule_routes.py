@@ -15,7 +15,10 @@ from ffd._portable.subworkflow_files import as_text
 from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, ScheduleSource, Timetable
 from ffd.protocol.shapes import Submission, SubmitResult
 
-IGNORED_BODY_WARNING = 'the request body was ignored; to set parameters, send JSON such as {"params": {"NAME": 1}}'
+IGNORED_BODY_WARNING = (
+    'the request body was ignored; to set parameters, send JSON such as {"params": {"NAME": 1}}, '
+    "without other fields and within limits.message_bytes"
+)
 
 
 class ScheduleBody(Body):
@@ -49,7 +52,7 @@ class RunSchedule(Scope):
 
 
 class RunScheduleBody(msgspec.Struct, kw_only=True):
-    """Parameters that replace the stored ones for this run. Any other body, such as a webhook's payload, is ignored.
+    """Parameters that replace the stored ones for this run. A body with any other field is ignored as a whole.
 
     Attributes:
         params: Typed values.
@@ -119,17 +122,21 @@ async def run(call: Call) -> SubmitResult:
     return result if body else replace(result, warnings=(*result.warnings, IGNORED_BODY_WARNING))
 
 
-def _run_body(data: bytes) -> RunScheduleBody | None:
+def _run_body(data: bytes | None) -> RunScheduleBody | None:
     """Decode the parameters of an extra run. Return None for a body that is about something else.
 
-    The content type does not count, because `curl -d` sends JSON as a form.
+    A webhook's payload can have `params` of its own, as in `{"event": "model.registered", "params": {"lr": 0.1}}`, and
+    can be too large to read, which makes `data` None. The content type does not count, because `curl -d` sends JSON as
+    a form.
     """
+    if data is None:
+        return None
     try:
         fields = msgspec.json.decode(data.removeprefix(codecs.BOM_UTF8) or b"{}", type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
     given = {name: fields[name] for name in RunScheduleBody.__struct_fields__ if isinstance(fields.get(name), dict)}
-    if fields and not given:
+    if fields.keys() - set(RunScheduleBody.__struct_fields__) or (fields and not given):
         return None
     try:
         return msgspec.convert(given, RunScheduleBody)

@@ -368,16 +368,19 @@ async def _body(request: web.Request, route: Route, limits: ApiLimits) -> msgspe
     """Read the request body.
 
     Returns raw bytes for a workflow file or with `decodes_body`, a struct for other bodies, or None if the route takes
-    no body.
+    no body. With `decodes_body`, None stands for a body that is too large.
     """
     if route.document:
         _check_type(request, (JSON_TYPE, *DOCUMENT_TYPES))
         return await _read(request, "document_bytes", limits.document_bytes)
     if route.body is None:
         return None
-    data = await _read(request, "message_bytes", limits.message_bytes)
     if route.decodes_body:
-        return data
+        try:
+            return await _read(request, "message_bytes", limits.message_bytes)
+        except Refusal:
+            return None
+    data = await _read(request, "message_bytes", limits.message_bytes)
     if data:
         _check_type(request, (JSON_TYPE,))
     try:
