@@ -175,10 +175,17 @@ def test_sub_workflows_are_stored_and_compiled_for_the_new_values(team) -> None:
     team.bo.run("--from", "nested", "-p", "xs=[7, 8]")
     assert sorted(word for word in team.bo("logs", "nested").stdout.split() if "x=" in word) == ["x=7", "x=8"]
 
-    assert "has no code snapshot" in team.bo("code", "get", "nested", "out").stderr
-    assert (
-        "changes:  nothing" in team.bo.at(team.bo.directory / "out").run("flows/main.yaml", "--from", "nested")["said"]
-    )
+    team.ana.write({"src/notes.txt": ""})
+    team.ana.run("flows/main.yaml", "-p", "xs=[1]", "--code", "src")
+    assert "sub-workflow ../steps/one.yaml is not in place" in team.bo("code", "get", "nested", "out").stderr
+
+
+def test_code_get_fails_and_writes_nothing_for_a_run_without_a_snapshot(team) -> None:
+    """A script falls back on this exit code, as in `ffd code get RUN DIR || git clone URL DIR`."""
+    team.ana.run(write_workflow(team.ana, "bare", {"run": "true"}))
+    assert "`ffd describe bare.1 --source`" in team.bo("code", "get", "bare", "out", code=6).stderr
+    assert not list(team.bo.directory.iterdir())
+    assert "--source` and submit" in team.both.refused("--from", "bare.1", "--project", "b")
 
 
 @pytest.mark.safety

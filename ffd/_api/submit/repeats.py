@@ -49,9 +49,10 @@ async def find_repeat(access: Access, capabilities: Capabilities, request: Submi
     original = await access.engine.stored_run(await _locate(access, request))
     row = original.row
     if request.project not in ("", ALL) and not covers(request.project, row.project):
+        command = f"ffd code get {row.id} DIR" if row.code else f"ffd describe {row.id} --source"
         raise _conflict(
             f"{row.handle} belongs to the project {row.project}, whose code and secrets {request.project} cannot use",
-            f"repeat it in {row.project}, or get its files with `ffd code get {row.id} DIR` and submit those",
+            f"repeat it in {row.project}, or get its files with `{command}` and submit those",
         )
     if _SHELL_LABEL in row.labels:
         raise _conflict(f"{row.handle} is a shell, which cannot be repeated", "open a new one with `ffd shell`")
@@ -269,7 +270,9 @@ class Repeat:
             )
 
     def _editing_hint(self) -> str:
-        return f"`ffd code get {self.original.row.handle} DIR` gives you the file to edit"
+        row = self.original.row
+        command = f"ffd code get {row.handle} DIR" if row.code else f"ffd describe {row.handle} --source"
+        return f"`{command}` gives you the file to edit"
 
 
 def _shown(collision: Collision) -> str:

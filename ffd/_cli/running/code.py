@@ -117,9 +117,11 @@ def code_field(source: Source) -> CodeRequest:
 def get(session: Session, target: refs.Target, directory: str) -> None:
     """Restore a run's code into DIR.
 
-    This includes the workflow file and the Python lock files. For a run without a code snapshot, you get only the
-    workflow files. DIR must be new or empty. With TASK#N, you get the code that attempt N of that task ran, which
-    `ffd restart --with` may have replaced since.
+    This includes the workflow files and the Python lock files. DIR must be new or empty. With TASK#N, you get the
+    code that attempt N of that task ran, which `ffd restart --with` may have replaced since.
+
+    If the run has no code snapshot, nothing is written, and the exit code is 6. `ffd describe REF --source` prints the
+    workflow files of such a run.
     """
     from ffd.sdk._code.archive import Archive
 
@@ -130,21 +132,13 @@ def get(session: Session, target: refs.Target, directory: str) -> None:
         raise Refusal(f"{directory} already exists and is not empty", code="conflict", hint="name a new directory")
 
     run = session.read(lambda client: _fetch(client, target))
-    paths: list[str] = []
-    in_snapshot: dict[str, bytes] = {}
-    with _filling(directory) as partial:
-        if run.snapshot:
-            with Archive(run.snapshot) as archive:
-                paths = archive.extract(partial)
-                in_snapshot = archive.documents()
-        files = write_workflow_files(partial, in_snapshot, run.source)
+    with _filling(directory) as partial, Archive(run.snapshot) as archive:
+        paths = archive.extract(partial)
+        files = write_workflow_files(partial, archive.documents(), run.source)
         locks = {task: write_new(partial, f"{LOCKS}/{task}.txt", content) for task, content in run.locks.items()}
 
     handle = run.page.handle
-    if run.snapshot:
-        lines = [f"restored {counted(len(paths), 'file')} of {handle} to {directory}"]
-    else:
-        lines = [f"{handle} has no code snapshot, so ffd has only its workflow files"]
+    lines = [f"restored {counted(len(paths), 'file')} of {handle} to {directory}"]
     if files.path:
         lines.append(f"the workflow file is {os.path.join(directory, files.path)}")
     lines += [f"the lock file of {task} is {os.path.join(directory, path)}" for task, path in locks.items()]
@@ -158,7 +152,7 @@ def get(session: Session, target: refs.Target, directory: str) -> None:
 
 
 class _RunFiles(NamedTuple):
-    """What the daemon has of a run. `snapshot` is empty if it has none, and `source` is None for an older run."""
+    """What the daemon has of a run. `source` is None for an older run, and for the code of one attempt."""
 
     page: WorkflowPage
     snapshot: bytes
@@ -187,11 +181,13 @@ async def _fetch(client: Client, target: refs.Target) -> _RunFiles:
             if refusal.code not in ("conflict", "unsupported"):
                 raise
             can_repeat = refusal.code == "conflict"
-    if not digest and source is None:
+    if not digest:  # Scripts take success to mean that DIR has the program, so workflow files alone are not enough.
         hint = "only a run that was submitted with `code` or --code has one"
+        if source is not None:
+            hint += f"; `ffd describe {page.handle} --source` prints its workflow files"
         raise Refusal(f"{page.handle} has no code snapshot", code="not_found", hint=hint)
     blobs = blob_client(client, page.project)
-    snapshot = await asyncio.to_thread(blobs.get, digest) if digest else b""
+    snapshot = await asyncio.to_thread(blobs.get, digest)
     return _RunFiles(page, snapshot, source, await _lock_files(client, blobs, str(page.id)), can_repeat)
 
 
@@ -207,7 +203,7 @@ def _repeat_command(run: _RunFiles, directory: str, workflow_file: str, ffd: str
             workflow_file = f"{os.path.relpath(found, directory)}:{function}"
     if workflow_file.startswith("-"):
         workflow_file = f"./{workflow_file}"
-    options = f"--from {run.page.handle}" + (" --code ." if run.snapshot else "")
+    options = f"--from {run.page.handle} --code ."
     return f"cd {shlex.quote(directory)} && {removal}{ffd} run {shlex.quote(workflow_file)} {options}"
 
 

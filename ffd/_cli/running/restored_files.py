@@ -37,7 +37,7 @@ def write_workflow_files(directory: str, in_snapshot: dict[str, bytes], stored: 
 
     base = posixpath.dirname(stored.filename) or "."
     used = {posixpath.relpath(path, base): content for path, content in stored.documents.items() if path and content}
-    name = next(iter(in_snapshot), "") or _name_without_snapshot(stored.filename, list(used))
+    name = next(iter(in_snapshot), "") or _choose_name(stored.filename, list(used))
     path = write_new(directory, name, stored.source)
     root = os.path.realpath(directory)
     left_out = []
@@ -49,8 +49,8 @@ def write_workflow_files(directory: str, in_snapshot: dict[str, bytes], stored: 
     return WorkflowFiles(path, tuple(left_out))
 
 
-def _name_without_snapshot(filename: str, used: list[str]) -> str:
-    """Choose the workflow file's path. For `use: ../steps/a.yaml`, it must be one directory down."""
+def _choose_name(filename: str, used: list[str]) -> str:
+    """Choose the path of a workflow file that the snapshot lacks. `use: ../steps/a.yaml` puts it one directory down."""
     from ffd.sdk._code.upload import UNNAMED_DOCUMENT
 
     *parents, name = filename.split("/")
