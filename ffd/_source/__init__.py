@@ -19,7 +19,7 @@ from ffd._portable.subworkflow_files import as_utf8, resolve_path
 from ffd._source.json_text import RootKeys, has_duplicate_keys, read_json, report_syntax_error
 from ffd._source.python_faults import for_python
 from ffd._source.tree import Builder, ParseAborted, Positions
-from ffd._source.yaml_text import read_yaml
+from ffd._source.yaml_text import read_documents, read_yaml
 from ffd.core._document import (
     Compiled,
     DocumentLimits,
@@ -35,6 +35,7 @@ from ffd.core._document import (
     has_no_submit_time_expressions,
 )
 from ffd.core._document.diagnostics import Nowhere, TooManyErrors
+from ffd.core._document.mistakes.foreign_files import foreign_file_error
 
 # Matches numbers whose formatting is lost in parsing, such as 1.10, 1e-05 and 0.00001.
 _NONCANONICAL_NUMBER = re.compile(rb"[0-9]\.[0-9]+0[\s,}\]]|[0-9][eE][-+]?[0-9]+[\s,}\]]|[^0-9]0\.0000")
@@ -251,10 +252,24 @@ def _parse_yaml(text: str, limits: DocumentLimits) -> Parsed:
         read_yaml(text, builder)
     except ParseAborted as error:
         builder.fault(error.message, error.offset, code="limit")
-        return _parse_failure(*builder.faults)
+        return _foreign_yaml(text, builder) or _parse_failure(*builder.faults)
+    if (builder.faults or builder.warnings) and (foreign := _foreign_yaml(text, builder)):
+        return foreign
     if any(fault.code == "syntax" for fault in builder.faults):
         return _parse_failure(*builder.faults[: limits.faults_count])
     return Parsed(builder.positions.root, builder.positions, tuple(builder.faults), True, tuple(builder.warnings))
+
+
+def _foreign_yaml(text: str, builder: Builder) -> Parsed | None:
+    """Return the single error for a file of another tool, which replaces the errors that `builder` has found in it.
+
+    Such a file often has several documents, or the syntax of a template. The compiler recognizes one that parses.
+    """
+    first_document = builder.positions.root
+    if isinstance(first_document, dict) and "tasks" in first_document:
+        return None
+    error = foreign_file_error(read_documents(text, Builder(text, builder.limits)))
+    return _parse_failure(error) if error else None
 
 
 def _parse_failure(*faults: Fault) -> Parsed:

@@ -22,6 +22,7 @@ HINTS = {
     r"`\$\{\{ \}\}` is not evaluated in this field": "this field cannot depend on a parameter or an output",
     r"add retry: .*": 'add retry={"max": 3, "causes": ["oom"]}',
     r"write needs: \{(.+): done\}(.*)": r'write needs={"\1": "done"}\2',
+    r"(use `needs`; .*) needs: .*": r'\1 needs={"a": "not-failed"}',
     r"write python: .*": 'write python={"requirements": "requirements.txt"}',
     r"write with: .*": 'pass them as with_={"NAME": ...}',
     r"write cache: .*": 'list the scripts and their imports in cache={"files": [...]}',

@@ -9,6 +9,7 @@ The parser never recurses or constructs arbitrary objects. PyYAML is imported on
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Any
 
 from ffd._source.tree import FENCE_HINT, Builder, ParseAborted
@@ -108,10 +109,20 @@ def read_yaml(text: str, builder: Builder) -> None:
         builder.fault(f"invalid YAML: {problem}{context}", offset, hint)
 
 
+def read_documents(text: str, builder: Builder) -> list[Any]:
+    """Return the values of all documents in a YAML file, as far as they can be parsed. The last may be incomplete."""
+    import yaml
+
+    reader = _Reader(text, builder, allows_several=True)
+    with suppress(yaml.YAMLError, ParseAborted):
+        reader.read()
+    return [*reader.earlier_documents, builder.positions.root]
+
+
 class _Reader:
     """A single-pass reader of YAML events. `anchors` maps each anchor name to its value and node count."""
 
-    def __init__(self, text: str, builder: Builder) -> None:
+    def __init__(self, text: str, builder: Builder, *, allows_several: bool = False) -> None:
         import yaml
 
         self.builder = builder
@@ -121,6 +132,8 @@ class _Reader:
         self._open_anchors: list[str | None] = []
         self._loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)(text)
         self._documents = 0
+        self._allows_several = allows_several
+        self.earlier_documents: list[Any] = []
         self._handlers = {
             yaml.ScalarEvent: self._scalar,
             yaml.MappingStartEvent: self._mapping,
@@ -148,10 +161,13 @@ class _Reader:
 
     def _document(self, event: Any) -> None:
         self._documents += 1
-        if self._documents > 1:
+        if self._documents == 1:
+            return
+        if not self._allows_several:
             raise ParseAborted(
                 "found a second YAML document, but a workflow file can contain only one", event.start_mark.index
             )
+        self.earlier_documents.append(self.builder.positions.root)
 
     def _scalar(self, event: Any) -> None:
         builder = self.builder

@@ -9,6 +9,7 @@ import posixpath
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ffd._host.variables import GPU_LIST
 from ffd.core._document import has_file_artifacts
 from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._expr import references
@@ -47,6 +48,12 @@ CAPABILITY_CHECKS = (
         lambda task: inherits_env(task.env),
         lambda capabilities: capabilities.inherits_env,
         "`inherit_env` is ignored: only local and Slurm tasks can get the daemon's environment",
+    ),
+    CapabilityCheck(
+        lambda task: GPU_LIST in task.env and task.resources.has_gpus,
+        lambda capabilities: not capabilities.inherits_env,  # A pod keeps the task's value.
+        f"{GPU_LIST} in `env` is ignored if a task requests GPUs, because this daemon sets it to the assigned ones: "
+        "remove it, and choose GPUs with `resources.gpus` and `gpu_type`",
     ),
     CapabilityCheck(
         lambda task: isinstance(task.workdir, str) and task.workdir[:1] not in ("", "/", "$"),

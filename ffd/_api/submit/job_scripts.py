@@ -7,7 +7,8 @@ delete all of the user's scratch files:
 
 ffd sets no job ID, because MPI and training libraries would then expect Slurm to have started their processes.
 
-These scripts, those of `sbatch` tasks and all `run` texts also get the check in `cut_off_arguments`.
+These scripts, those of `sbatch` tasks and all `run` texts also get the check in `cut_off_arguments`. The scripts
+of a gang also get those in `mistakes.distributed`.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple
 
-from ffd._portable.command_words import SHELL_SUFFIXES, join_path, parse_command
+from ffd._portable.command_words import COMMENT, SHELL_SUFFIXES, join_path, parse_command
 from ffd._portable.program_files import FILE_BYTES, Read
+from ffd.core._document.mistakes.distributed import script_mistakes, sets_world_size
 from ffd.core._document.sbatch import script_candidates
 from ffd.core._document.script import command_of
 from ffd.core._packed_env import declared_variables, inherits_env
@@ -38,10 +40,12 @@ _DELETES = re.compile(r"(?<![\w-])rm\s")
 
 
 class _Use(NamedTuple):
-    """How a task runs a script. `variables` has those of Slurm that it gets."""
+    """How a task runs a script. `variables` has those of Slurm that it gets. See `script_mistakes` for the last two."""
 
     variables: frozenset[str]
     may_refuse: bool
+    has_ray: bool
+    has_world_size: bool
 
 
 class JobScripts(NamedTuple):
@@ -87,8 +91,10 @@ def job_scripts(tasks: Iterable[Task]) -> JobScripts:
         if not (scripts := _scripts(command)):
             continue
         variables = _variables(task, command)
+        is_gang = task.gang.replicas > 1 or task.gang.is_single
+        has_world_size = is_gang and not sets_world_size(command)
         for path, may_refuse in scripts.items():
-            use = _Use(variables, may_refuse and inherits_env(task.env))
+            use = _Use(variables, may_refuse and inherits_env(task.env), task.gang.launcher == "ray", has_world_size)
             if (content := task.files.get(path)) is not None:
                 script = content if isinstance(content, str) else "?".join(content.parts[::2])
                 names.setdefault(script, path)
@@ -145,6 +151,8 @@ def _handled(script: str) -> set[str]:
 def _check(task: str, path: str, script: bytes, use: _Use) -> list[str]:
     warnings = [_warning(task, path)] if _has_directives(script) else []
     commands = _COMMENT_OR_MESSAGE.sub("", script[:FILE_BYTES].decode(errors="replace"))
+    mistakes = script_mistakes(COMMENT.sub("", commands), has_ray=use.has_ray, has_world_size=use.has_world_size)
+    warnings += [f"in {path}, which `{task}` runs, {mistake.message}; {mistake.hint}" for mistake in mistakes]
     if not (unset := sorted(set(_READ.findall(commands)) - use.variables - _handled(commands))[:NAMES_COUNT]):
         return warnings
     problem = f"{path} reads ${', $'.join(unset)}, which `{task}` does not get"

@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, NoReturn
 
+from ffd._portable.gang_variables import RAY_SETTINGS, RAY_VARIABLES
 from ffd._portable.process_tree import read_processes, without_data_loaders
 from ffd._runner.launchers.rendezvous import Connection, Message, sign
 from ffd._runner.launchers.replica import (
@@ -145,8 +146,8 @@ class Ray:
 
     def _env(self, key: str) -> dict[str, str]:
         """Return the variables of the node and the program. The task's `env` may choose another authentication."""
-        env = {"RAY_AUTH_MODE": "token", "SPT_NOENV": "1", **os.environ, "RAY_USAGE_STATS_ENABLED": "0"}
-        env.pop("RAY_ADDRESS", None)
+        inherited = {name: value for name, value in os.environ.items() if name not in RAY_VARIABLES}
+        env = {"RAY_AUTH_MODE": "token", "SPT_NOENV": "1", **inherited, **RAY_SETTINGS}
         env["RAY_TMPDIR"] = self._directory
         if "RAY_AUTH_TOKEN_PATH" not in env:
             env.setdefault("RAY_AUTH_TOKEN", sign(key, "ray"))

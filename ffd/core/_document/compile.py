@@ -30,6 +30,8 @@ from ffd.core._document.expressions import check_expressions
 from ffd.core._document.interpolation import TextReader
 from ffd.core._document.joins import check_joins
 from ffd.core._document.limits import DocumentLimits
+from ffd.core._document.mistakes.foreign_files import foreign_file_error
+from ffd.core._document.mistakes.states import warn_of_unknown_states
 from ffd.core._document.params import Given, compile_params
 from ffd.core._document.python_envs import add_resolvers
 from ffd.core._document.raw import RawDocument, RawTask, RawTtl
@@ -155,6 +157,7 @@ class _Compiler:
         self.is_main_file = not self.place.trail  # `trail` lists the files that include this one
         self.budget = budget or Budget(limits)  # limits the total size of all files
         self.by_params = False  # whether the result can depend on `given`
+        self.is_complete = True  # false if fields were left out because a parameter has no value yet
         self.main_code: MainCode | None = None  # the main file's `code` field
         self.key_order: KeyOrder | None = None  # set, and shared with sub-workflows, if the main file is from Python
 
@@ -180,6 +183,9 @@ class _Compiler:
 
         Errors go to `self.faults`. Return None if an error prevents the remaining passes.
         """
+        if error := foreign_file_error([self.mapping]):
+            self.faults.include(error)
+            return None
         if not isinstance(self.mapping, dict):
             hint = "a workflow needs at least one task, e.g. tasks: {hello: {run: echo hello}}"
             self.faults.add((), f"expected a map with `tasks`, got {quote(self.mapping)}", hint=hint)
@@ -197,6 +203,7 @@ class _Compiler:
         evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits, self.budget, self.key_order)
         self.mapping = evaluator.evaluate_document()
         self.by_params = evaluator.has_expressions  # The result can then depend on the submitted parameters.
+        self.is_complete = evaluator.is_complete
 
         raw = read_document(self._apply_defaults(), self.faults)
         if raw is None:
@@ -274,6 +281,8 @@ class _Compiler:
         spec = parent_results.add_to(spec)
         if results := run_results.compile(spec, subworkflows):
             spec = msgspec.structs.replace(spec, run_results=results)
+        if not len(self.faults):
+            warn_of_unknown_states(readers, self.faults, self.limits)
         if subworkflow_reader is not None and not len(self.faults):
             subworkflow_reader.check_deferred_params(spec, subworkflows)  # the `with` values computed at run time
         return self._with_generated_tasks(spec, subworkflows)
@@ -297,6 +306,7 @@ class _Compiler:
         storage = None if raw.storage is UNSET else read_volume(raw.storage, ("storage",), self.faults)
         reader = TaskReader(self.faults, self.limits, is_final_by_name, storage)
         reader.has_code = raw.code is not UNSET
+        reader.is_complete = self.is_complete
         return reader
 
     def _check_graph(self, tasks: tuple[Task, ...], final_tasks: tuple[Task, ...], final_path: Path) -> None:

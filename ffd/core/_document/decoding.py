@@ -16,6 +16,7 @@ from msgspec import inspect
 
 from ffd.core._document import raw
 from ffd.core._document.diagnostics import Diagnostics, Path, quote
+from ffd.core._document.mistakes.foreign_fields import foreign_field_hint
 from ffd.core._document.scalars import InvalidScalar
 from ffd.core._expr import nearest
 
@@ -32,7 +33,7 @@ _KINDS: dict[type, tuple[type, ...]] = {
 }
 NUMBER = re.compile(r"[-+]?[0-9]{1,15}(\.[0-9]{1,15})?([eE][-+]?[0-9]{1,3})?", re.ASCII)
 _FIELD_SYNONYMS = {  # Field names from other workflow tools, mapped to their ffd equivalents.
-    "after": "needs", "dependencies": "needs", "depends": "needs", "depends_on": "needs", "requires": "needs",
+    "after": "needs", "depends_on": "needs", "requires": "needs",
     "cmd": "run", "script": "run", "shell": "run", "bash": "run", "environment": "env", "retries": "retry",
     "parameters": "params", "jobs": "tasks", "steps": "tasks", "working_dir": "workdir", "cwd": "workdir",
 }  # fmt: skip
@@ -90,7 +91,7 @@ class _Cleaner:
                 parse, inner = (option.extra or {}).get("parse", parse), option.type
             if isinstance(inner, inspect.AnyType):
                 return value
-            if isinstance(inner, kinds):
+            if isinstance(inner, kinds) and _matches_pattern(value, inner):
                 return self._clean_contents(value, inner, path)
         if isinstance(value, float) and value.is_integer():  # Some generators write the integer 2 as 2.0.
             return self.clean(int(value), info, path)
@@ -116,6 +117,8 @@ class _Cleaner:
                 hint += "; only `foreach` and `matrix` accept an expression in place of a list"
         elif isinstance(value, str) and NUMBER.fullmatch(value) and ("number" in message or "integer" in message):
             hint = f"write {value} without quotes"
+        elif isinstance(value, str) and path[-1:] == ("replicas",):
+            hint = "write a number, or an expression such as ${{ params.nodes }}"
         elif isinstance(value, str) and value.lower() in ("true", "false") and "boolean" in message:
             hint = f"write {value.lower()} without quotes"
         elif isinstance(value, dict) and any("${{" in str(key) for key in value):
@@ -198,6 +201,8 @@ class _Cleaner:
                 hint += "; did you mean `retry`?"
         elif (cls is raw.RawTask and key in _NESTED) or (cls is raw.RawRole and _NESTED.get(key) == "resources"):
             hint = f"move this field under `{_NESTED[key]}`"
+        elif foreign_hint := foreign_field_hint(key, cls, known):
+            hint = foreign_hint
         elif _FIELD_SYNONYMS.get(key) in known:
             hint = f"did you mean `{_FIELD_SYNONYMS[key]}`?"
         elif cls is raw.RawDocument and key in raw.RawTask.__struct_fields__:
@@ -213,6 +218,11 @@ class _Cleaner:
         else:
             hint = partial(_known_hint, key, known)
         self.faults.add(field_path, f"unknown field {quote(key)}", hint=hint, code="unknown_field", key=True)
+
+
+def _matches_pattern(value: Any, info: Any) -> bool:
+    """Return whether a value matches its type's pattern, if any. Only a string that must be an expression has one."""
+    return not isinstance(info, inspect.StrType) or not info.pattern or re.search(info.pattern, value) is not None
 
 
 def _known_hint(key: str, known: tuple[str, ...]) -> str:
@@ -237,6 +247,8 @@ def describe(options: tuple[Any, ...]) -> str:
             words.append(_join_with_or([str(word) for word in info.values]))
         elif isinstance(info, inspect.IntType | inspect.FloatType):
             words.append(_describe_number(info))
+        elif isinstance(info, inspect.StrType) and info.pattern:
+            words.append("an expression")
         else:
             words.append(_TYPE_NAMES[type(info)])
     return _join_with_or(list(dict.fromkeys(words)))

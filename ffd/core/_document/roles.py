@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from ffd._portable.task_fields import merge_fields
 from ffd.core._document.diagnostics import Path, quote
 from ffd.core._document.expansion import Budget, has_path
+from ffd.core._document.mistakes.distributed import warn_of_split_ray_cluster
 from ffd.core._document.raw import RawRole, RawTask
 from ffd.core._document.scalars import InvalidScalar, check_name
 from ffd.core._document.tasks import TaskReader
@@ -84,6 +85,8 @@ class RoleReader:
         if task.gang.replicas > (limit := self._tasks.limits.replicas_count):
             message = f"the gang roles have {task.gang.replicas} replicas in total, but the maximum is {limit}"
             self._faults.add((*path, "roles"), f"{message} (limit replicas_count)", code="limit", key=True)
+        if self._tasks.is_complete:
+            warn_of_split_ray_cluster(task, parts, (*path, "roles"), self._faults)
         self._check_files(parts, path)
         self._check_variables(task, lead, (*path, "roles"))
         return task

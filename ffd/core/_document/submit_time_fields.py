@@ -49,6 +49,7 @@ class SubmitTimeEvaluator:
 
     Attributes:
         has_expressions: Whether any expression was found, in which case the result may depend on the parameters.
+        is_complete: False if a field was omitted because its expression could not be evaluated.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class SubmitTimeEvaluator:
         self.faults = faults
         self.limits = limits
         self.has_expressions = False
+        self.is_complete = True
         self._budget = budget or Budget(limits)
         self._results: dict[str, tuple[Any, int]] = {}  # the value and its size for each evaluated string
 
@@ -130,6 +132,7 @@ class SubmitTimeEvaluator:
                 evaluated[field] = self._evaluate_value(mapping[field], (*path, field))
             except UnresolvedExpression:
                 del evaluated[field]
+                self.is_complete = False
         return evaluated
 
     def _evaluate_value(self, value: Any, path: Path) -> Any:

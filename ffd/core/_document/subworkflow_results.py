@@ -149,7 +149,7 @@ class RunResultReader:
             hint = "read `succeeded.item` of the task that scores them, or remove `keep`"
             self._reject(name, f"`checkpoint.keep` releases checkpoints in `{min(released)}`", hint)
         else:
-            self.sites += reader.sites
+            self.sites += [site._replace(path=("outputs", name)) for site in reader.sites]
             self._results[name] = _RunResult(reader.sources["result"])
 
     def compile(self, spec: Spec, used: Mapping[str, Subworkflow]) -> dict[str, _RunResult]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
+from ffd._portable.gang_variables import rendezvous_env
 from ffd.core.effects import Launch, _RoleLaunch
 
 HEAD_LAUNCHERS = ("mpi", "ray")  # The first replica runs the program, and the others only lend it their resources.
@@ -68,24 +69,15 @@ def _addresses(hosts: tuple[str, ...], ports: tuple[int, ...]) -> str:
 
 
 def rendezvous_variables(launch: Launch, rank: int, hosts: Sequence[str], port: int | str) -> dict[str, str]:
-    """Return the variables for distributed training among `replica_ranks(launch)`, such as `MASTER_ADDR`.
-
-    Those that torchrun needs are also set with the prefix `PET_`. `RANK` identifies a single process, so it is set only
-    if the replica has one process and no launcher. Otherwise the launcher sets it.
-    """
-    ranks, per_node = replica_ranks(launch), launch.resources.gpu_count or 1
-    common = {
-        "MASTER_ADDR": hosts[ranks.start],
-        "MASTER_PORT": str(port),
-        "NNODES": str(len(ranks)),
-        "NODE_RANK": str(rank - ranks.start),
-        "NPROC_PER_NODE": str(per_node),
-    }
-    env = {**common, **{f"PET_{name}": value for name, value in common.items()}}
-    env |= {"WORLD_SIZE": str(len(ranks) * per_node), "FFD_HOSTS": ",".join(hosts[ranks.start : ranks.stop])}
-    if launch.launcher == "none" and per_node == 1:
-        env |= {"RANK": common["NODE_RANK"], "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"}
-    return env
+    """Return the variables for distributed training among `replica_ranks(launch)`, such as `MASTER_ADDR`."""
+    ranks = replica_ranks(launch)
+    return rendezvous_env(
+        hosts[ranks.start : ranks.stop],
+        port=port,
+        node_rank=rank - ranks.start,
+        gpu_count=launch.resources.gpu_count,
+        launcher=launch.launcher,
+    )
 
 
 def service_plan(role: _RoleLaunch) -> dict[str, object]:

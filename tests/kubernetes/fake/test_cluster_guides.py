@@ -12,7 +12,7 @@ from support.doc_pages import FENCE, ROOT
 from ffd._cli.main import main
 from ffd._config import settings
 
-STEMS = re.compile(r"kubernetes.*|kueue|volcano|platforms|pods|slurm.*|from-sbatch|containers|nodes")
+STEMS = re.compile(r"kubernetes.*|kueue|volcano|platforms|pods|slurm.*|from-sbatch|from-kubernetes|containers|nodes")
 PAGES = sorted(path for path in (ROOT / "docs").glob("*/*.md") if STEMS.fullmatch(path.stem))
 
 

@@ -1,0 +1,78 @@
+"""Find the mistakes in a gang that come from the habits of Kubeflow and of Ray's own launchers.
+
+The compiler checks the scripts in a workflow file. The API server applies the same checks to the script files that a
+task runs.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from ffd.core._document.diagnostics import Diagnostics, Path
+from ffd.core.spec import Task
+
+_RAY_JOB: Final = re.compile(r"(?<![\w.-])ray[ \t\n\\]+job[ \t\n\\]+submit\b")
+# An option or variable for the number of nodes, as in `--nnodes=$WORLD_SIZE` or `trainer.num_nodes "${WORLD_SIZE}"`.
+_WORLD_SIZE_AS_NODES: Final = re.compile(
+    r"""(?<![A-Za-z0-9])(?i:n[-_]?nodes|num[-_]nodes|num[-_]machines)(?:=|[ \t\n\\]+)["']?\$[{(]?WORLD_SIZE\b"""
+)
+_SETS_WORLD_SIZE: Final = re.compile(
+    r"(?<![\w${])WORLD_SIZE=(?![\"']?\$\{?WORLD_SIZE\b)|\bunset [\w ]{0,200}\bWORLD_SIZE\b"
+)
+
+
+class Mistake(NamedTuple):
+    """A warning, with the `text` of the script that it points to."""
+
+    message: str
+    hint: str
+    text: str
+
+
+def script_mistakes(commands: str, *, has_ray: bool, has_world_size: bool) -> list[Mistake]:
+    """Return the mistakes in a script without comments.
+
+    Args:
+        has_ray: Whether the script runs under `launcher: ray`.
+        has_world_size: Whether the script starts with ffd's value of WORLD_SIZE.
+    """
+    mistakes = []
+    if has_ray and (match := _RAY_JOB.search(commands)):
+        message = "`ray job submit` does not work under `launcher: ray`, which starts Ray without its job server"
+        hint = "run the command after `--` directly, and move the `env_vars` of its runtime environment to `env`"
+        mistakes.append(Mistake(message, hint, match[0]))
+    match = _WORLD_SIZE_AS_NODES.search(commands) if has_world_size and "WORLD_SIZE" in commands else None
+    if match and not sets_world_size(commands[: match.start()]):
+        message = "$WORLD_SIZE is used as the number of nodes, but it counts processes, one for each GPU of the gang"
+        hint = "write $NNODES for the number of nodes, and $NODE_RANK for a node's rank"
+        mistakes.append(Mistake(message, hint, match[0]))
+    return mistakes
+
+
+def sets_world_size(commands: str) -> bool:
+    """Return whether a script replaces WORLD_SIZE. `WORLD_SIZE=${WORLD_SIZE:-1}` keeps ffd's value."""
+    return _SETS_WORLD_SIZE.search(commands) is not None
+
+
+def warn_of_split_ray_cluster(task: Task, parts: Mapping[str, Task], path: Path, faults: Diagnostics) -> None:
+    """Warn about a Ray role without GPUs beside one with GPUs, which is how KubeRay describes a head and its workers.
+
+    A service with `ports`, such as a reward server, is meant to be a cluster of its own. `parts` has each gang role as
+    a task, and `path` locates `roles`.
+    """
+    ray_roles = [role for role in task.gang.roles if role.launcher == "ray"]
+    has_gpus = {name: part.resources.has_gpus or "gpus" in part.request_fields for name, part in parts.items()}
+    gpu_role = next((role.name for role in ray_roles if has_gpus[role.name]), None)
+    if gpu_role is None:
+        return
+    for role in ray_roles:
+        is_server = role.is_service and task.role_programs[role.name].ports
+        if has_gpus[role.name] or is_server:
+            continue
+        message = (
+            f"the gang roles `{role.name}` and `{gpu_role}` form separate Ray clusters, so `{role.name}` sees no GPU"
+        )
+        hint = f"remove `{role.name}` and run its program in `{gpu_role}`, whose first replica is Ray's head"
+        faults.add((*path, role.name, "launcher"), message, hint=hint, warning=True)

@@ -1,0 +1,63 @@
+"""Apply this package's checks to the program and the `env` of one task or gang role."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import UNSET
+
+from ffd._portable.command_words import COMMENT
+from ffd.core._document.diagnostics import Diagnostics, Path
+from ffd.core._document.mistakes.distributed import script_mistakes
+from ffd.core._document.mistakes.states import warn_of_unknown_states_in_script
+from ffd.core._document.mistakes.variables import variable_names, warn_of_overridden_env, warn_of_references
+from ffd.core._document.raw import RawTask
+from ffd.core.spec import Task
+
+_SHELL: Final = re.compile(r"(?:.*/)?(?:a|ba|da|k|z)?sh")
+_SCRIPT_OPTION: Final = re.compile(r"-[a-z]{0,9}c[a-z]{0,9}")  # as in `bash -lc SCRIPT`
+
+
+def warn_of_program(raw: RawTask, task: Task, path: Path, faults: Diagnostics, is_complete: bool) -> None:
+    """Warn about the mistakes in a task, which is given both as it was written and compiled.
+
+    `is_complete` is false if fields were left out because a parameter has no value yet, as in `ffd lint`.
+    """
+    names: set[str] | None = None
+    for field, text, is_script in _texts(raw):
+        if "$(" in text:
+            names = variable_names(raw) if names is None else names
+            warn_of_references(text, names, (*path, *field), faults, is_script)
+        if is_script and ".state" in text:
+            warn_of_unknown_states_in_script(text, (*path, *field), faults)
+    if raw.gang is UNSET:
+        return
+
+    warn_of_overridden_env(raw, task, path, faults, is_complete)
+    words = [(field, COMMENT.sub("", text)) for field, text, _ in _texts(raw) if field[0] != "env"]
+    commands = " ".join(word for _, word in words)
+    for message, hint, text in script_mistakes(commands, has_ray=task.gang.launcher == "ray", has_world_size=True):
+        field = next((field for field, word in words if text in word), ("command",))  # It can span several arguments.
+        faults.add((*path, *field), message, hint=hint, text=text, warning=True)
+
+
+def _texts(raw: RawTask) -> Iterator[tuple[Path, str, bool]]:
+    """Yield the field and text of a task's script, arguments and variables, and whether a shell interprets the text."""
+    if raw.run is not UNSET:
+        yield ("run",), raw.run, True
+    elif raw.command is not UNSET:
+        has_shell = False
+        is_script = False
+        for field, words in (("command", raw.command), ("args", raw.args or ())):
+            for index, word in enumerate(map(str, words)):
+                yield (field, index), word, is_script
+                if not has_shell:
+                    has_shell = word.endswith("sh") and _SHELL.fullmatch(word) is not None
+                elif word != "--":
+                    is_script = _SCRIPT_OPTION.fullmatch(word) is not None
+    if raw.env is not UNSET:
+        for name, value in raw.env.items():
+            if isinstance(value, str):
+                yield ("env", name), value, False
