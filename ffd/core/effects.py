@@ -218,6 +218,8 @@ class Launch(Effect, frozen=True, gc=False):
     work_digest: str = ""  # for a task with artifacts, identifies its work across runs (`_cache.work_digest`)
     recording: _Recording | None = None  # set if the task has `cache`; a runtime may ignore it
     ignores_cuda_failure: bool = False  # an operator has overridden a node's problem `cuda-failed`
+    scratch_dirs: tuple[str, ...] = ()  # where each replica gets an empty directory (`Capabilities.mounts_scratch`)
+    is_scratch_private: bool = False  # the runtime has that capability; otherwise they are directories of the host
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, with a leading $FFD_RUN_DIR replaced by `run_dir`."""

@@ -345,7 +345,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     line: int = 0  # the task's line in the workflow file, for messages; 0 if unknown
     allow_failure: bool = False  # a failure does not fail the workflow and still satisfies plain dependencies
     file_names: dict[str, Template] = {}  # the parsed form of each path in `files` that contains expressions
-    volumes: tuple[Volume, ...] = ()  # includes the workflow's `storage`, which every task mounts
+    volumes: tuple[Volume, ...] = ()  # the claims, including the workflow's `storage`, which every task mounts
     template: str = ""  # name of a pod template in the daemon's settings
     secrets: dict[str, str] = {}  # environment variable -> NAME/KEY of a secret; only the runtime sees the value
     cache: Cache | None = None
@@ -365,6 +365,10 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     read_only_inputs: tuple[str, ...] = ()  # the paths of the inputs with `read_only`
     follows_checkpoints: bool = False  # `foreach` is `tasks.T.checkpoints`, and the task gains items while T runs
     accept_doubts: tuple[str, ...] = ()  # the kinds of doubts that are not raised for this task
+    # The mount paths of the scratch volumes, sorted. They end with the attempt, so they are not among `volumes`, and
+    # none is inside one of those.
+    scratch_dirs: tuple[str, ...] = ()
+    is_scratch_private: bool = False  # set at submission if the runtime gives each replica its own `scratch_dirs`
 
     @property
     def _lists_checkpoints(self) -> bool:

@@ -508,6 +508,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
             so that it can choose a default `template`.
         runs_sbatch: The runtime submits a launch with `is_sbatch` to Slurm. Only the built-in Slurm runtime can set
             this. If False, a workflow with `sbatch` is rejected.
+        mounts_scratch: Each replica gets its own empty, writable directory at each path in `Launch.scratch_dirs`.
     """
 
     runs_images: bool = False
@@ -535,6 +536,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     identify_image: Callable[[str], str] | None = None
     adjust_task: Callable[[Task, str], Task] | None = None
     runs_sbatch: bool = False
+    mounts_scratch: bool = False
 
 
 TASK_AUDIENCE = "ffd.task"  # The audience (`aud` claim) of task tokens.

@@ -357,6 +357,11 @@ def test_a_relative_path_starts_in_the_working_directory(tmp_path: Path) -> None
         ({"script": "x.py", "launcher": "torchrun", "env": {"PATH": "/"}}, NO_TORCHRUN),
         ({"argv": ("true",), "files": {"../x": ""}}, "files: ../x must be a file path inside the working directory"),
         (
+            {"argv": ("true",), "scratch_dirs": ("/no/such",)},
+            "the mount path /no/such of a scratch volume is not a writable directory on this machine; "
+            "create a directory or symlink at that path",
+        ),
+        (
             {"argv": ("true",), "volumes": (Volume("data", "/no/such"),)},
             "the mount path /no/such of volume data is not a directory on this machine; "
             "create a directory or symlink at that path",

@@ -60,6 +60,7 @@ DIFFERENT_KEY = {  # Changes that produce a different cache key.
     "environment": ("run: a, env: {A: b}", "run: a, env: {A: c}"),
     "argument": ("command: [a, b]", "command: [a, c]"),
     "image": ("run: a, image: x", "run: a, image: y"),
+    "scratch volume": ("run: a", "run: a, volumes: [{mount: /app, scratch: true}]"),
     "file": ("run: a, files: {f: x}", "run: a, files: {f: y}"),
     "call": ("call: 'm:f', with: {a: 1}", "call: 'm:f', with: {a: 2}"),
     "gang": ("run: a, gang: 2", "run: a, gang: 3"),
@@ -99,6 +100,7 @@ def test_every_task_field_is_hashed_or_explicitly_excluded() -> None:
         "matrix",
         "cache",
         "request_fields",
+        "scratch_dirs",
     }  # Hashed in part or indirectly.
     excluded = {
         "when",
@@ -118,6 +120,7 @@ def test_every_task_field_is_hashed_or_explicitly_excluded() -> None:
         "pause_on_nan",
         "read_only_inputs",
         "accept_doubts",
+        "is_scratch_private",
         "result_types",  # Only joins have it, and they are not cached.
     }
     by_role = {"role_programs"}  # Each is hashed like a task; see test_same_work.py.

@@ -40,7 +40,7 @@ def run(cluster: Cluster, text: str, **params: Any) -> list[str]:
 
 def test_every_task_field_has_a_role() -> None:
     groups = (*PROGRAM_FIELDS, *TEMPLATE_FIELDS, *GRAPH_FIELDS, *EXECUTION_FIELDS, "gang", "checkpoint", "cache")
-    groups += ("role_programs",)
+    groups += ("role_programs", "scratch_dirs")
     assert sorted(groups) == sorted(Task.__struct_fields__)
 
 

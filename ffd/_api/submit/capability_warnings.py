@@ -73,6 +73,12 @@ CAPABILITY_CHECKS = (
         "`volumes` and `storage` are not mounted: tasks on this daemon see the host's own files at the mount paths",
     ),
     CapabilityCheck(
+        lambda task: bool(task.scratch_dirs),
+        lambda capabilities: capabilities.mounts_scratch,
+        "scratch volumes are not mounted: tasks on this daemon share the existing directory at the mount path, and "
+        "ffd never empties it; give each task its own subdirectory there, such as one from `mktemp -d -p DIR`",
+    ),
+    CapabilityCheck(
         lambda task: bool(task.secrets),
         lambda capabilities: capabilities.secrets is not None,
         "`secrets` is ignored: this daemon's runtime does not support secrets",

@@ -114,7 +114,10 @@ def fields_of(task: Task, given: dict[str, Any]) -> dict[str, Any]:
         "image": task.image,
         "template": task.template,
         "secrets": task.secrets,
-        "volumes": [msgspec.to_builtins(volume) for volume in task.volumes],
+        "volumes": [
+            *(msgspec.to_builtins(volume) for volume in task.volumes),
+            *({"mount": mount, "scratch": True} for mount in task.scratch_dirs),
+        ],
         "checkpoint": task.checkpoint is not None,
         "gang": int(task.gang.replicas > 1 or task.gang.is_single or task.gang.launcher != "none"),
         **{name: given[name] for name in ("image", "timeout") if name in given},

@@ -301,6 +301,7 @@ def _adjusted_to_runtime(spec: Spec, project: str, capabilities: Capabilities) -
     """Apply the runtime's settings for `project`, such as a default pod template, to the tasks of `spec`."""
     spec = tenant_policy.with_adjusted_tasks(spec, project, capabilities)
     spec = tenant_policy.with_templates(spec, capabilities)
+    spec = tenant_policy.with_private_scratch(spec, capabilities)
     return tenant_policy.with_adjusted_resources(spec, project, capabilities)
 
 

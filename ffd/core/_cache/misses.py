@@ -204,7 +204,7 @@ def _program_parts(live: LiveWorkflow, spec: Task, item: int, shared_files: dict
         "command": argv,
         "image": spec.image,
         "outputs": spec.outputs,
-        "volumes": spec.volumes,
+        "volumes": (*spec.volumes, *spec.scratch_dirs),
         "secrets": spec.secrets,
         "workdir": workdir,
         "checkpoint.path": checkpoint,

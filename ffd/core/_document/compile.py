@@ -52,7 +52,7 @@ from ffd.core._document.subworkflow_inlining import Subworkflow, inline_subworkf
 from ffd.core._document.subworkflow_library import Document, Library, Place
 from ffd.core._document.subworkflow_results import ResultReader, RunResultReader
 from ffd.core._document.tasks import TaskReader
-from ffd.core._document.volumes import read_volume
+from ffd.core._document.volumes import read_storage
 from ffd.core._expr.key_order import KeyOrder
 from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
 
@@ -294,7 +294,7 @@ class _Compiler:
     def _task_reader(self, raw: RawDocument, raw_finals: dict[str, RawTask]) -> TaskReader:
         """Validate the task names and `storage`, and return a reader for the main tasks and the `finally` tasks."""
         is_final_by_name = self._task_names(raw, raw_finals)
-        storage = None if raw.storage is UNSET else read_volume(raw.storage, ("storage",), self.faults)
+        storage = None if raw.storage is UNSET else read_storage(raw.storage, self.faults)
         reader = TaskReader(self.faults, self.limits, is_final_by_name, storage)
         reader.has_code = raw.code is not UNSET
         return reader

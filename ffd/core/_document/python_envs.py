@@ -194,6 +194,7 @@ def _resolver(name: str, users: Sequence[Task]) -> Task:
         outputs={"lock": "json"},
         line=first.line,
         volumes=tuple(volume for volume in first.volumes if all(volume in task.volumes for task in users)),
+        scratch_dirs=tuple(mount for mount in first.scratch_dirs if all(mount in task.scratch_dirs for task in users)),
         secrets={
             variable: secret
             for variable, secret in first.secrets.items()

@@ -164,10 +164,11 @@ class RawPython(Raw, frozen=True, gc=False):
 
 
 class RawVolume(Raw, frozen=True, gc=False):
-    """A persistent volume claim and the path where tasks mount it."""
+    """A persistent volume claim or a scratch volume, and the path where tasks mount it."""
 
-    claim: str
     mount: str
+    claim: str | UnsetType = UNSET
+    scratch: bool | UnsetType = UNSET
     read_only: bool | UnsetType = UNSET
     sub_path: str | UnsetType = UNSET
 

@@ -29,12 +29,12 @@ from ffd.core._document.item_requests import split_request_fields
 from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.metrics import read_metrics
 from ffd.core._document.python_envs import read_python
-from ffd.core._document.raw import RawCache, RawRetry, RawSecret, RawTask, RawVolume, Scalar
+from ffd.core._document.raw import RawCache, RawRetry, RawSecret, RawTask, Scalar
 from ffd.core._document.resources import ResourceReader
 from ffd.core._document.sbatch import as_sbatch_task
 from ffd.core._document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
 from ffd.core._document.staging import read_inputs, read_only_inputs
-from ffd.core._document.volumes import read_volumes
+from ffd.core._document.volumes import with_volumes
 from ffd.core._expr import nearest, references
 from ffd.core._packed_env import pack_inherit_env, pack_not_confidential
 from ffd.core.spec import (
@@ -101,7 +101,6 @@ class TaskReader:
         self.edges_count = 0  # The number of dependencies of all tasks read so far.
         self.has_code = False  # Whether the workflow file has `code`.
         self.is_service = False  # Whether the task being read is a gang role with `service: true`.
-        self._storage = storage
         self._storage_only = () if storage is None else (storage,)  # Shared by tasks without `volumes`.
         self._resources = ResourceReader(faults, limits)
         self._needs: dict[tuple[str, NeedOutcome], Need] = {}  # One instance of each distinct dependency.
@@ -161,7 +160,7 @@ class TaskReader:
             line=line,
             allow_failure=raw.allow_failure is True,
             file_names=file_names,
-            volumes=self._storage_only if raw.volumes is UNSET else self._with_storage(raw.volumes, (*path, "volumes")),
+            volumes=self._storage_only,
             template="" if raw.template is UNSET else self._template(raw.template, (*path, "template")),
             secrets=_EMPTY if raw.secrets is UNSET else self._secrets(raw.secrets, env, (*path, "secrets")),
             cache=cache,
@@ -175,6 +174,8 @@ class TaskReader:
             read_only_inputs=read_only_inputs(raw),
             accept_doubts=() if raw.accept_doubts is UNSET else tuple(sorted(set(raw.accept_doubts))),
         )
+        if raw.volumes is not UNSET:
+            task = with_volumes(task, raw.volumes, path, self.faults)
         # A Slurm job script has rules of its own for the other fields.
         return as_sbatch_task(task, raw, path, self.faults) if kind == "sbatch" else task
 
@@ -393,9 +394,6 @@ class TaskReader:
 
     def _timeouts(self, raw: RawTask, path: Path) -> Timeouts:
         return _DEFAULT_TIMEOUTS if raw.timeout is UNSET else self._resources.timeouts(raw.timeout, (*path, "timeout"))
-
-    def _with_storage(self, volumes: list[RawVolume], path: Path) -> tuple[Volume, ...]:
-        return read_volumes(self._storage, volumes, path, self.faults)
 
     def _image(self, value: str, path: Path) -> str:
         if "${{" in value or not value.strip() or value.split() != [value]:

@@ -293,6 +293,8 @@ def _basic_request(
         resources=task.resources,
         image=task.image,
         volumes=task.volumes,
+        scratch_dirs=task.scratch_dirs,
+        is_scratch_private=task.is_scratch_private,
         template=task.template,
         # Checkpoints
         keeps_checkpoint=task.checkpoint is not None,

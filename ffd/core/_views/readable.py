@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-INTERNAL_FIELDS = ("line", "rules", "file_names", "resources_by_gpus")  # Spec fields that the user did not write
+# The fields of a Spec that the user did not write.
+INTERNAL_FIELDS = ("line", "rules", "file_names", "resources_by_gpus", "is_scratch_private")
 _TASK_WIDE_FIELDS = ("name", "inputs", "artifacts", "metrics", "outputs")  # not repeated in each gang role
 _OPTION_FIELDS = ("stored_on_failure", "optional_checkpoint", "read_only_inputs")  # shown in the entries they name
 SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options
@@ -25,6 +26,8 @@ def readable(value: Any) -> Any:
         return "".join(f"${{{{ {part} }}}}" if index % 2 else str(part) for index, part in enumerate(parts))
     if isinstance(value.get("env"), dict) and "kind" in value:
         value = _with_artifacts(_with_python(_with_metrics(value)))
+    if value.get("scratch_dirs") and "kind" in value:
+        value = _with_scratch_volumes(value)
     if value.get("role_programs") and "kind" in value:
         value = _with_roles(value)
     if "tasks" in value and "run_results" in value:
@@ -57,6 +60,13 @@ def _with_roles(task: dict[str, Any]) -> dict[str, Any]:
     gang = {key: entry for key, entry in task["gang"].items() if key not in ("roles", "replicas", "is_single")}
     moved = (*OWN_FIELDS, "python", "resources", "role_programs")
     return {**{key: entry for key, entry in task.items() if key not in moved}, "gang": gang, "roles": roles}
+
+
+def _with_scratch_volumes(task: dict[str, Any]) -> dict[str, Any]:
+    """Return a compiled task with entries in `volumes` in place of `scratch_dirs`."""
+    fields = dict(task)
+    scratch = [{"mount": mount, "scratch": True} for mount in fields.pop("scratch_dirs")]
+    return {**fields, "volumes": [*task.get("volumes", ()), *scratch]}
 
 
 def _with_metrics(task: dict[str, Any]) -> dict[str, Any]:

@@ -157,6 +157,8 @@ def claims_of(launch: Launch) -> dict[str, Claim]:
             claims.append(Claim(*holder, path, "files", content))
     for name, location in launch.artifacts().items():
         if not SCHEME.match(location) and (path := artifact_path(launch, name)):
+            if launch.is_scratch_private and is_in_scratch(launch, path):
+                continue
             is_copied = launch.staging is not None and name in launch.staging.stored  # each item would copy a part
             is_shared = launch.sharing_group and may_be_directory(location) and not is_copied
             group = f"{launch.attempt.workflow}/{launch.sharing_group}" if is_shared else ""
@@ -177,6 +179,11 @@ def volume_of(launch: Launch, path: str) -> Volume | None:
     """Return the task's volume that contains the absolute `path`, if any."""
     volumes = [volume for volume in launch.volumes if f"{path}/".startswith(f"{volume.mount.rstrip('/')}/")]
     return max(volumes, key=lambda volume: len(volume.mount)) if volumes and path else None
+
+
+def is_in_scratch(launch: Launch, path: str) -> bool:
+    """Return whether the absolute `path` is in a scratch volume, and not on a claim that is mounted inside that."""
+    return any(f"{path}/".startswith(f"{mount}/") for mount in launch.scratch_dirs) and not volume_of(launch, path)
 
 
 def _location(launch: Launch, path: str) -> str:

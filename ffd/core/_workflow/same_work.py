@@ -31,6 +31,7 @@ from ffd.core._workflow.subworkflow_results import results_read, sources_behind,
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template, Text, _GangRole
 
 # Every field of `Task` is in one of these groups, except for `gang`, `checkpoint` and `cache`, which count in part.
+# `scratch_dirs` counts like the `PROGRAM_FIELDS` if it is set.
 # Each of `role_programs` counts like a task, with its `ports` but without `ready` and `restart_count`.
 PROGRAM_FIELDS: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
 TEMPLATE_FIELDS: Final = ("bindings", "argv", "with_", "env", "files", "file_names", "workdir")
@@ -40,7 +41,7 @@ GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix", "follows_checkpoint
 EXECUTION_FIELDS: Final = (
     "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "approve",
     "preemptible", "request_fields", "resources_by_gpus", "stored_on_failure", "written_needs", "optional_checkpoint",
-    "pause_on_nan", "result_types", "read_only_inputs", "accept_doubts",
+    "pause_on_nan", "result_types", "read_only_inputs", "accept_doubts", "is_scratch_private",
 )  # fmt: skip
 
 EDITED_FILES_WARNING: Final = "cache.files"  # the key in `Item.warnings` that marks a result of edited files
@@ -77,7 +78,10 @@ def program(task: Task, name: str) -> tuple[list[Any], tuple[Any, ...]]:
     shape: tuple[Any, ...] = (gang.replicas, gang.min_replicas, gang.launcher, gang.success)
     if task.resources.gpu_count and (gang.replicas > 1 or gang.launcher != "none"):
         shape += (task.resources.gpu_count,)
-    return [name if field == "name" else getattr(task, field) for field in PROGRAM_FIELDS], shape
+    fields = [name if field == "name" else getattr(task, field) for field in PROGRAM_FIELDS]
+    if task.scratch_dirs:  # They hide the image's files. Without them, the cache key is that of earlier releases.
+        fields.append(task.scratch_dirs)
+    return fields, shape
 
 
 def _role_shape(role: _GangRole) -> tuple[Any, ...]:

@@ -97,6 +97,17 @@ def _with_template(task: Task, offer: Offer | None) -> Task:
     return replace(task, resources=merged)
 
 
+def with_private_scratch(spec: Spec, capabilities: Capabilities) -> Spec:
+    """Mark the tasks whose scratch volumes the runtime mounts. Return `spec` itself if there are none."""
+    if not capabilities.mounts_scratch or not any(task.scratch_dirs for task in (*spec.tasks, *spec.finally_tasks)):
+        return spec
+
+    def marked(tasks: tuple[Task, ...]) -> tuple[Task, ...]:
+        return tuple(replace(task, is_scratch_private=True) if task.scratch_dirs else task for task in tasks)
+
+    return replace(spec, tasks=marked(spec.tasks), finally_tasks=marked(spec.finally_tasks))
+
+
 def with_adjusted_resources(spec: Spec, project: str, capabilities: Capabilities) -> Spec:
     """Apply the runtime's `adjust_resources` function to each task. Return `spec` itself if no request changes."""
     adjust = capabilities.adjust_resources

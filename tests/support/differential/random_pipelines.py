@@ -341,7 +341,7 @@ def _task_fields(stage: Stage, pipeline: Pipeline) -> dict[str, Any]:
         "env": {name: value for name, value in env.items() if value},
         "image": pipeline.features.image,
         "inherit_env": bool(stage.setting) and not pipeline.features.image,  # `env` must still take precedence
-        "volumes": stage.has_dataset and [dataset],
+        "volumes": stage.has_dataset and [dataset, {"mount": "/scratch", "scratch": True}],
         "secrets": stage.secret and {stage.secret: SECRETS[stage.secret]},
         "checkpoint": stage.checkpoint is not None and ({"path": stage.checkpoint} if stage.checkpoint else True),
         "retry": stage.checkpoint is not None and {"max": 1, "backoff": "1ms", "causes": [1]},

@@ -29,6 +29,7 @@ def capabilities_of(settings: KubernetesSettings) -> Capabilities:
         has_run_dir=bool(settings.run_claim),
         keeps_checkpoints=bool(settings.checkpoint_claim),
         runs_gang_roles=True,
+        mounts_scratch=True,
         adjust_resources=partial(with_defaults, settings),
         adjust_task=adjust_task,
     )

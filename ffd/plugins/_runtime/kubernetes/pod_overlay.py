@@ -11,14 +11,18 @@ The kubelet stops sidecars in reverse order. ffd's own comes last in the list, s
 from __future__ import annotations
 
 import copy
+import itertools
+import posixpath
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Annotated, Any
 
 import msgspec
 
+from ffd._portable.checkpoint_dir import is_inside
+from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.client.objects import quantity
 from ffd.plugins._runtime.kubernetes.pod_status import CONTAINER, SIDECAR
 
@@ -43,6 +47,7 @@ PROTECTED = {
     r"spec\.(hostname|hostnameOverride|subdomain|setHostnameAsFQDN)": "remove it",
     rf"(spec|{_OWN})\.securityContext\.runAsUser": "set the template's user_id",
     r"spec\.volumes\[(sdk|identity|checkpoints|envs|run|gang|sidecar|sidecar-log|claim-\d+)\]": "choose another name",
+    r"spec\.volumes\[ffd-scratch-\d+\]": "choose another name",
     r"spec\.volumes\[home\]\.(?!name$|emptyDir$|ephemeral$)\w+": "use emptyDir or ephemeral, or choose another name",
     rf"spec\.(containers\[{SIDECAR}\]|initContainers\[{CONTAINER}\])": "choose another name",
     rf"{_SIDECAR}\.(image|resources)": "use the kubernetes.sidecar_* settings",
@@ -157,6 +162,19 @@ def extra_request(overlay: Json, resource: str) -> Decimal:
         resources = container.get("resources", {})
         total += quantity(str((resources.get("limits", {}) | resources.get("requests", {})).get(resource, 0)))
     return total
+
+
+def check_scratch_dirs(scratch_dirs: Sequence[str], template: str, overlay: Json) -> None:
+    """Raise Refusal if a scratch volume is at, inside or around a directory that a template mounts for the task.
+
+    ffd cannot tell whether a template's volume outlives the pod, but must know that of every path in a scratch volume.
+    """
+    containers = [each for each in overlay.get("spec", {}).get("containers", ()) if each["name"] == CONTAINER]
+    mounts = [posixpath.join("/", mount["mountPath"]) for each in containers for mount in each.get("volumeMounts", ())]
+    for scratch, mount in itertools.product(scratch_dirs, map(posixpath.normpath, mounts)):
+        if is_inside(scratch, mount) or is_inside(mount, scratch):
+            message = f"the scratch volume at {scratch} overlaps {mount}, which the template {template} mounts"
+            raise Refusal(message, field="volumes", hint="remove the scratch volume, or choose another path for it")
 
 
 def with_overlay(pod: Json, overlay: Json) -> Json:

@@ -66,7 +66,8 @@ class Container:
         paths = [*paths, cwd, launch.base_dir, socket_dir, launch.checkpoint_path, self._inherited.get("TMPDIR", "")]
         paths += (*launch.kept_dirs, _awaited_directory(launch))
         start = [self._program, "--silent", "exec", "--no-eval"]
-        start += (f"--bind={path}" for path in mounts([*paths, *(volume.mount for volume in launch.volumes)]))
+        paths += (*launch.scratch_dirs, *(volume.mount for volume in launch.volumes))
+        start += (f"--bind={path}" for path in mounts(paths))
         if launch.resources.has_gpus and AMD_VARIABLE in variables and VARIABLE not in variables:
             start.append("--rocm")
         elif launch.resources.has_gpus or os.path.exists("/dev/nvidiactl"):

@@ -70,6 +70,12 @@ def check_volumes(launch: Launch) -> None:
                 f"the mount path {volume.mount} of volume {claim} is not a directory on this machine; "
                 "create a directory or symlink at that path"
             )
+    for mount in launch.scratch_dirs:
+        if not os.path.isdir(mount) or not os.access(mount, os.W_OK):
+            raise Unstartable(
+                f"the mount path {mount} of a scratch volume is not a writable directory on this machine; "
+                "create a directory or symlink at that path"
+            )
 
 
 def _is_scratch(path: str, prefix: str) -> bool:

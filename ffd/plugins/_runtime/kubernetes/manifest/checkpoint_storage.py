@@ -22,6 +22,7 @@ from __future__ import annotations
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.process_tree import POD_STOP_FILE
 from ffd._portable.shell_files import load_shell
+from ffd.core._workflow.path_claims import is_in_scratch
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     CHECKPOINT_PARENT,
@@ -78,6 +79,6 @@ def is_deleted_with_pod(settings: KubernetesSettings, launch: Launch) -> bool:
     path = directory_of(settings, launch)
     if not path.startswith("/"):
         return False
-    if checkpoint_path(settings, launch) and launch.template:  # The template may mount a volume there.
-        return False
+    if checkpoint_path(settings, launch) and launch.template and not is_in_scratch(launch, path):
+        return False  # The template may mount a volume there.
     return not any(is_inside(path, mount) or is_inside(mount, path) for mount in persistent_dirs(settings, launch))

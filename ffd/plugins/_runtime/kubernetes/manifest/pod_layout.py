@@ -14,7 +14,7 @@
 
 The kubelet reads up to 4 KiB of the termination message, which works with any image. If a program fails without writing
 the file, the kubelet uses the last 2 KiB of the log instead. Tasks can mount the volume claims that their project may
-use, but cannot name host paths.
+use, and scratch volumes, which are deleted with the pod. They cannot name host paths.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
 )
 from ffd.plugins._runtime.kubernetes.manifest.pod_volumes import volumes_and_mounts
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import stop_hook
-from ffd.plugins._runtime.kubernetes.pod_overlay import with_overlay
+from ffd.plugins._runtime.kubernetes.pod_overlay import check_scratch_dirs, with_overlay
 from ffd.plugins._runtime.kubernetes.pod_status import CONTAINER, NEEDS_PYTHON, TOMBSTONE
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins._runtime.launch import Unstartable, has_substitution
@@ -222,6 +222,7 @@ def permitted_template(settings: KubernetesSettings, launch: Launch) -> PodTempl
         tenant_policy.check_secrets(launch.runtime_secrets().values(), launch.project, settings.secrets)
         if launch.template:
             tenant_policy.check_template(launch.template, launch.project, offers)
+            check_scratch_dirs(launch.scratch_dirs, launch.template, settings.templates[launch.template].pod)
     except Refusal as error:
         raise Unstartable(error.message) from None
     return settings.templates[launch.template] if launch.template else NO_TEMPLATE

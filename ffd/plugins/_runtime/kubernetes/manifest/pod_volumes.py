@@ -25,6 +25,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     mounts_kept,
 )
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
+from ffd.plugins._runtime.kubernetes.manifest.sidecar import task_share
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
@@ -108,6 +109,10 @@ def _mounts(
     for number, volume in enumerate(launch.volumes):  # A claim's own name may be too long for a volume name.
         options = {"readOnly": volume.read_only, **({"subPath": volume.sub_path} if volume.sub_path else {})}
         yield f"claim-{number}", volume.mount, _claim(volume.claim), options
+    # The pod's own limit includes the sidecar's share, so the volume needs a limit too.
+    disk_bytes = task_share(launch.resources).disk_bytes
+    for number, mount in enumerate(launch.scratch_dirs):
+        yield f"ffd-scratch-{number}", mount, {"emptyDir": {"sizeLimit": str(disk_bytes)} if disk_bytes else {}}, {}
 
 
 def _claim(name: str) -> dict[str, Any]:

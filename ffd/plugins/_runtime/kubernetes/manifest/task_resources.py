@@ -20,6 +20,7 @@ from ffd.core._roles import map_roles, role_tasks
 from ffd.core.spec import SCHEME, Resources, Task
 from ffd.plugins._runtime.kubernetes.client.objects import quantity
 from ffd.plugins._runtime.kubernetes.manifest.sidecar import with_extra_containers, with_sidecar_share
+from ffd.plugins._runtime.kubernetes.pod_overlay import check_scratch_dirs
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins._support.tenant_policy import TENANT, expand_tenant, may_use
 
@@ -53,8 +54,13 @@ def _takes_whole_nodes(task: Task, node_gpus_count: int) -> bool:
 
 
 def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Resources:
-    """Return the task's resource request with the operator's defaults, node requirements and volume claims added."""
+    """Return the task's resource request with the operator's defaults, node requirements and volume claims added.
+
+    Raises Refusal if the task's scratch volumes conflict with its template.
+    """
     ask, template = task.resources, settings.templates.get(task.template, PodTemplate())
+    if task.scratch_dirs and may_use(template.offer(), project):  # Other projects must learn nothing of the template.
+        check_scratch_dirs(task.scratch_dirs, task.template, template.pod)
     labels = {key: value for key, value in settings.node_selector.items() if key not in template.node_selector}
     if settings.reserve_gpu_nodes and not ask.has_gpus and settings.gpu_resource not in ask.tolerate:
         labels[CPU_ONLY] = "true"
