@@ -7,12 +7,11 @@ from collections.abc import Iterator
 from typing import Any, get_args
 
 import pytest
-import yaml
 from support.doc_pages import FENCE, ROOT
 
 from ffd._api.submit.job_scripts import job_scripts
 from ffd._source import compile_source
-from ffd.core._document import Given, compile_document, roles, tasks
+from ffd.core._document import Given, compile_document, roles
 from ffd.core._document import compile as compiler
 from ffd.core._document.mistakes.states import RUN_STATES, TASK_STATES
 from ffd.core._roles import all_role_tasks
@@ -27,12 +26,13 @@ def new_warnings(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Return a function that gives a workflow's warnings of this kind, and checks that they change nothing else."""
 
     def compare(text: str, **options: Any) -> list[str] | None:
-        compiled = compile_source(text.encode(), **options)
+        compiled = compile_source(text.encode(), format="yaml", **options)
         with monkeypatch.context() as patch:
-            patch.setattr(tasks, "warn_of_program", lambda *_: None)
+            patch.setattr(compiler, "warn_of_program", lambda *_: None)
+            patch.setattr(roles, "warn_of_program", lambda *_: None)
             patch.setattr(roles, "warn_of_split_ray_cluster", lambda *_: None)
             patch.setattr(compiler, "warn_of_unknown_states", lambda *_: None)
-            unchecked = compile_source(text.encode(), **options)
+            unchecked = compile_source(text.encode(), format="yaml", **options)
         assert (compiled.spec, compiled.faults) == (unchecked.spec, unchecked.faults)
         if compiled.spec is None:
             return None
@@ -45,13 +45,14 @@ def new_warnings(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 @pytest.fixture
 def warnings_of(new_warnings: Any) -> Any:
-    """Return a function that gives the warnings of a valid workflow with the task `t`, as both JSON and YAML."""
+    """Return a function that gives the warnings of a valid workflow with the task `t`."""
 
     def of_task(task: dict[str, Any], **fields: Any) -> list[str]:
         document = {"tasks": {"t": task}, **fields}
         warnings: list[str] | None = new_warnings(json.dumps(document))
         assert warnings is not None, compile_document(document).faults
-        assert sorted(new_warnings(yaml.safe_dump(document, sort_keys=False))) == sorted(warnings)
+        as_json = compile_source(json.dumps(document).encode())  # The fast path for JSON must not lose a warning.
+        assert as_json.warnings == compile_source(json.dumps(document).encode(), format="yaml").warnings
         return warnings
 
     return of_task

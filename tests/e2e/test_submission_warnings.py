@@ -21,7 +21,7 @@ from ffd.plugins.ports import Capabilities
 
 pytestmark = pytest.mark.slow
 
-MINE = "mine"
+MINE = "77"  # The SDK needs a number in WORLD_SIZE.
 # The variables that ffd does not replace, although their names are close to those that it does.
 KEPT = ("PYTHONUNBUFFERED", "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "RAY_AUTH_TOKEN", "RAY_DEDUP_LOGS", "GROUP_RANK")
 PRINT_ENV = 'python3 -c \'import json, os; print("env=" + json.dumps(dict(os.environ)))\' >> "$FFD_OUTPUT"'
@@ -61,6 +61,7 @@ def tasks_with(env: dict[str, str]) -> dict[str, Any]:
 
 def environments(client: ffd.Daemon, project: Path, env: dict[str, str]) -> dict[str, dict[str, str]]:
     run = submit(client, project, "env", tasks_with(env)).wait(WAIT_S)
+    assert run.state == "succeeded", run.logs()
     return {name: run[name].outputs["env"] for name in SHAPES}
 
 
@@ -98,7 +99,7 @@ def habits():
     ffd.step("publish", when=train.state != "Failed", needs={"train": "not-failed"}, run="true")
 
 if __name__ == "__main__":
-    ffd.run(habits)
+    habits.execute()
 ```
 """
 FROM_YAML = ("sets NNODES itself", "does not replace $(OUT)", "train.run: $WORLD_SIZE is used", "is never `Failed`")

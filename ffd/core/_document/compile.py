@@ -31,6 +31,7 @@ from ffd.core._document.interpolation import TextReader
 from ffd.core._document.joins import check_joins
 from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.mistakes.foreign_files import foreign_file_error
+from ffd.core._document.mistakes.programs import warn_of_program
 from ffd.core._document.mistakes.states import warn_of_unknown_states
 from ffd.core._document.params import Given, compile_params
 from ffd.core._document.python_envs import add_resolvers
@@ -306,7 +307,6 @@ class _Compiler:
         storage = None if raw.storage is UNSET else read_storage(raw.storage, self.faults)
         reader = TaskReader(self.faults, self.limits, is_final_by_name, storage)
         reader.has_code = raw.code is not UNSET
-        reader.is_complete = self.is_complete
         return reader
 
     def _check_graph(self, tasks: tuple[Task, ...], final_tasks: tuple[Task, ...], final_path: Path) -> None:
@@ -486,11 +486,15 @@ class _Compiler:
         line_by_name = self.locate.lines(path)
         compiled = []
         raise_if_cancelled = self.budget.checkpoint
-        roles = RoleReader(reader, self.budget)
+        roles = RoleReader(reader, self.budget, self.is_complete)
         for name, raw in tasks.items():
             raise_if_cancelled()
+            task_path = (*path, name)
             read = reader.read if raw.roles is UNSET else roles.read
-            compiled.append(read(name, raw, (*path, name), line_by_name.get(name, 0)))
+            task = read(name, raw, task_path, line_by_name.get(name, 0))
+            if raw.roles is UNSET:  # `RoleReader` checks each gang role.
+                warn_of_program(raw, task, task_path, self.faults, self.is_complete)
+            compiled.append(task)
         return tuple(compiled)
 
     # -------------------------------------------------------------------------------------------- workflow-level fields

@@ -27,6 +27,7 @@ from ffd._portable.task_fields import merge_fields
 from ffd.core._document.diagnostics import Path, quote
 from ffd.core._document.expansion import Budget, has_path
 from ffd.core._document.mistakes.distributed import warn_of_split_ray_cluster
+from ffd.core._document.mistakes.programs import warn_of_program
 from ffd.core._document.raw import RawRole, RawTask
 from ffd.core._document.scalars import InvalidScalar, check_name
 from ffd.core._document.tasks import TaskReader
@@ -53,10 +54,11 @@ _COMMENT: Final = re.compile(r"(^|\s)#.*")
 class RoleReader:
     """A compiler for the tasks with `roles` of one workflow file."""
 
-    def __init__(self, tasks: TaskReader, budget: Budget) -> None:
+    def __init__(self, tasks: TaskReader, budget: Budget, is_complete: bool) -> None:
         self._tasks = tasks
         self._faults = tasks.faults
         self._budget = budget
+        self._is_complete = is_complete  # false if fields were left out because a parameter has no value yet
 
     def read(self, name: str, raw: RawTask, path: Path, line: int) -> Task:
         """Compile one task. Like `TaskReader.read`, report invalid fields and return a task regardless."""
@@ -85,7 +87,7 @@ class RoleReader:
         if task.gang.replicas > (limit := self._tasks.limits.replicas_count):
             message = f"the gang roles have {task.gang.replicas} replicas in total, but the maximum is {limit}"
             self._faults.add((*path, "roles"), f"{message} (limit replicas_count)", code="limit", key=True)
-        if self._tasks.is_complete:
+        if self._is_complete:
             warn_of_split_ray_cluster(task, parts, (*path, "roles"), self._faults)
         self._check_files(parts, path)
         self._check_variables(task, lead, (*path, "roles"))
@@ -163,7 +165,9 @@ class RoleReader:
         first_site, self._faults.origin = len(sites), lambda where: outer(written_at(where))
         self._tasks.is_service = role.service is True
         try:
-            task = self._tasks.read(name, msgspec.convert(merged, RawTask), path, line)
+            raw = msgspec.convert(merged, RawTask)
+            task = self._tasks.read(name, raw, path, line)
+            warn_of_program(raw, task, path, self._faults, self._is_complete)
         finally:
             self._faults.origin, self._tasks.is_service = outer, False
         sites[first_site:] = [site._replace(path=written_at(site.path)) for site in sites[first_site:]]

@@ -28,7 +28,6 @@ from ffd.core._document.interpolation import Site, TextReader
 from ffd.core._document.item_requests import split_request_fields
 from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.metrics import read_metrics
-from ffd.core._document.mistakes.programs import warn_of_program
 from ffd.core._document.python_envs import read_python
 from ffd.core._document.raw import RawCache, RawRetry, RawSecret, RawTask, Scalar
 from ffd.core._document.resources import ResourceReader
@@ -101,7 +100,6 @@ class TaskReader:
         self.texts = TextReader(faults, limits)
         self.edges_count = 0  # The number of dependencies of all tasks read so far.
         self.has_code = False  # Whether the workflow file has `code`.
-        self.is_complete = True  # False if fields were left out because a parameter has no value yet.
         self.is_service = False  # Whether the task being read is a gang role with `service: true`.
         self._storage_only = () if storage is None else (storage,)  # Shared by tasks without `volumes`.
         self._resources = ResourceReader(faults, limits)
@@ -176,7 +174,6 @@ class TaskReader:
             read_only_inputs=read_only_inputs(raw),
             accept_doubts=() if raw.accept_doubts is UNSET else tuple(sorted(set(raw.accept_doubts))),
         )
-        warn_of_program(raw, task, path, self.faults, self.is_complete)
         if raw.volumes is not UNSET:
             task = with_volumes(task, raw.volumes, path, self.faults)
         # A Slurm job script has rules of its own for the other fields.

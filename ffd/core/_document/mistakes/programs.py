@@ -25,17 +25,23 @@ def warn_of_program(raw: RawTask, task: Task, path: Path, faults: Diagnostics, i
 
     `is_complete` is false if fields were left out because a parameter has no value yet, as in `ffd lint`.
     """
-    names: set[str] | None = None
+    if raw.gang is not UNSET and raw.env is not UNSET:
+        warn_of_overridden_env(raw, task, path, faults, is_complete)
+
+    # A workflow can have 100,000 tasks, and most have none of the words that the other checks look for.
+    whole = f"{raw.run or ''} {raw.command or ''} {raw.args or ''} {raw.env or ''}"
+    if "$(" not in whole and ".state" not in whole and "WORLD_SIZE" not in whole and "submit" not in whole:
+        return
+
+    names = variable_names(raw)
     for field, text, is_script in _texts(raw):
         if "$(" in text:
-            names = variable_names(raw) if names is None else names
             warn_of_references(text, names, (*path, *field), faults, is_script)
         if is_script and ".state" in text:
             warn_of_unknown_states_in_script(text, (*path, *field), faults)
     if raw.gang is UNSET:
         return
 
-    warn_of_overridden_env(raw, task, path, faults, is_complete)
     words = [(field, COMMENT.sub("", text)) for field, text, _ in _texts(raw) if field[0] != "env"]
     commands = " ".join(word for _, word in words)
     for message, hint, text in script_mistakes(commands, has_ray=task.gang.launcher == "ray", has_world_size=True):
