@@ -140,6 +140,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
             failed while `rank` had not started, or if its exception explains a lost peer or a hang.
         hang: The verdict, if the gang hung. `rank` and `node` may then be those of a replica that only waited.
         streak: A description of the early errors in a row that this one continued, if there were several.
+        hint: The runtime's advice on the failure, which `ffd why` shows. It has no text from the log.
     """
 
     kind: CauseKind
@@ -157,6 +158,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     tail_rank: int | None = None
     hang: Hang | None = None
     streak: str = ""
+    hint: str = ""
 
     def __post_init__(self) -> None:
         """Give a reason to a cause from an older release. Every decoder calls this, in the daemon and in clients."""

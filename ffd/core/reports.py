@@ -164,6 +164,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
             database that it opened counts as appended. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
+        hint: See `Cause.hint`. It counts only if the replica failed.
     """
 
     attempt: AttemptId
@@ -190,6 +191,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     uncaught: tuple[str, str] | None = None
     reads: _Reads | None = None
     is_stuck: bool = False
+    hint: str = ""
     named_reads: _Reads | None = None
     writes: dict[str, bool] | None = None
 
@@ -207,6 +209,7 @@ class LaunchFailed(Report, frozen=True, gc=False):
     message: str
     at_ms: int = 0
     place: Place | None = None
+    hint: str = ""  # see `Cause.hint`
 
 
 class InventoryReported(Report, frozen=True, gc=False):

@@ -17,7 +17,7 @@ declare namespace Api {
     warnings?: Array<string>; }
   interface Cause { kind: string; message?: string; rank?: number; exit_code?: number; signal?: number; tail?: string;
     task?: string; item?: number; attempt?: number; node?: string; reason?: string; lost_input?: string | null;
-    tail_rank?: number | null; hang?: Hang | null; streak?: string; }
+    tail_rank?: number | null; hang?: Hang | null; streak?: string; hint?: string; }
   interface Check { name: string; verdict: string; detail: string; facts?: Record<string, any>; }
   interface CodeRequest { path?: string; exclude?: Array<string>; include?: Array<string>; max_bytes?: number; }
   interface ComparedRun { id: number; handle: string; project: string; state: string; }

@@ -174,10 +174,14 @@ class TaskReader:
             read_only_inputs=read_only_inputs(raw),
             accept_doubts=() if raw.accept_doubts is UNSET else tuple(sorted(set(raw.accept_doubts))),
         )
+        return self._completed(task, raw, path)
+
+    def _completed(self, task: Task, raw: RawTask, path: Path) -> Task:
+        """Apply the fields whose rules depend on the rest of the compiled task."""
         if raw.volumes is not UNSET:
             task = with_volumes(task, raw.volumes, path, self.faults)
         # A Slurm job script has rules of its own for the other fields.
-        return as_sbatch_task(task, raw, path, self.faults) if kind == "sbatch" else task
+        return as_sbatch_task(task, raw, path, self.faults) if task.kind == "sbatch" else task
 
     def _env_and_outputs(
         self, name: str, raw: RawTask, path: Path

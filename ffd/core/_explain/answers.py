@@ -147,6 +147,8 @@ def _cause_details(cause: Cause) -> Iterator[str]:
         yield f"exit code {cause.exit_code} usually means that signal {cause.exit_code - 128} killed the program"
     elif cause.exit_code > 1 and f"code {cause.exit_code}" not in cause.message:
         yield f"the exit code was {cause.exit_code}"
+    if cause.hint:
+        yield cause.hint
 
 
 def log_action(live: LiveWorkflow, task: str, item: int, cause: Cause) -> list[str]:

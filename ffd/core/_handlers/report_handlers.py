@@ -304,7 +304,8 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
 
     message = report.message[: work.state.limits.tail_bytes]
     node = attempt.places[report.rank].node
-    cause: Cause | None = Cause(_cause_kind(report.kind), message, rank=report.rank, node=node)
+    hint = report.hint[: work.state.limits.tail_bytes]
+    cause: Cause | None = Cause(_cause_kind(report.kind), message, rank=report.rank, node=node, hint=hint)
     gang = task.vertex_of(report.attempt.item).spec.gang
     if gang.roles:
         cause = failure_of(gang, attempt, report.rank, cause, at_ms=0, tail="")  # It has no exit time or log.
@@ -581,6 +582,8 @@ def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) 
     message = report.message[:tail_bytes] or exit_status_text(report.exit_code, report.signal)
     kind = _cause_kind(report.kind)
     cause = Cause(kind, message, report.rank, report.exit_code, report.signal, tail, node=node, reason=report.reason)
+    if report.hint:
+        cause = replace(cause, hint=report.hint[:tail_bytes])
     if kind == "input" and report.lost_input is not None:
         return replace(cause, lost_input=report.lost_input[:MAX_LOST_INPUT_CHARS])
     return cause

@@ -10,6 +10,7 @@ from ffd.core.model import INFRASTRUCTURE_CAUSES, Place
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import Key
+from ffd.plugins._runtime.kubernetes.permission_hint import permission_hint
 from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, outputs_of
 
 WAITING = PodOutcome("waiting")
@@ -96,7 +97,8 @@ class Replica:
         if self.verdict is not None and not outcome.has_run:
             return self.verdict
         if outcome.has_failed:
-            return LaunchFailed(*self.key, cast(Any, outcome.kind), outcome.message, at_ms)
+            hint = permission_hint(self.pod, outcome.message) if outcome.ended_at_ms else ""  # the task's container
+            return LaunchFailed(*self.key, cast(Any, outcome.kind), outcome.message, at_ms, hint=hint)
         outputs = outputs_of(outcome)
         kind, message = outcome.kind, outcome.message
         if kind not in INFRASTRUCTURE_CAUSES:
@@ -121,4 +123,5 @@ class Replica:
             changed_inputs=outputs.changed_inputs,
             is_stuck=self.is_stuck and outcome.has_run,
             place=Place(self.pod.spec.node_name) if self.is_stuck else None,
+            hint=permission_hint(self.pod, f"{tail}\n{outputs.lacks}") if not outcome.kind else "",
         )

@@ -18,7 +18,7 @@ class AttemptId(_message.Message):
     def __init__(self, workflow: _Optional[int] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class Cause(_message.Message):
-    __slots__ = ("kind", "message", "rank", "exit_code", "signal", "tail", "task", "item", "attempt", "node", "reason", "lost_input", "tail_rank", "hang", "streak")
+    __slots__ = ("kind", "message", "rank", "exit_code", "signal", "tail", "task", "item", "attempt", "node", "reason", "lost_input", "tail_rank", "hang", "streak", "hint")
     KIND_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -34,6 +34,7 @@ class Cause(_message.Message):
     TAIL_RANK_FIELD_NUMBER: _ClassVar[int]
     HANG_FIELD_NUMBER: _ClassVar[int]
     STREAK_FIELD_NUMBER: _ClassVar[int]
+    HINT_FIELD_NUMBER: _ClassVar[int]
     kind: str
     message: str
     rank: int
@@ -49,7 +50,8 @@ class Cause(_message.Message):
     tail_rank: int
     hang: Hang
     streak: str
-    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., lost_input: _Optional[str] = ..., tail_rank: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., streak: _Optional[str] = ...) -> None: ...
+    hint: str
+    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., lost_input: _Optional[str] = ..., tail_rank: _Optional[int] = ..., hang: _Optional[_Union[Hang, _Mapping]] = ..., streak: _Optional[str] = ..., hint: _Optional[str] = ...) -> None: ...
 
 class Hang(_message.Message):
     __slots__ = ("kind", "text", "rank", "replica", "node")

@@ -67,9 +67,18 @@ class ContainerState(KubeStruct, frozen=True, gc=False):
     terminated: Terminated | None = None
 
 
+class LinuxUser(KubeStruct, frozen=True, gc=False):
+    uid: int | None = None
+
+
+class ContainerUser(KubeStruct, frozen=True, gc=False):
+    linux: LinuxUser = LinuxUser()
+
+
 class ContainerStatus(KubeStruct, frozen=True, gc=False):
     name: str
     state: ContainerState = ContainerState()
+    user: ContainerUser = ContainerUser()  # Only newer kubelets and container runtimes report it.
 
 
 class PodStatus(KubeStruct, frozen=True, gc=False):
@@ -90,8 +99,13 @@ class SchedulingGroup(KubeStruct, frozen=True, gc=False):
     pod_group_name: str = ""
 
 
+class SecurityContext(KubeStruct, frozen=True, gc=False):
+    run_as_user: int | None = None
+
+
 class ContainerName(KubeStruct, frozen=True, gc=False):
     name: str = ""
+    security_context: SecurityContext = SecurityContext()
 
 
 class PodClaim(KubeStruct, frozen=True, gc=False):
@@ -118,6 +132,7 @@ class PodSpec(KubeStruct, frozen=True, gc=False):
     resource_claims: tuple[PodClaim, ...] = ()
     volumes: tuple[PodVolume, ...] = ()
     subdomain: str = ""
+    security_context: SecurityContext = SecurityContext()
 
 
 class Pod(KubeStruct, frozen=True, gc=False):

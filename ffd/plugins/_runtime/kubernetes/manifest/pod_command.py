@@ -29,6 +29,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
 )
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import SESSION_FILE, STAY_AS_PARENT
+from ffd.plugins._runtime.kubernetes.manifest.user_commands import PATH_BY_PYTHON, PATH_BY_SHELL
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._runtime.launch import NO_BASH, Unstartable, with_stop_traps
 from ffd.plugins._runtime.launcher_command import under_launcher
@@ -46,11 +47,11 @@ from ffd.plugins._support.python_envs import PythonSettings, pod_host
 SHELL = (
     f'if command -v bash >/dev/null; then exec bash -euo pipefail -c "$1"; fi; echo "{NO_BASH}"; exec sh -eu -c "$1"'
 )
-# The image's PYTHONPATH is known only inside the container, so a wrapper extends it there. Python commands use a Python
-# wrapper because their image may have no shell.
-SDK_BY_SHELL = f'export PYTHONPATH="${{PYTHONPATH:+$PYTHONPATH:}}{SDK_DIR}"\n'
+# The image's PATH and PYTHONPATH are known only inside the container, so a wrapper extends them there. Python commands
+# use a Python wrapper because their image may have no shell.
+SDK_BY_SHELL = f'{PATH_BY_SHELL}export PYTHONPATH="${{PYTHONPATH:+$PYTHONPATH:}}{SDK_DIR}"\n'
 SDK_BY_PYTHON = (
-    "import os, sys; "
+    f"import os, sys; {PATH_BY_PYTHON}"
     f"os.environ['PYTHONPATH'] = ':'.join(filter(None, [os.getenv('PYTHONPATH'), '{SDK_DIR}'])); "
     "os.execvp(sys.argv[1], sys.argv[1:])"
 )

@@ -14,9 +14,10 @@ A process belongs to a session if its arguments or variables, or those of its se
 """
 
 from ffd._portable.shell_files import load_shell
+from ffd.plugins._runtime.kubernetes.manifest.user_commands import PATH_BY_SHELL
 
 TAG = "FFD_EXEC_ID="
 MARKER_START = b"\x1e"  # The end marker is this byte, the tag, and the exit code in three digits.
 
-RUN = load_shell(__file__, "exec_run.sh")
+RUN = load_shell(__file__, "exec_run.sh", EXTEND_PATH=PATH_BY_SHELL)
 GUARD = load_shell(__file__, "exec_guard.sh")

@@ -1,0 +1,48 @@
+"""A pod finds the commands in `$HOME/.local/bin`, after all others."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.kubernetes.containers import container_of
+
+pytestmark = pytest.mark.process
+
+PRINT = "printenv PATH"
+PROGRAMS: dict[str, dict[str, Any]] = {
+    "run": {"script": f"/usr/bin/env {PRINT}"},
+    "shell": {"argv": ("/bin/sh", "-c", f"/usr/bin/env {PRINT}")},
+    "python": {"argv": (sys.executable, "-Sc", "import os; print(os.environ['PATH'])")},
+}
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize(
+    ("home", "image_path", "expected"),
+    [
+        ("{home}", "/usr/bin:/bin", "/usr/bin:/bin:{home}/.local/bin"),
+        ("{home}", "{home}/.local/bin:/usr/bin:/bin", "{home}/.local/bin:/usr/bin:/bin"),
+        ("{home}/not-writable", "/usr/bin:/bin", "/usr/bin:/bin"),
+        ("", "/usr/bin:/bin", "/usr/bin:/bin"),
+    ],
+)
+def test_the_directory_is_appended_once(
+    program: str, home: str, image_path: str, expected: str, tmp_path: Path
+) -> None:
+    (directory := tmp_path / "my $(home)").mkdir()
+    command, env = container_of(tmp_path, **PROGRAMS[program])
+    env |= {"HOME": home.format(home=directory), "PATH": image_path.format(home=directory)}
+    result = subprocess.run(command, env=env, capture_output=True, text=True, cwd=tmp_path)
+    assert result.stdout == expected.format(home=directory) + "\n", result.stderr
+
+
+def test_it_follows_the_directories_that_the_task_appends(tmp_path: Path) -> None:
+    command, env = container_of(tmp_path, script=PRINT, env={"PATH": "$PATH:/opt/bin"})
+    env |= {"HOME": str(tmp_path), "PATH": os.defpath}
+    result = subprocess.run(command, env=env, capture_output=True, text=True, cwd=tmp_path)
+    assert result.stdout == f"{os.defpath}:/opt/bin:{tmp_path}/.local/bin\n", result.stderr

@@ -1,0 +1,137 @@
+"""Test scratch volumes, the user's own commands and the hint about permissions, with and without the sidecar."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import select
+import sys
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pytest
+from support.e2e.exec_scenario import Cli, finish
+from support.kubernetes.images import PYTHON
+from support.kubernetes.kubelet_scripts import CONFIG, VOLUMES, run_in_namespaces
+from support.kubernetes.real_daemon import configure_daemon
+from support.kubernetes.real_nodes import real_cluster
+from support.waiting import eventually
+
+import ffd
+from ffd.plugins._runtime.kubernetes.permission_hint import GUIDE
+
+pytestmark = pytest.mark.full
+
+WAIT_S = 240
+SIDECAR = f'sidecar_image = "{PYTHON}"\n'
+SETTINGS = f"""{SIDECAR}image = "{PYTHON}"
+claims = ["runs"]
+checkpoint_claim = "runs"
+templates.other.user_id = 4321
+"""
+IN_SCRATCH = {"volumes": [{"mount": "/workspace", "scratch": True}], "workdir": "/workspace"}
+# Install `tool` as pip would, and an `ls` that must not hide the image's.
+INSTALL = (
+    "d=$HOME/.local/bin; mkdir -p $d; printf '#!/bin/sh\\necho found $PATH\\n' >$d/tool; chmod +x $d/tool; "
+    "cp $d/tool $d/ls"
+)
+USE = f"{INSTALL}; ls -d /bin; tool"
+FOUND = "/bin\nfound /bin:/ffd/home/.local/bin\n"
+PROBE = "import subprocess\ntry: subprocess.run('missing')\nexcept FileNotFoundError: pass"
+RESUME = "[ ! -e left ]; touch left; [ -e saved/step ] || { touch saved/step; exit 1; }"
+SUCCEEDING: dict[str, dict[str, Any]] = {
+    "items": {
+        **IN_SCRATCH,
+        "foreach": [1, 2],
+        "run": '[ -z "$(ls -A)" ]; echo $FFD_ITEM >out; sleep 3',
+        "artifacts": {"out": {"path": "out", "store": True}},
+    },
+    "resumed": {**IN_SCRATCH, "run": RESUME, "checkpoint": {"path": "saved"}, "retry": {"max": 1, "backoff": "1ms"}},
+    "nested": {
+        "volumes": [{"claim": "runs", "mount": "/workspace/runs"}, *IN_SCRATCH["volumes"]],
+        "run": "touch /workspace/lost /workspace/runs/kept",
+    },
+    "script": {"run": USE},
+    "shell": {"command": ["sh", "-c", USE]},
+    "python": {"command": ["python3", "-c", "import os, sys; os.system(sys.argv[1])", USE]},
+    "probe": {"command": ["python3", "-c", PROBE], "env": {"HOME": "/runs/private"}, "volumes": VOLUMES},
+}
+FAILING: dict[str, dict[str, Any]] = {
+    "full": {**IN_SCRATCH, "run": "head -c 8000000 /dev/zero >big; sleep 600", "resources": {"disk": "4Mi"}},
+    "denied": {"run": "mkdir /workspace"},
+    "other": {"command": ["mkdir", "/workspace"], "template": "other"},
+    "unstarted": {"command": ["/etc/hosts"]},
+    "lost": {**IN_SCRATCH, "run": "touch m", "env": {"OUT": "/workspace"}, "artifacts": {"m": {"path": "$OUT/m"}}},
+}
+
+
+@pytest.mark.timeout(1200)
+def test_an_ordinary_image_works_without_the_operator(tmp_path: Path) -> None:
+    run_in_namespaces(__file__, tmp_path, limit_s=1000)
+
+
+def main(directory: Path) -> None:
+    with real_cluster(directory, 1) as plane:
+        daemon, config = configure_daemon(plane, directory, SETTINGS), directory / "ffd.toml"
+        plane.kubectl("apply", "-k", str(CONFIG / "exec"))
+        (directory / "runs/private").mkdir(mode=0o700)
+        for has_sidecar in (True, False):
+            if not has_sidecar:
+                config.write_text(config.read_text().replace(SIDECAR, ""))
+            anyio.run(daemon.start)
+            try:
+                check_tasks(daemon.address, directory)
+            finally:
+                daemon.stop()
+
+
+def check_tasks(address: str, directory: Path) -> None:
+    def submit(tasks: dict[str, Any]) -> ffd.Run:
+        (directory / "w.json").write_text(json.dumps({"fail_fast": False, "tasks": tasks}))
+        return ffd.connect(address).submit(directory / "w.json")
+
+    cli, failing = Cli(address), submit(FAILING)
+    run = submit(SUCCEEDING).wait(WAIT_S)
+    assert run.state == "succeeded", (run.tasks, run.logs())
+    assert all(run[name].logs().endswith(FOUND) for name in ("script", "shell", "python")), run.logs()
+    (directory / "runs/kept").unlink()
+
+    idle = submit({"idle": {**IN_SCRATCH, "command": ["sleep", "600"]}})
+    eventually(lambda: cli.run("exec", idle.handle, "--", "true")[0] == 0, timeout_s=WAIT_S)
+    assert cli.run("exec", idle.handle, "--", "sh", "-c", USE)[:2] == (0, FOUND.encode())
+    idle.cancel()
+    check_shell(cli, f"{idle.handle}/idle")
+
+    failing.wait(WAIT_S)
+    why = {name: " ".join(cli.run("why", f"{failing.handle}/{name}")[1].decode().split()) for name in FAILING}
+    print(why)
+    assert "used more storage than it requested" in why["full"], why
+    assert "would be deleted with the pod" in why["lost"], why
+    for name, user_id in (("denied", 1000), ("other", 4321), ("unstarted", 1000)):
+        assert f"the pod ran as UID {user_id}" in why[name] and GUIDE in why[name], why
+
+
+def check_shell(cli: Cli, task: str) -> None:
+    """Check that a task's shell has its scratch volume, and finds the user's commands."""
+    ours, theirs = pty.openpty()
+    process = cli.start("shell", task, stdin=theirs, stdout=theirs, start_new_session=True)
+    screen = b""
+
+    def shows(text: bytes) -> bool:
+        nonlocal screen
+        assert process.poll() is None, (screen, finish(process))
+        while select.select([ours], [], [], 0)[0]:
+            screen += os.read(ours, 4096)
+        return text in screen
+
+    eventually(lambda: shows(b"$ "), timeout_s=WAIT_S)
+    os.write(ours, f"{INSTALL}; touch /workspace/new && tool\n".encode())
+    eventually(lambda: shows(b":/ffd/home/.local/bin\r\n"), timeout_s=WAIT_S)
+    os.write(ours, b"exit\n")
+    assert finish(process)[0] == 0
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))
