@@ -11,7 +11,7 @@ from support.doc_pages import FENCE, ROOT
 
 from ffd._api.submit.job_scripts import job_scripts
 from ffd._source import compile_source
-from ffd.core._document import Given, compile_document, roles
+from ffd.core._document import Given, compile_document, roles, tasks
 from ffd.core._document import compile as compiler
 from ffd.core._document.mistakes.states import RUN_STATES, TASK_STATES
 from ffd.core._roles import all_role_tasks
@@ -28,8 +28,7 @@ def new_warnings(monkeypatch: pytest.MonkeyPatch) -> Any:
     def compare(text: str, **options: Any) -> list[str] | None:
         compiled = compile_source(text.encode(), format="yaml", **options)
         with monkeypatch.context() as patch:
-            patch.setattr(compiler, "warn_of_program", lambda *_: None)
-            patch.setattr(roles, "warn_of_program", lambda *_: None)
+            patch.setattr(tasks, "warn_of_program", lambda *_: None)
             patch.setattr(roles, "warn_of_split_ray_cluster", lambda *_: None)
             patch.setattr(compiler, "warn_of_unknown_states", lambda *_: None)
             unchecked = compile_source(text.encode(), format="yaml", **options)

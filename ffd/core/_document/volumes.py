@@ -59,27 +59,32 @@ def read_volume(raw: RawVolume, path: Path, faults: Diagnostics) -> Volume:
     return Volume(claim, raw.mount, sub_path, raw.read_only is True)
 
 
-def with_volumes(task: Task, raws: list[RawVolume], task_path: Path, faults: Diagnostics) -> Task:
-    """Validate a task's `volumes`, and add them to `task`, which already has the workflow's `storage`."""
-    volumes = list(task.volumes)
-    scratch_dirs: dict[str, Path] = {}
+def read_volumes(storage: Volume | None, raws: list[RawVolume], path: Path, faults: Diagnostics) -> tuple[Volume, ...]:
+    """Validate a task's volumes and return its claims, preceded by the workflow's `storage` if there is one."""
+    volumes = [] if storage is None else [storage]
+    mounts = {volume.mount for volume in volumes}
     for index, raw in enumerate(raws):
-        path = (*task_path, "volumes", index)
-        if raw.mount in scratch_dirs or any(other.mount == raw.mount for other in volumes):
-            faults.add((*path, "mount"), f"another volume is already mounted at {raw.mount}")
         if raw.scratch is True:
-            _check_scratch(raw, path, faults)
-            scratch_dirs[raw.mount] = (*path, "mount")
+            _check_scratch(raw, (*path, index), faults)
         else:
-            volumes.append(read_volume(raw, path, faults))
+            volumes.append(read_volume(raw, (*path, index), faults))
+        if raw.mount in mounts:
+            faults.add((*path, index, "mount"), f"another volume is already mounted at {raw.mount}")
+        mounts.add(raw.mount)
+    return tuple(volumes)
 
-    for mount, path in scratch_dirs.items():
+
+def with_volumes(task: Task, raws: list[RawVolume], path: Path, faults: Diagnostics) -> Task:
+    """Add a task's `volumes` to `task`, whose only volume so far is the workflow's `storage`, if any."""
+    volumes = read_volumes(task.volumes[0] if task.volumes else None, raws, (*path, "volumes"), faults)
+    scratch_dirs = {raw.mount: index for index, raw in enumerate(raws) if raw.scratch is True}
+    for mount, index in scratch_dirs.items():
         if outer := next((volume for volume in volumes if mount.startswith(f"{volume.mount}/")), None):
             message = f"the scratch volume at {mount} would hide a part of the volume at {outer.mount}"
-            faults.add(path, message, hint=f"choose a path outside {outer.mount}")
-    task = replace(task, volumes=tuple(volumes), scratch_dirs=tuple(sorted(scratch_dirs)))
+            faults.add((*path, "volumes", index, "mount"), message, hint=f"choose a path outside {outer.mount}")
+    task = replace(task, volumes=volumes, scratch_dirs=tuple(sorted(scratch_dirs)))
     if scratch_dirs:
-        _check_lasting_paths(task, task_path, faults)
+        _check_lasting_paths(task, path, faults)
     return task
 
 
