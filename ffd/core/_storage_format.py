@@ -81,10 +81,12 @@ Format versions:
     * Rests: `NodeRestStarted`, `NodeRestEnded`, `NodeMark.rests` and `Cause.streak`.
     * `NodeAwaited`.
 16. Rows in format 15 need no migration. It adds:
-    * `AttemptEnded.gpu_models`.
     * `Spec.source`, the submitted files.
     * The pinned lock in the request of a repeat's Python resolver, which an older release would ignore.
     * `AttemptEnded.gpu_models`, and schedules whose `cron` is `never`.
+17. Rows in format 16 need no migration. It adds:
+    * Services: `ready.lost_after`, the reason `service-lost`, and `service_restarts` in attempts and `OutputsSet`.
+    * Scratch volumes (`Task.scratch_dirs`), and `Cause.hint`.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -101,4 +103,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 16
+FORMAT = 17

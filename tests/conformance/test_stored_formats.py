@@ -40,7 +40,7 @@ from ffd.core._workflow.expr_context import output_values
 from ffd.core._workflow.subworkflows import run_subdir
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
-from ffd.core.events import AttemptEnded, NodeAwaited, PriorityChanged, SchedulePaused, WorkflowEnded
+from ffd.core.events import AttemptEnded, NodeAwaited, OutputsSet, PriorityChanged, SchedulePaused, WorkflowEnded
 from ffd.core.model import Rows
 from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CommitsLost
 from ffd.plugins._secrets.keys import Keyring, Sealed
@@ -633,5 +633,22 @@ def test_format_16_stores_files_pinned_locks_gpu_models_and_a_schedule_without_t
             events = [event for entry in await store.read_story((0, 0), 0, 1_000) for event in entry.events]
             assert [event.gpu_models for event in events if type(event) is AttemptEnded][-1] == ("H100",)
             assert decode_page(await StoredRecords(store, None).get("schedule/a named")).timetable.cron == "never"
+
+    asyncio.run(job())
+
+
+def test_format_17_stores_a_restarted_and_lost_service_and_a_scratch_volume(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 17)) as store:
+            assert await check(store) == []
+            gang, scratch = [
+                stored_run(State.load(await store.read_workflow(run)), run).spec.tasks[0] for run in (1, 2)
+            ]
+            assert gang.role_programs["server"].ready.lost_after_ms == 2_000
+            assert (scratch.scratch_dirs, scratch.volumes) == (("/tmp/example/scratch",), ())
+            events = [event for entry in await store.read_story((0, 0), 0, 1_000) for event in entry.events]
+            [restarts] = {event.service_restarts for event in events if type(event) is OutputsSet} - {None}
+            assert (restarts.rank, restarts.number, restarts.error) == (1, 1, "exit code 1: MemoryError: full")
+            assert next(event for event in events if type(event) is AttemptEnded).cause.reason == "service-lost"
 
     asyncio.run(job())
