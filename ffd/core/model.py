@@ -22,6 +22,7 @@ from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep
 from ffd.core._row_parts.node_problem import NodeProblem, StuckReplica
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core._row_parts.rank_states import ReplicaDumps
+from ffd.core._row_parts.service_restarts import ServiceRestarts
 from ffd.core._row_parts.skip import Skip
 from ffd.core.spec import Request, Resources
 
@@ -140,6 +141,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
             failed while `rank` had not started, or if its exception explains a lost peer or a hang.
         hang: The verdict, if the gang hung. `rank` and `node` may then be those of a replica that only waited.
         streak: A description of the early errors in a row that this one continued, if there were several.
+        hint: The runtime's advice on the failure, which `ffd why` shows. It has no text from the log.
     """
 
     kind: CauseKind
@@ -157,6 +159,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     tail_rank: int | None = None
     hang: Hang | None = None
     streak: str = ""
+    hint: str = ""
 
     def __post_init__(self) -> None:
         """Give a reason to a cause from an older release. Every decoder calls this, in the daemon and in clients."""
@@ -442,6 +445,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     value_done_at_ms: int = 0  # when it last did a value of a durable work queue
     has_only_failed_values: bool | None = None  # all that it took had failed before; None until it takes one
     first_started_at_ms: int = 0  # when a replica first started, if it has GPUs and that was before `running_at_ms`
+    service_restarts: dict[int, ServiceRestarts] | None = None  # by rank
 
     @property
     def _is_multi_node(self) -> bool:

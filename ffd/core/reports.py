@@ -164,6 +164,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
             database that it opened counts as appended. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
+        hint: See `Cause.hint`. It counts only if the replica failed.
     """
 
     attempt: AttemptId
@@ -190,6 +191,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     uncaught: tuple[str, str] | None = None
     reads: _Reads | None = None
     is_stuck: bool = False
+    hint: str = ""
     named_reads: _Reads | None = None
     writes: dict[str, bool] | None = None
 
@@ -207,6 +209,7 @@ class LaunchFailed(Report, frozen=True, gc=False):
     message: str
     at_ms: int = 0
     place: Place | None = None
+    hint: str = ""  # see `Cause.hint`
 
 
 class InventoryReported(Report, frozen=True, gc=False):
@@ -285,6 +288,25 @@ class _WarningFound(Report, frozen=True, gc=False):
     attempt: AttemptId
     name: str
     text: str
+
+
+class _ServiceRestarted(Report, frozen=True, gc=False):
+    """A service's program failed `age_ms` ago, and starts again. The other fields are those of `ServiceRestarts`."""
+
+    attempt: AttemptId
+    rank: int
+    number: int
+    age_ms: int
+    error: str
+    is_complete: bool = True
+
+
+class _ServiceLost(Report, frozen=True, gc=False):
+    """A replica has reached `ready.lost_after`, and cannot restart. `problem` is why its last probe failed."""
+
+    attempt: AttemptId
+    rank: int
+    problem: str
 
 
 class _StepSeen(Report, frozen=True, gc=False):
@@ -457,6 +479,8 @@ AnyReport = (
     | _AttentionChecked
     | _DoubtFound
     | _WarningFound
+    | _ServiceRestarted
+    | _ServiceLost
     | _StepSeen
     | OutputsReported
     | InputsRead

@@ -33,7 +33,7 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
         "after": FieldDoc("A run of the same project, such as `train.3`, that [must succeed first](../how-to/basics.md#start-a-run-after-another). For several, use a list or commas. `--after` overrides it.", default="none"),
         "timeout": FieldDoc("The workflow fails if its tasks do not finish within this time, which includes time in the queue and suspensions, but not the wait for `after`. It does not limit the `finally` tasks, so give those their own `timeout`.", default="none"),
         "ttl": FieldDoc("How long to keep the workflow and its files after it finishes, or `never` to keep them forever.", default="[forever, unless the daemon has a period](deletion.md#runs)"),
-        "storage": FieldDoc("A volume that every task of this file mounts in addition to its own `volumes`. Sub-workflows do not inherit it."),
+        "storage": FieldDoc("A volume claim that every task of this file mounts in addition to its own `volumes`. Sub-workflows do not inherit it."),
         "code": FieldDoc("A directory, relative to the workflow file, that is sent with the workflow as a [snapshot](../how-to/code.md). Each replica starts in its own copy."),
         "outputs": FieldDoc("The [results](../how-to/sub-workflows.md#declare-results) of the run, or those that a parent reads with `use`. Each is a `${{ }}` expression, which may give a whole artifact."),
         "on_exit": FieldDoc("An alias for `finally`."),
@@ -70,7 +70,7 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
         "checkpoint": FieldDoc("Notify the task before stopping it, and allow a grace period for saving a checkpoint. The next attempt receives the last saved checkpoint. For a program that saves files, set [`path`](../how-to/resume.md).", default="false"),
         "inherit_env": FieldDoc("Give a local or Slurm task the whole environment of its submitter or daemon, and run `srun COMMAND` in place. Only the daemon's own user can set it. For a job script, use `sbatch` instead. See [Coming from sbatch](../how-to/from-sbatch.md).", default="false"),
         "preemptible": FieldDoc("If false, the scheduler never preempts the task for another, as long as the project's running non-preemptible tasks fit in the project's own nominal quota, which for a task with GPUs must be a quota of GPUs. See [Preemption](../concepts/scheduling.md#preemption).", default="true"),
-        "volumes": FieldDoc("Persistent volumes to mount, for data that must outlive the task. Only the Kubernetes runtime mounts them."),
+        "volumes": FieldDoc("Volumes to mount: claims for data that must outlive the task, and scratch volumes for temporary files. Only the Kubernetes runtime mounts them."),
         "secrets": FieldDoc("A map from environment variable to [secret](../how-to/secrets.md). Write `NAME/KEY`, such as `wandb/api-key`. If you omit the key, it defaults to the variable's name. Write `{name: NAME/KEY, confidential: false}` for a value that may appear in logs and outputs."),
         "cache": FieldDoc("Reuse the result of an identical earlier task instead of running this task. See [Caching](../how-to/caching.md).", default="false"),
         "approve": FieldDoc("Approvers, written as `user:NAME` or `group:NAME`. The task starts only after one of them or an administrator approves it. See [Manual approval](../how-to/approvals.md)."),
@@ -131,6 +131,7 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
     "ready": {
         "port": FieldDoc("One of the role's `ports`."),
         "path": FieldDoc("The path of an HTTP GET request, such as `/health`. Without it, the probe only opens a TCP connection."),
+        "lost_after": FieldDoc("Keep probing a replica that has been ready, and end its program once it has passed no probe for this long, so that `restart` or `retry` applies. Needs `path`. At least `1s`."),
     },
     "retry": {
         "max": FieldDoc("The maximum number of retries, not counting the first attempt.", default="1, or no limit with `window`"),
@@ -195,8 +196,9 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
         "pause_on_nan": FieldDoc("[Pause the task](../how-to/attention.md#pause-on-nan) when a metric stays NaN, as `ffd restart --pause` does. This also applies to metrics from the SDK."),
     },
     "volume": {
-        "claim": FieldDoc("The name of the persistent volume claim. The operator controls which claims each project may use."),
+        "claim": FieldDoc("The name of the persistent volume claim, which is required without `scratch`. The operator controls which claims each project may use."),
         "mount": FieldDoc("The absolute mount path, such as `/data`. On the local and Slurm runtimes, this directory must already exist on the host."),
+        "scratch": FieldDoc("Mount an empty, writable directory instead of a claim. Each pod gets its own, which counts toward `resources.disk` and is deleted with the pod. See [scratch volumes](../how-to/kubernetes.md#get-a-writable-directory).", default="false"),
         "read_only": FieldDoc("On Kubernetes, mount the volume read-only.", default="false"),
         "sub_path": FieldDoc("On Kubernetes, mount only this subdirectory of the volume. The subdirectory is created if it does not exist."),
     },

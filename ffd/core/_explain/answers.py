@@ -118,6 +118,10 @@ def _error_texts(cause: Cause) -> list[str]:
         error = f"rank {cause.tail_rank} reported {own_exception(cause.tail)[0]}"
     elif cause.tail_rank is not None and (line := error_line(cause.tail)):
         error = f"rank {cause.rank} was late; rank {cause.tail_rank}: {line}"
+    elif cause.reason == "service-lost":
+        error = cause.message.partition(" (")[0]
+    elif code.startswith("gang role "):  # The role must stay in the summary, but the remarks that ffd adds need not.
+        error = cause.message.partition("; ")[0]
     elif not error or cause.kind not in ("error", "gpu-error") or not code.startswith(("exit code", "killed by")):
         return []
     error = without_preamble(error)
@@ -147,6 +151,8 @@ def _cause_details(cause: Cause) -> Iterator[str]:
         yield f"exit code {cause.exit_code} usually means that signal {cause.exit_code - 128} killed the program"
     elif cause.exit_code > 1 and f"code {cause.exit_code}" not in cause.message:
         yield f"the exit code was {cause.exit_code}"
+    if cause.hint:
+        yield cause.hint
 
 
 def log_action(live: LiveWorkflow, task: str, item: int, cause: Cause) -> list[str]:
