@@ -68,7 +68,7 @@ def test_a_command_needs_the_exec_permission(daemon: RealDaemon, ssh: Ssh) -> No
 @pytest.mark.full
 @pytest.mark.safety
 def test_transfers_terminals_editors_and_lifetimes(daemon: RealDaemon, ssh: Ssh) -> None:
-    scenario.check_ssh(ssh, daemon.state.parent / "tokens.toml")
+    scenario.check_ssh(ssh, daemon.state.parent / "tokens.toml", {}, buffered_bytes=35_000_000)
 
 
 @pytest.mark.full

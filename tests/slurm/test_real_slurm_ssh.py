@@ -20,4 +20,4 @@ def test_ssh_reaches_tasks_on_compute_nodes(tmp_path_factory: pytest.TempPathFac
         ssh = Ssh(tmp_path_factory.mktemp("ssh"), f"unix:{user.env['FFD_STATE']}/ffd.sock", token)
         with ssh.running_tasks("files", {"work": {**TASK, "resources": SMALL}}):
             check_file_tools(ssh, "files.1.ffd")
-        check_ssh(ssh, Path(user.home, "tokens.toml"), SMALL)
+        check_ssh(ssh, Path(user.home, "tokens.toml"), SMALL, buffered_bytes=100_000_000)

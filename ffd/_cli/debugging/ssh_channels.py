@@ -3,7 +3,7 @@
     shell, exec, the sftp subsystem     Exec.Run
     direct-tcpip (-L, -D, -W)           Exec.PortForward
 
-Each direction waits for its receiver, so a channel buffers little more than SSH's window, and a stalled channel does
+Each direction waits for its receiver, so a channel buffers only a few of SSH's windows, and a stalled channel does
 not hold up the others.
 """
 
@@ -61,6 +61,7 @@ class Channel:
         self._is_open = anyio.Event()
         self._input: deque[bytes | pb.TerminalSize] = deque()  # b"" is the end of the data.
         self._has_input = anyio.Event()
+        self._is_taking_input = False
         self._is_flushed = anyio.Event()
         self._is_flushed.set()
 
@@ -85,9 +86,21 @@ class Channel:
         await self._is_open.wait()
         while not self._input:
             self._has_input = anyio.Event()
-            self._channel.resume_reading()
+            self._take_buffered_input()
             await self._has_input.wait()
         return self._input.popleft()
+
+    def _take_buffered_input(self) -> None:
+        """Move all that asyncssh has buffered to `_input`, or else wait for the next packet.
+
+        Each time asyncssh resumes, it lets ssh send a full window. Taking only a part would let its buffer grow without
+        a limit.
+        """
+        self._is_taking_input = True
+        self._channel.resume_reading()
+        self._is_taking_input = False
+        if self._input:
+            self._channel.pause_reading()
 
     async def _write(self, data: bytes, datatype: int | None = None) -> None:
         if data:
@@ -112,7 +125,8 @@ class Channel:
     def data_received(self, data: bytes, datatype: int | None) -> None:
         for start in range(0, len(data), READ_BYTES):
             self._add_input(data[start : start + READ_BYTES])
-        self._channel.pause_reading()
+        if not self._is_taking_input:
+            self._channel.pause_reading()
 
     def eof_received(self) -> bool:
         self._add_input(b"")

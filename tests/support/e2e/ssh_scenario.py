@@ -12,7 +12,6 @@ import shutil
 import signal
 import socket
 import struct
-import subprocess
 import sys
 import termios
 import threading
@@ -39,7 +38,6 @@ HOST = "box.1.work.ffd"
 TASK = {"command": ["sleep", "3000"], "env": {"TEXT": "it's $(two) words", "LANG": "C"}}
 PER_COMMAND = (b"FFD_EXEC_ID=", b"SHLVL=", b"_=")  # variables that differ between any two commands
 TRANSFER_BYTES = 160_000_000
-BUFFERED_BYTES = 130_000_000  # The sockets on the way to a pod and back hold about 80 MB.
 IDLE_S = 20
 # Like an editor's server, this starts in the background, and its script then stays open.
 EDITOR_SCRIPT = b"""
@@ -141,11 +139,14 @@ def proxy_of(ssh: Popen[bytes]) -> int:
     return int(pid)
 
 
-def check_ssh(ssh: Ssh, tokens_file: Path, resources: Mapping[str, object] | None = None) -> None:
-    """Run all checks that need no file tools. They end by revoking the user's token, which has only `exec`."""
-    with ssh.running_tasks("box", {"work": {**TASK, "resources": resources or {}}}):
+def check_ssh(ssh: Ssh, tokens_file: Path, resources: Mapping[str, object], buffered_bytes: int) -> None:
+    """Run all checks that need no file tools. They end by revoking the user's token, which has only `exec`.
+
+    `buffered_bytes` is more than the windows, pipes and sockets on the way to the task and back can hold.
+    """
+    with ssh.running_tasks("box", {"work": {**TASK, "resources": resources}}):
         check_context(ssh)
-        check_transfer(ssh)
+        check_transfer(ssh, buffered_bytes)
         check_terminal(ssh)
         check_editor(ssh)
         check_killed_clients(ssh)
@@ -165,8 +166,8 @@ def check_context(ssh: Ssh) -> None:
     assert {b"TEXT=it's $(two) words", b"LANG=C"} <= set(lines(stdout))
 
 
-def check_transfer(ssh: Ssh) -> None:
-    """Pass data through `cat`. While nobody reads, the input must halt, and other channels must still work."""
+def check_transfer(ssh: Ssh, buffered_bytes: int) -> None:
+    """Pass data through `cat`. A slow reader must slow the input down, but not the other channels."""
     data = random.Random(1).randbytes(TRANSFER_BYTES)
     sent_bytes = 0
 
@@ -181,15 +182,21 @@ def check_transfer(ssh: Ssh) -> None:
         time.sleep(2)
         return sent_bytes == before
 
-    with ssh.shared_connection(HOST) as (_, shared):
-        with running(ssh.start(*shared, HOST, "echo first >&2; cat; echo last >&2")) as process:
-            threading.Thread(target=send, daemon=True).start()
-            assert select.select([process.stdout], [], [], WAIT_S)[0]
-            eventually(has_halted)
-            assert sent_bytes < BUFFERED_BYTES, sent_bytes
-            assert ssh.run(*shared, HOST, "kill -TERM $$")[0] == 128 + signal.SIGTERM
-            assert hashlib.file_digest(process.stdout, "sha256").digest() == hashlib.sha256(data).digest()
-            assert (process.stderr.read(), process.wait(WAIT_S)) == (b"first\nlast\n", 0)
+    with (
+        ssh.shared_connection(HOST) as (_, shared),
+        running(ssh.start(*shared, HOST, "echo first >&2; cat; echo last >&2")) as process,
+    ):
+        threading.Thread(target=send, daemon=True).start()
+        received = bytearray()
+        for _ in range(100):
+            received += process.stdout.read(200_000)
+            time.sleep(0.1)
+        eventually(has_halted)
+        assert sent_bytes - len(received) < buffered_bytes, sent_bytes
+        assert ssh.run(*shared, HOST, "kill -TERM $$")[0] == 128 + signal.SIGTERM
+        received += process.stdout.read()
+        assert hashlib.sha256(received).digest() == hashlib.sha256(data).digest()
+        assert (process.stderr.read(), process.wait(WAIT_S)) == (b"first\nlast\n", 0)
     with running(ssh.start(HOST, "yes")) as process:  # as in `ssh HOST yes | head -n 1`
         assert process.stdout.readline() == b"y\n"
         process.stdout.close()
