@@ -10,6 +10,7 @@ not hold up the others.
 from __future__ import annotations
 
 import signal
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
@@ -49,7 +50,7 @@ REMEDIES = {
 NEED_USER_NAME = ("scp", "sftp-server")  # A pod's UID often has none.
 
 
-class Channel:
+class Channel(ABC):
     """Adapts asyncssh's callbacks for one channel to `_read` and `_write`. A subclass makes the call in `_serve`."""
 
     _channel: SSHChannel[bytes]  # set once `_is_open` is
@@ -79,8 +80,8 @@ class Channel:
         if self._is_open.is_set() and self._channel.is_closing():
             self._channel.close()
 
-    async def _serve(self) -> None:
-        raise NotImplementedError
+    @abstractmethod
+    async def _serve(self) -> None: ...
 
     async def _read(self) -> bytes | pb.TerminalSize:
         await self._is_open.wait()
