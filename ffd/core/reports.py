@@ -191,9 +191,9 @@ class ReplicaExited(Report, frozen=True, gc=False):
     uncaught: tuple[str, str] | None = None
     reads: _Reads | None = None
     is_stuck: bool = False
-    hint: str = ""
     named_reads: _Reads | None = None
     writes: dict[str, bool] | None = None
+    hint: str = ""
 
 
 class LaunchFailed(Report, frozen=True, gc=False):

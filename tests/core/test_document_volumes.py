@@ -33,6 +33,8 @@ def test_all_tasks_mount_storage_in_addition_to_their_own_volumes() -> None:
         ({"claim": "Data"}, "expected the name of a volume claim"),
         ({"claim": ""}, "expected the name of a volume claim"),
         ({"mount": "data"}, "expected an absolute directory path, such as /data, got `data`"),
+        ({"mount": ""}, "missing required field `mount`"),
+        ({"mount": ["/data"]}, "expected a string"),
         ({"mount": "/"}, "expected an absolute directory path"),
         ({"mount": "/data/"}, "expected an absolute directory path"),
         ({"mount": "/data/../etc"}, "expected an absolute directory path"),

@@ -166,11 +166,11 @@ class RawPython(Raw, frozen=True, gc=False):
 class RawVolume(Raw, frozen=True, gc=False):
     """A persistent volume claim or a scratch volume, and the path where tasks mount it."""
 
-    mount: str
     claim: str | UnsetType = UNSET
-    scratch: bool | UnsetType = UNSET
+    mount: str = ""  # required, but it follows an optional field, so `volumes` checks that
     read_only: bool | UnsetType = UNSET
     sub_path: str | UnsetType = UNSET
+    scratch: bool | UnsetType = UNSET
 
 
 class RawInput(Raw, frozen=True, gc=False):

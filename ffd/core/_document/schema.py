@@ -48,6 +48,8 @@ def type_schema() -> dict[str, Any]:
     components["RawDocument"]["properties"]["params"]["additionalProperties"] = {"anyOf": [scalar, param]}
     matrix = components["RawTask"]["properties"]["matrix"]
     matrix["additionalProperties"] = {"anyOf": [matrix["additionalProperties"], EXPRESSION]}
+    components["RawVolume"]["required"] = ["mount"]
+    del components["RawVolume"]["properties"]["mount"]["default"]
     for struct, expression_fields in SUBMIT_TIME_FIELDS.items():
         properties = components[struct]["properties"]
         for field in expression_fields or properties:

@@ -68,7 +68,7 @@ def read_volumes(storage: Volume | None, raws: list[RawVolume], path: Path, faul
             _check_scratch(raw, (*path, index), faults)
         else:
             volumes.append(read_volume(raw, (*path, index), faults))
-        if raw.mount in mounts:
+        if raw.mount and raw.mount in mounts:
             faults.add((*path, index, "mount"), f"another volume is already mounted at {raw.mount}")
         mounts.add(raw.mount)
     return tuple(volumes)
@@ -77,9 +77,9 @@ def read_volumes(storage: Volume | None, raws: list[RawVolume], path: Path, faul
 def with_volumes(task: Task, raws: list[RawVolume], path: Path, faults: Diagnostics) -> Task:
     """Add a task's `volumes` to `task`, whose only volume so far is the workflow's `storage`, if any."""
     volumes = read_volumes(task.volumes[0] if task.volumes else None, raws, (*path, "volumes"), faults)
-    scratch_dirs = {raw.mount: index for index, raw in enumerate(raws) if raw.scratch is True}
+    scratch_dirs = {raw.mount: index for index, raw in enumerate(raws) if raw.scratch is True and raw.mount}
     for mount, index in scratch_dirs.items():
-        if outer := next((volume for volume in volumes if mount.startswith(f"{volume.mount}/")), None):
+        if outer := next((volume for volume in volumes if volume.mount and mount.startswith(f"{volume.mount}/")), None):
             message = f"the scratch volume at {mount} would hide a part of the volume at {outer.mount}"
             faults.add((*path, "volumes", index, "mount"), message, hint=f"choose a path outside {outer.mount}")
     task = replace(task, volumes=volumes, scratch_dirs=tuple(sorted(scratch_dirs)))
@@ -109,7 +109,10 @@ def _check_scratch(raw: RawVolume, path: Path, faults: Diagnostics) -> None:
 
 
 def _check_mount(mount: str, path: Path, faults: Diagnostics) -> None:
-    if not mount.startswith("/") or not is_file_path(mount[1:]) or ":" in mount:
+    if not mount:
+        if not faults.touches(path):  # The decoder has dropped a bad value.
+            faults.add(path[:-1], "missing required field `mount`", hint="add an absolute path, such as /data")
+    elif not mount.startswith("/") or not is_file_path(mount[1:]) or ":" in mount:
         faults.add(path, f"expected an absolute directory path, such as /data, got {quote(mount)}")
     elif mount.split("/")[1] in RESERVED_DIRECTORIES:
         faults.add(path, f"the mount path {mount} is reserved: choose another path, such as /data")

@@ -7,6 +7,7 @@ import os
 import pty
 import select
 import sys
+import termios
 from pathlib import Path
 from typing import Any
 
@@ -20,11 +21,10 @@ from support.kubernetes.real_nodes import real_cluster
 from support.waiting import eventually
 
 import ffd
-from ffd.plugins._runtime.kubernetes.permission_hint import GUIDE
 
 pytestmark = pytest.mark.full
 
-WAIT_S = 240
+WAIT_S = 150
 SIDECAR = f'sidecar_image = "{PYTHON}"\n'
 SETTINGS = f"""{SIDECAR}image = "{PYTHON}"
 claims = ["runs"]
@@ -58,8 +58,8 @@ SUCCEEDING: dict[str, dict[str, Any]] = {
     "python": {"command": ["python3", "-c", "import os, sys; os.system(sys.argv[1])", USE]},
     "probe": {"command": ["python3", "-c", PROBE], "env": {"HOME": "/runs/private"}, "volumes": VOLUMES},
 }
+TOO_LARGE = {**IN_SCRATCH, "run": "head -c 8000000 /dev/zero >big; sleep 900", "resources": {"disk": "4Mi"}}
 FAILING: dict[str, dict[str, Any]] = {
-    "full": {**IN_SCRATCH, "run": "head -c 8000000 /dev/zero >big; sleep 600", "resources": {"disk": "4Mi"}},
     "denied": {"run": "mkdir /workspace"},
     "other": {"command": ["mkdir", "/workspace"], "template": "other"},
     "unstarted": {"command": ["/etc/hosts"]},
@@ -77,58 +77,77 @@ def main(directory: Path) -> None:
         daemon, config = configure_daemon(plane, directory, SETTINGS), directory / "ffd.toml"
         plane.kubectl("apply", "-k", str(CONFIG / "exec"))
         (directory / "runs/private").mkdir(mode=0o700)
+        too_large = []
         for has_sidecar in (True, False):
             if not has_sidecar:
                 config.write_text(config.read_text().replace(SIDECAR, ""))
             anyio.run(daemon.start)
             try:
-                check_tasks(daemon.address, directory)
+                too_large.append(submit(daemon.address, {"a": TOO_LARGE}).handle)
+                for check in (check_successes, check_failures, check_exec_and_shell):
+                    check(daemon.address)
+                for handle in () if has_sidecar else too_large:  # The kubelet measures volumes once a minute.
+                    check_eviction(daemon.address, handle)
             finally:
                 daemon.stop()
 
 
-def check_tasks(address: str, directory: Path) -> None:
-    def submit(tasks: dict[str, Any]) -> ffd.Run:
-        (directory / "w.json").write_text(json.dumps({"fail_fast": False, "tasks": tasks}))
-        return ffd.connect(address).submit(directory / "w.json")
+def submit(address: str, tasks: dict[str, Any]) -> ffd.Run:
+    Path("w.json").write_text(json.dumps({"fail_fast": False, "tasks": tasks}))
+    return ffd.connect(address).submit(Path("w.json"))
 
-    cli, failing = Cli(address), submit(FAILING)
-    run = submit(SUCCEEDING).wait(WAIT_S)
+
+def why(address: str, ref: str) -> str:
+    return " ".join(Cli(address).run("why", ref)[1].decode().split())
+
+
+def check_successes(address: str) -> None:
+    run = submit(address, SUCCEEDING).wait(WAIT_S)
     assert run.state == "succeeded", (run.tasks, run.logs())
     assert all(run[name].logs().endswith(FOUND) for name in ("script", "shell", "python")), run.logs()
-    (directory / "runs/kept").unlink()
+    Path("runs/kept").unlink()
 
-    idle = submit({"idle": {**IN_SCRATCH, "command": ["sleep", "600"]}})
-    eventually(lambda: cli.run("exec", idle.handle, "--", "true")[0] == 0, timeout_s=WAIT_S)
-    assert cli.run("exec", idle.handle, "--", "sh", "-c", USE)[:2] == (0, FOUND.encode())
-    idle.cancel()
-    check_shell(cli, f"{idle.handle}/idle")
 
-    failing.wait(WAIT_S)
-    why = {name: " ".join(cli.run("why", f"{failing.handle}/{name}")[1].decode().split()) for name in FAILING}
-    print(why)
-    assert "used more storage than it requested" in why["full"], why
-    assert "would be deleted with the pod" in why["lost"], why
+def check_failures(address: str) -> None:
+    run = submit(address, FAILING).wait(WAIT_S)
+    answers = {name: why(address, f"{run.handle}/{name}") for name in FAILING}
+    assert "would be deleted with the pod" in answers["lost"], answers
     for name, user_id in (("denied", 1000), ("other", 4321), ("unstarted", 1000)):
-        assert f"the pod ran as UID {user_id}" in why[name] and GUIDE in why[name], why
+        assert f"the pod ran as UID {user_id}" in answers[name] and "#images-that-expect-root" in answers[name], answers
+
+
+def check_eviction(address: str, handle: str) -> None:
+    eventually(
+        lambda: why(address, handle), lambda text: "used more storage than it requested" in text, timeout_s=WAIT_S
+    )
+
+
+def check_exec_and_shell(address: str) -> None:
+    cli, run = Cli(address), submit(address, {"idle": {**IN_SCRATCH, "command": ["sleep", "600"]}})
+    eventually(lambda: cli.run("exec", run.handle, "--", "true"), lambda result: result[0] == 0, timeout_s=WAIT_S)
+    result = cli.run("exec", run.handle, "--", "sh", "-c", USE)
+    assert result[:2] == (0, FOUND.encode()), result
+    check_shell(cli, f"{run.handle}/idle")
+    run.cancel()
 
 
 def check_shell(cli: Cli, task: str) -> None:
     """Check that a task's shell has its scratch volume, and finds the user's commands."""
     ours, theirs = pty.openpty()
+    termios.tcsetwinsize(ours, (24, 200))
     process = cli.start("shell", task, stdin=theirs, stdout=theirs, start_new_session=True)
     screen = b""
 
-    def shows(text: bytes) -> bool:
+    def read_screen() -> bytes:
         nonlocal screen
         assert process.poll() is None, (screen, finish(process))
         while select.select([ours], [], [], 0)[0]:
             screen += os.read(ours, 4096)
-        return text in screen
+        return screen
 
-    eventually(lambda: shows(b"$ "), timeout_s=WAIT_S)
+    eventually(read_screen, lambda text: b"$ " in text, timeout_s=WAIT_S)
     os.write(ours, f"{INSTALL}; touch /workspace/new && tool\n".encode())
-    eventually(lambda: shows(b":/ffd/home/.local/bin\r\n"), timeout_s=WAIT_S)
+    eventually(read_screen, lambda text: b":/ffd/home/.local/bin\r" in text, timeout_s=WAIT_S)
     os.write(ours, b"exit\n")
     assert finish(process)[0] == 0
 
