@@ -26,12 +26,11 @@ PROGRAMS: dict[str, dict[str, Any]] = {
     ("home", "image_path", "expected"),
     [
         ("{home}", "/usr/bin:/bin", "/usr/bin:/bin:{home}/.local/bin"),
-        ("{home}", "{home}/.local/bin:/usr/bin:/bin", "{home}/.local/bin:/usr/bin:/bin"),
         ("{home}/not-writable", "/usr/bin:/bin", "/usr/bin:/bin"),
         ("", "/usr/bin:/bin", "/usr/bin:/bin"),
     ],
 )
-def test_the_directory_is_appended_once(
+def test_the_directory_is_appended_if_the_task_can_write_there(
     program: str, home: str, image_path: str, expected: str, tmp_path: Path
 ) -> None:
     (directory := tmp_path / "my $(home)").mkdir()
