@@ -51,7 +51,7 @@ def is_pod_directory(path: str) -> bool:
 
 def lost_directory_warning(path: str, directory: str) -> str:
     """Return the warning about a file in a checkpoint directory that is deleted with the pod."""
-    hint = "put `checkpoint.path` on a volume"
+    hint = "put `checkpoint.path` on a volume claim"
     if is_pod_directory(directory):
         hint = "the operator must set kubernetes.checkpoint_claim, and the task may need `checkpoint: true`"
     name = path.encode(errors="replace").decode()[-NAME_CHARS:]

@@ -30,7 +30,7 @@ ERROR_MESSAGES = {
     "unread": "cannot read {0}; see the task's log for details",
     "broken": "the path contains a line break after {0}; use a different `path`",
     "passing": (
-        "{0} would be deleted with the pod; use a `path` in one of the task's volumes or in $FFD_RUN_DIR, "
+        "{0} would be deleted with the pod; use a `path` on one of the task's volume claims or in $FFD_RUN_DIR, "
         "or add `store: true`"
     ),
 }
