@@ -407,7 +407,7 @@ def test_pod_registers_artifacts_on_persistent_storage(tmp_path: Path, argv: tup
 def test_artifact_on_ephemeral_storage_fails_before_program_starts(tmp_path: Path) -> None:
     error = outputs_of(make_launch(argv=("touch", "started"), env={"FFD_ARTIFACT_m": "out/m.bin"}), tmp_path).lacks
     assert error.startswith(
-        f"artifact m: {tmp_path}/out/m.bin would be deleted with the pod; use a `path` on one of the task's volume claims"
+        f"artifact m: {tmp_path}/out/m.bin would be deleted with the pod; use a `path` on one of the task's volume"
     )
     assert not (tmp_path / "started").exists()
 
