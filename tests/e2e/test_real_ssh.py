@@ -35,7 +35,7 @@ while True:
 @pytest.fixture
 def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
     directory = tmp_path_factory.mktemp("ssh")
-    (directory / "ffd.toml").write_text('[daemon]\ntokens_file = "tokens.toml"\n')
+    (directory / "ffd.toml").write_text(f'[daemon]\ntokens_file = "{directory}/tokens.toml"\n')
     daemon = RealDaemon(directory / "d", "--config", str(directory / "ffd.toml"))
     new_token(daemon, "first", "read")  # This creates the file.
     anyio.run(daemon.start)
@@ -57,12 +57,13 @@ def new_token(daemon: RealDaemon, user: str, permission: str) -> str:
 
 
 @pytest.mark.safety
-def test_a_command_needs_the_exec_permission(daemon: RealDaemon, ssh: Ssh) -> None:
+def test_a_command_needs_the_exec_permission_while_it_runs(daemon: RealDaemon, ssh: Ssh) -> None:
     writer = Ssh(daemon.state.parent / "writer", daemon.address, new_token(daemon, "ben", "write"))
     with ssh.running_tasks("box", {"work": TASK}):
         scenario.check_context(ssh)
         code, stdout, error = writer.run(HOST, "echo entered")
         assert (code, stdout) == (255, b"") and "ffd role grant user:ben exec" in error, error
+        scenario.check_revocation(ssh, daemon.state.parent / "tokens.toml")
 
 
 @pytest.mark.full
