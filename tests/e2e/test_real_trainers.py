@@ -17,16 +17,14 @@ from typing import Any
 import anyio
 import pytest
 from support.doc_pages import FENCE, ROOT
+from support.e2e.guide_run import WAIT_S, GuideRun, training_daemon
 from support.e2e.harness import RealDaemon
-from support.e2e.incident_scenario import SETTINGS
-from support.forked_cli import run_ffd
 from support.pytorch import trainer_env
 from support.waiting import eventually
 
 pytestmark = [pytest.mark.server, pytest.mark.full, pytest.mark.timeout(1800)]
 
 GUIDE = ROOT / "docs/how-to/long-runs.md"
-WAIT_S = 300
 BUG = "raise ValueError('a bug')\n"
 # Stands for a storage outage during the second attempt, which must not make the recipe start from step 0.
 FIND = f"""#!/bin/sh
@@ -51,47 +49,19 @@ print(-json.load(open(sys.argv[1] + "/trainer_state.json"))["global_step"])
 EXPORT = "import os, shutil, sys; shutil.copy(sys.argv[1] + '/model.safetensors', os.environ['ORDERS'])"
 
 
-class Run:
-    """A project directory with a page's files, and the run of its workflow. See `orders.py` for the faults."""
+class Run(GuideRun):
+    """A run of a recipe for long runs, with one GPU for each replica."""
 
     def __init__(self, daemon: RealDaemon, directory: Path, page: Path, name: str) -> None:
-        self.daemon = daemon
-        self.name = name
-        self.project = directory / "project"
-        self.orders = directory / "orders"
-        self.orders.mkdir(parents=True)
-        shutil.copytree(ROOT / "tests/support/e2e/trainers", self.project)
-        for _, info, body in FENCE.findall(page.read_text()):
-            if info.startswith(" file="):
-                (self.project / info.removeprefix(" file=")).write_text(body)
+        super().__init__(daemon, directory, page, name)
         env = trainer_env() | {"ORDERS": str(self.orders)}
         env["PATH"] = f"{self.orders}{os.pathsep}{env['PATH']}"
         self.edit("{gpus: 8}", f"{{gpus: 1}}\n    env: {json.dumps(env)}")
-
-    def edit(self, old: str, new: str) -> None:
-        file = self.project / f"{self.name}.yaml"
-        assert old in file.read_text()
-        file.write_text(file.read_text().replace(old, new))
-
-    def ffd(self, command: str, exit_code: int = 0) -> str:
-        result = run_ffd("--address", self.daemon.address, *command.split(), cwd=self.project)
-        assert result.returncode == exit_code, result
-        return result.stdout
 
     def follow_guide(self, command: str, old: str = "", new: str = "") -> str:
         """Run a command that the guide gives, with `old` replaced by `new`."""
         assert f"`ffd {command}`" in GUIDE.read_text()
         return self.ffd(command.replace(old, new))
-
-    def order(self, *orders: str) -> None:
-        for order in orders:
-            (self.orders / order).touch()
-
-    def reach(self, order: str) -> None:
-        eventually((self.orders / f"{order}.taken").exists, what=order, timeout_s=WAIT_S)
-
-    def wait_for(self, view: str, text: str) -> None:
-        eventually(lambda: self.ffd(f"{view} {self.name}/train"), lambda output: text in output, timeout_s=WAIT_S)
 
     def wait_for_pause(self) -> Path:
         """Wait until a NaN has paused the task, and return the checkpoint directory."""
@@ -100,39 +70,11 @@ class Run:
         output = self.follow_guide("restart llm/train --pause", "llm", self.name)
         return Path(re.findall("checkpoints: (.+)", output)[0])
 
-    def finish(self, exit_code: int = 0) -> None:
-        eventually(lambda: not json.loads(self.ffd("ls --state accepted --state running -o json")), timeout_s=WAIT_S)
-        self.ffd(f"wait {self.name}", exit_code)
-        assert json.loads(self.ffd(f"get {self.name} -o json"))["doubts"] == []
-
-    def attempts(self) -> list[dict[str, Any]]:
-        return json.loads(self.ffd(f"describe {self.name}/train[0] -o json"))["item"]["attempts"]
-
-    def steps(self) -> list[list[dict[str, Any]]]:
-        """Return the recorded steps of each attempt that trained."""
-        attempts: dict[int, list[dict[str, Any]]] = {}
-        for entry in map(json.loads, (self.orders / "steps").read_text().splitlines()):
-            attempts.setdefault(entry["attempt"], []).append(entry)
-        return list(attempts.values())
-
-    def after(self, step: int) -> dict[str, Any]:
-        """Return the latest record of a step."""
-        return [entry for attempt in self.steps() for entry in attempt if entry["step"] == step][-1]
-
 
 @pytest.fixture
 def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
-    directory = tmp_path_factory.mktemp("s")
-    (directory / "ffd.toml").write_text(SETTINGS)
-    daemon = RealDaemon(directory / "d", "--config", str(directory / "ffd.toml"), "--pretend", "6x1:H100")
-    anyio.run(daemon.start)
-    try:
+    with training_daemon(tmp_path_factory.mktemp("s")) as daemon:
         yield daemon
-        for workflow in json.loads(run_ffd("--address", daemon.address, "ls", "-o", "json").stdout):
-            for command in (["describe"], ["logs", "--tail", "40"], ["cancel", "--now"], ["wait"]):
-                print(run_ffd("--address", daemon.address, *command, workflow["id"]).stdout)  # shown on failure
-    finally:
-        daemon.stop()
 
 
 def trainer_run(daemon: RealDaemon, directory: Path) -> Run:

@@ -20,6 +20,7 @@ EXTRAS = {
     "accelerate": ("accelerate==1.*", "datasets==5.*"),
     "torchdata": ("torchdata==0.11.*",),
     "deepspeed": ("deepspeed",),
+    "trl": ("trl==1.21.*", "transformers[serving]==5.27.*", "tensorboardX"),
 }
 LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo", "OMP_NUM_THREADS": "1"}
 

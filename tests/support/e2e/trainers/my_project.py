@@ -1,4 +1,4 @@
-"""A tiny model and data set for the Trainer recipe, and a callback that records each step and injects faults."""
+"""A tiny model and data set for the guides' recipes, and a callback that records each step and injects faults."""
 
 import os
 import signal
@@ -7,7 +7,7 @@ import torch
 import transformers
 from orders import carry_out, record, take
 
-__all__ = ["make_dataset", "make_model"]  # for train.py in docs/how-to/long-runs.md
+__all__ = ["make_dataset", "make_model", "make_prompts"]  # for long-runs.md and post-training.md in docs/how-to
 
 
 def make_model():
@@ -21,6 +21,12 @@ def make_model():
 def make_dataset():
     rows = torch.randint(32, (400, 8), generator=torch.Generator().manual_seed(0))
     return [{"input_ids": row, "labels": row} for row in rows]
+
+
+def make_prompts():
+    import datasets  # Only the environment with TRL has this package.
+
+    return datasets.Dataset.from_dict({"prompt": [f"{a} plus {b}" for a in range(5) for b in range(5)]})
 
 
 class Faults(transformers.TrainerCallback):

@@ -36,5 +36,7 @@ def carry_out(step, model):
             time.sleep(1)
     if take(step, "ecc"):
         raise RuntimeError("CUDA error: uncorrectable ECC error encountered")
+    if take(step, "crash"):
+        raise ValueError("a bug in the trainer")
     if take(step, "nan"):
         next(model.parameters()).data.fill_(float("nan"))
