@@ -15,6 +15,7 @@ import pytest
 from click.testing import CliRunner
 from support.e2e.harness import RealDaemon
 from support.e2e.staging import WAIT_S, causes, stored, submit, succeed
+from support.waiting import eventually
 
 import ffd
 from ffd._cli.main import main
@@ -99,6 +100,24 @@ def test_a_service_that_exits_before_it_is_ready_does_not_start_the_others(daemo
     run = submit(daemon, {"early": {"roles": {"server": service, "client": {"run": "touch ran"}}}}).wait(WAIT_S)
     assert "replica 0 of gang role server was never ready on port api" in causes(daemon, run)["early"][1]
     assert not Path("ran").exists()
+
+
+def test_why_names_the_failed_role_while_the_next_attempt_waits_for_its_server(daemon: RealDaemon) -> None:
+    script = '[ "$FFD_ATTEMPT" != 1 ] || exit 7; sleep 3600'
+    service = {"service": True, "ports": ["api"], "ready": {"port": "api"}, "run": script}
+    task = {"roles": {"server": service, "client": {"run": "true"}}, "retry": {"max": 1, "backoff": "10ms"}}
+    run = submit(daemon, {"reloading": task})
+
+    def why() -> str:
+        return " ".join(CliRunner().invoke(main, ["why", run.handle, "--address", daemon.address]).output.split())
+
+    try:
+        eventually(
+            why, lambda text: re.search("waiting for port api.* attempt 1 .* gang role server: exit code 7", text)
+        )
+    finally:
+        run.cancel()
+        run.wait(WAIT_S)
 
 
 @pytest.mark.full

@@ -112,8 +112,6 @@ async def complete(
             answer = with_details(answer, term.log_directory.problem)
     if warnings := await term.reads.read(workflow, lambda state: _warnings(state.workflows[workflow], task, item)):
         headline += f"; warning: {warnings[0]}"
-        answer = replace(answer, details=(*(f"warning: {warning}" for warning in warnings), *answer.details))
-    answer = await _with_earlier_stops(term, answer, workflow, task, item)
     claims = term.state.path_claims
     for attempt in claims.waiting:
         is_subject = attempt.workflow == workflow and task in ("", attempt.task) and item in (-1, attempt.item)
@@ -131,6 +129,9 @@ async def complete(
         else:
             answer = with_details(answer, f"{ref} cannot start yet: {reason}")
         break
+    # These details come after the obstacle, which can replace the whole answer.
+    answer = replace(answer, details=(*(f"warning: {warning}" for warning in warnings), *answer.details))
+    answer = await _with_earlier_stops(term, answer, workflow, task, item)
     if page.state not in TERMINAL and (problems := _runtime_problems_of(term, workflow)):
         problem = f"the runtime is degraded: {problems}"
         headline, answer = f"{headline}; {problem}", with_details(answer, problem)
