@@ -86,33 +86,28 @@ class GrpoRun(GuideRun):
         os.kill(int(pids[-1]), number)
         (self.orders / f"{step}.hang.taken").unlink()
 
-    def explain_failure(self, attempt: int) -> tuple[str, str]:
-        """Wait for the retry of an attempt, and return the attempt's cause and the output of `ffd why`."""
+    def why(self) -> str:
+        return " ".join(self.ffd("why grpo/train").split())
+
+    def explained_cause(self, attempt: int) -> str:
+        """Wait for the retry of an attempt, and return the attempt's cause, which `ffd why` must give too."""
         attempts = eventually(self.attempts, lambda found: len(found) > attempt, timeout_s=WAIT_S)
-        cause, why = attempts[attempt - 1]["cause"]["message"], self.ffd("why grpo/train")
-        print(cause, why, sep="\n")  # shown on failure
-        return cause, " ".join(why.split())
+        cause: str = attempts[attempt - 1]["cause"]["message"]
+        assert cause in self.why()
+        return cause
 
 
 def test_grpo_survives_a_killed_judge_a_frozen_judge_and_a_crashed_trainer(daemon: RealDaemon, tmp_path: Path) -> None:
     run = GrpoRun(daemon, tmp_path)
-    run.edit(", lost_after: 5m", "")
+    run.edit("lost_after: 5m", "lost_after: 30s")
     run.order("3.hang", "5.hang", "7.crash")
     run.submit()
 
     run.signal_judge(3, signal.SIGKILL)
-    cause, why = run.explain_failure(1)
-    assert "gang role judge" in cause
-    assert cause in why
-
-    run.signal_judge(5, signal.SIGKILL)
-    cause, why = run.explain_failure(2)
-    assert "gang role judge" in cause
-    assert cause in why
-
-    cause, why = run.explain_failure(3)
-    assert cause == "gang role trainer: exit code 1: ValueError: a bug in the trainer"
-    assert cause in why
+    assert run.explained_cause(1) == "gang role judge: killed by SIGKILL"
+    run.signal_judge(5, signal.SIGSTOP)
+    assert run.explained_cause(2).startswith("replica 0 of gang role judge passed no probe for 30s")
+    assert run.explained_cause(3) == "gang role trainer: exit code 1: ValueError: a bug in the trainer"
 
     run.finish()
     attempts = run.steps()
@@ -125,6 +120,23 @@ def test_grpo_survives_a_killed_judge_a_frozen_judge_and_a_crashed_trainer(daemo
     assert (tmp_path / "trained/model.safetensors").read_bytes() != (run.model / "model.safetensors").read_bytes()
 
 
+def test_a_trainer_that_dies_of_a_restarting_judge_names_the_judge(daemon: RealDaemon, tmp_path: Path) -> None:
+    run = GrpoRun(daemon, tmp_path)
+    run.edit("service: true", "service: true\n        restart: 1")
+    run.edit("{window: 6h}", "0")
+    script = run.project / "grpo.py"
+    script.write_text(script.read_text().replace('api_key="unused"', 'api_key="unused", max_retries=0'))
+    run.order("1.hang")
+    run.submit()
+    run.signal_judge(1, signal.SIGKILL)
+    run.finish(exit_code=1)
+    assert re.search(
+        "gang role trainer: exit code 1: .*APIConnectionError.*; shortly before, replica 0 of gang role judge had "
+        "failed: killed by SIGKILL",
+        run.why(),
+    )
+
+
 def test_the_client_starts_once_all_nodes_of_a_server_have_joined(daemon: RealDaemon, tmp_path: Path) -> None:
     run = GuideRun(daemon, tmp_path, GUIDE, "large")
     (run.project / "vllm.py").write_text(VLLM)
@@ -134,7 +146,6 @@ def test_the_client_starts_once_all_nodes_of_a_server_have_joined(daemon: RealDa
     run.edit("{gpus: 8}", "{gpus: 1}")
     run.edit("--nnodes 2", "--nnodes 3")
     run.edit("replicas: 1", "replicas: 2")
-    run.edit(", lost_after: 5m", "")
     run.ffd("submit large.yaml")
     run.finish()
     assert "node ranks: [0, 1, 2]" in run.ffd("logs large/evaluate --role client")
