@@ -9,6 +9,7 @@ import posixpath
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ffd._host.variables import GPU_LIST
 from ffd.core._document import has_file_artifacts
 from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._expr import references
@@ -49,6 +50,12 @@ CAPABILITY_CHECKS = (
         "`inherit_env` is ignored: only local and Slurm tasks can get the daemon's environment",
     ),
     CapabilityCheck(
+        lambda task: GPU_LIST in task.env and task.resources.has_gpus,
+        lambda capabilities: not capabilities.inherits_env,  # A pod keeps the task's value.
+        f"{GPU_LIST} in `env` is ignored if a task requests GPUs, because this daemon sets it to the assigned ones: "
+        "remove it, and choose GPUs with `resources.gpus` and `gpu_type`",
+    ),
+    CapabilityCheck(
         lambda task: isinstance(task.workdir, str) and task.workdir[:1] not in ("", "/", "$"),
         lambda capabilities: capabilities.has_files,
         "a relative `workdir` refers to a directory in the image: tasks on this daemon cannot access the files "
@@ -71,6 +78,12 @@ CAPABILITY_CHECKS = (
         lambda task: bool(task.volumes),
         lambda capabilities: capabilities.claims is not None,
         "`volumes` and `storage` are not mounted: tasks on this daemon see the host's own files at the mount paths",
+    ),
+    CapabilityCheck(
+        lambda task: bool(task.scratch_dirs),
+        lambda capabilities: capabilities.mounts_scratch,
+        "scratch volumes are not mounted: tasks on this daemon share the existing directory at the mount path, and "
+        "ffd never empties it; give each task its own subdirectory there, such as one from `mktemp -d -p DIR`",
     ),
     CapabilityCheck(
         lambda task: bool(task.secrets),
