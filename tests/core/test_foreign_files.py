@@ -69,6 +69,10 @@ def test_other_invalid_files_keep_their_errors(text: str, message: str) -> None:
     assert not any("not an ffd workflow" in error.message for error in errors)
 
 
+def test_arguments_without_a_command_get_a_hint_about_the_entrypoint() -> None:
+    assert any("entrypoint" in error.hint for error in errors_of("tasks: {a: {image: b, args: [c]}}"))
+
+
 def test_a_foreign_sub_workflow_is_named() -> None:
     compiled = compile_source(b"tasks: {a: {use: job.yaml}}", "main.yaml", documents={"job.yaml": JOB.encode()})
     assert [(error.file, "PyTorchJob" in error.message) for error in compiled.faults] == [("job.yaml", True)]
@@ -110,6 +114,7 @@ def test_every_foreign_field_gets_its_hint_and_every_hint_names_a_real_field() -
         (raw.RawTask, "dependencies", "needs: {a: not-failed}"),
         (raw.RawTask, "depends_on", "did you mean `needs`?"),
         (raw.RawRole, "backoffLimit", "in the task, next to `roles`, use `retry`"),
+        (raw.RawGang, "slotsPerWorker", "in the task, next to `gang`, use `resources.gpus`: a gang has one process"),
         (raw.RawRole, "num_nodes", "use `replicas`"),
         (raw.RawDocument, "nodeSelector", "in a task or under `defaults`, use `resources.labels`"),
     ],

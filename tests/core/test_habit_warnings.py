@@ -206,6 +206,101 @@ def test_world_size_as_a_number_of_nodes(warnings_of, script, count):
         warnings = warnings_of({**program, **GPUS, "gang": 2})
         assert len(warnings) == count and all("write $NNODES" in each for each in warnings)
         assert warnings_of({**program, **GPUS}) == []  # Without a gang, the variable is the user's.
+        assert warnings_of({**program, "resources": {"gpus": 1}, "gang": 2}) == []  # The two numbers are equal.
+        per_item = {"foreach": [1, 8], "resources": {"gpus": "${{ item }}"}}
+        assert len(warnings_of({**program, **per_item, "gang": 2})) == count
+
+
+@pytest.mark.parametrize(
+    ("script", "count"),
+    [
+        ("torchrun --node_rank=$RANK t.py", 1),
+        ('accelerate launch --machine_rank "${RANK}" t.py', 1),
+        ("NODE_RANK=${RANK:-0} swift sft", 1),
+        ("RANK=${RANK:-0}; torchrun --node-rank $RANK t.py", 1),
+        ("RANK=${RANK:-$NODE_RANK}; torchrun --node-rank $RANK t.py", 0),
+        ("export RANK=$NODE_RANK; torchrun --node-rank $RANK t.py", 0),
+        ("NODE_RANK=${NODE_RANK:-$RANK}; torchrun --node_rank=${RANK:-$NODE_RANK} t.py", 0),
+        ("torchrun --node_rank=$NODE_RANK --no-python sh -c 'echo $RANK'", 0),
+    ],
+)
+def test_rank_as_a_nodes_rank_gets_a_warning_only_where_it_is_unset(warnings_of, script, count):
+    for program in ({"run": script}, {"command": ["bash", "-c", script]}):
+        for task in ({**program, **GPUS, "gang": 2}, {"roles": {"r": {**program, **GPUS, "replicas": 2}}}):
+            warnings = warnings_of(task)
+            assert len(warnings) == count and all(each.endswith("write $NODE_RANK") for each in warnings)
+        assert warnings_of({**program, "resources": {"gpus": 1}, "gang": 2}) == []
+        assert warnings_of({**program, **GPUS, "gang": {"replicas": 2, "launcher": "torchrun"}}) == []
+        assert warnings_of({**program, **GPUS}) == []
+
+
+FOREIGN_VARIABLES = {
+    "JOB_COMPLETION_INDEX": "$FFD_ITEM",
+    "VC_TASK_INDEX": "$NODE_RANK",
+    "VC_WORKER_HOSTS": "$FFD_HOSTS",
+    "VC_WORKER_NUM": "$NNODES",
+    "SKYPILOT_NODE_RANK": "$NODE_RANK",
+    "SKYPILOT_NODE_IPS": "$FFD_HOSTS",
+    "SKYPILOT_NUM_NODES": "$NNODES",
+    "SKYPILOT_NUM_GPUS_PER_NODE": "$FFD_GPU_COUNT",
+    "SKYPILOT_TASK_ID": "$FFD_RUN",
+}
+
+
+@pytest.mark.parametrize(("name", "counterpart"), FOREIGN_VARIABLES.items())
+def test_a_variable_of_another_system_gets_one_warning_unless_the_task_sets_it(warnings_of, name, counterpart):
+    for task in (
+        {"run": f"train ${name} ${name}"},
+        {"command": ["train", f"--shard=$({name})"], "args": [f"$({name})"]},
+        {"run": "train", "env": {"SHARD": f"$({name})"}},
+        {"roles": {"r": {"run": f"train ${name}"}}},
+    ):
+        (warning,) = warnings_of(task)
+        assert f"${name} is not set" in warning and counterpart in warning
+        assert not any("is not set" in each for each in warnings_of(task, defaults={"env": {name: 1}}))
+
+
+@pytest.mark.parametrize(
+    ("script", "count"),
+    [
+        ("embed --shard ${@:-0}", 1),
+        ("embed --offset $((1000 * @))", 1),
+        ("echo @=$@", 1),
+        ("@=${@:-0}; embed $@", 1),
+        ("export @=$FFD_ITEM; embed $@", 0),
+        ("embed ${@:-$FFD_ITEM}", 0),
+        ("embed ${FFD_ITEM:-$@}", 0),
+        ('if [ -n "${@-}" ]; then shard=$@; fi', 0),
+        ("embed $MY_@ $@_2 @  # $@", 0),
+        ("kubectl apply -f - <<END\nargs: [\\$(@)]\nEND", 0),
+        ("kubectl apply -f - <<'END'\nargs: [$(@)]\nEND", 0),
+    ],
+)
+def test_only_a_script_that_depends_on_a_foreign_variable_gets_a_warning(warnings_of, script, count):
+    assert len(warnings_of({"command": ["bash", "-c", script.replace("@", "JOB_COMPLETION_INDEX")]})) == count
+
+
+@pytest.mark.parametrize(
+    ("launcher", "script", "count"),
+    [
+        ("mpi", "/usr/bin/mpirun \\\n -np 16 -x NCCL_DEBUG=INFO all_reduce_perf", 1),
+        ("mpi", "horovodrun -np 16 python train.py", 1),
+        ("mpi", "mpirun --version; ./solve  # replaces mpirun -np 16", 0),
+        ("none", "mpirun --hostfile $FFD_HOSTFILE ./solve", 0),
+    ],
+)
+def test_mpirun_under_the_mpi_launcher(warnings_of, launcher, script, count):
+    warnings = warnings_of({"gang": {"replicas": 2, "launcher": launcher}, "command": ["bash", "-c", script]})
+    assert len(warnings) == count and all("already starts the processes" in each for each in warnings)
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [("{{=sprig.trim(workflow.name)}}", 1), ("{{= asInt(x) }}", 1), ("{{=<% %>=}}", 0), ("{{a.b}}", 0)],
+)
+def test_an_argo_expression_gets_a_warning(text, count):
+    warnings = compile_document({"tasks": {"t": {"command": ["echo", text]}}}).warnings
+    assert len(warnings) == count and all("treated as plain text" in each.message for each in warnings)
 
 
 def test_an_overridden_variable_is_reported_where_it_was_written(warnings_of):
@@ -268,9 +363,16 @@ def test_a_ray_role_without_gpus_beside_one_with_gpus(warnings_of, head, workers
     [
         ({"gang": RAY}, "ray job submit -- train", 1),
         ({"gang": 2}, "ray job submit -- train", 0),
-        ({"gang": 2}, "torchrun --nnodes $WORLD_SIZE t.py", 1),
-        ({"gang": 2, "run": "WORLD_SIZE=$NNODES bash job.sh"}, "torchrun --nnodes $WORLD_SIZE t.py", 0),
+        ({"gang": 2, **GPUS}, "torchrun --nnodes $WORLD_SIZE t.py", 1),
+        ({"gang": 2}, "torchrun --nnodes $WORLD_SIZE t.py", 0),
+        ({"gang": 2, **GPUS, "run": "WORLD_SIZE=$NNODES bash job.sh"}, "torchrun --nnodes $WORLD_SIZE t.py", 0),
         ({}, "torchrun --nnodes $WORLD_SIZE t.py", 0),
+        ({"gang": 2, **GPUS}, "NODE_RANK=${RANK:-0}", 1),
+        ({"gang": 2, **GPUS, "run": "RANK=$NODE_RANK bash job.sh"}, "NODE_RANK=${RANK:-0}", 0),
+        ({"gang": {"replicas": 2, "launcher": "mpi"}}, "mpirun -np 2 ./solve", 1),
+        ({}, "train --rank $SKYPILOT_NODE_RANK", 1),
+        ({"env": {"SKYPILOT_NODE_RANK": 0}}, "train --rank $SKYPILOT_NODE_RANK", 0),
+        ({"run": "SKYPILOT_NODE_RANK=0 bash job.sh"}, "train --rank $SKYPILOT_NODE_RANK", 0),
     ],
 )
 def test_a_submission_checks_the_script_files_of_a_gang(task, script, count, is_inline):

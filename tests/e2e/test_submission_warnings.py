@@ -85,7 +85,11 @@ def test_exactly_the_overridden_variables_get_a_warning(client: ffd.Daemon, tmp_
 PAGE = """
 ```yaml file=habits.yaml
 tasks:
-  train: {gang: 1, env: {OUT: a, NNODES: 5}, run: 'echo "$(OUT)" --nnodes=$WORLD_SIZE; bash job.sh'}
+  train:
+    gang: 1
+    resources: {gpus: 2}
+    env: {OUT: a, NNODES: 5}
+    run: echo "$(OUT)" --nnodes=$WORLD_SIZE; bash job.sh
   pinned: {resources: {gpus: 1}, env: {CUDA_VISIBLE_DEVICES: 7}, run: "true"}
 finally:
   alert: {when: run.state == "Failed", run: "true"}

@@ -7,8 +7,8 @@ delete all of the user's scratch files:
 
 ffd sets no job ID, because MPI and training libraries would then expect Slurm to have started their processes.
 
-These scripts, those of `sbatch` tasks and all `run` texts also get the check in `cut_off_arguments`. The scripts
-of a gang also get those in `mistakes.distributed`.
+These scripts, those of `sbatch` tasks and all `run` texts also get the check in `cut_off_arguments`. Job scripts
+also get the checks in `mistakes.foreign_variables`, and in a gang those in `mistakes.distributed`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,14 @@ from typing import NamedTuple
 
 from ffd._portable.command_words import COMMENT, SHELL_SUFFIXES, join_path, parse_command
 from ffd._portable.program_files import FILE_BYTES, Read
-from ffd.core._document.mistakes.distributed import script_mistakes, sets_world_size
+from ffd.core._document.mistakes.distributed import (
+    is_rank_unset,
+    may_have_several_gpus,
+    script_mistakes,
+    sets_rank,
+    sets_world_size,
+)
+from ffd.core._document.mistakes.foreign_variables import foreign_variable_mistakes, provided_variables
 from ffd.core._document.sbatch import script_candidates
 from ffd.core._document.script import command_of
 from ffd.core._packed_env import declared_variables, inherits_env
@@ -40,12 +47,16 @@ _DELETES = re.compile(r"(?<![\w-])rm\s")
 
 
 class _Use(NamedTuple):
-    """How a task runs a script. `variables` has those of Slurm that it gets. See `script_mistakes` for the last two."""
+    """How a task runs a script.
+
+    `variables` has the variables of Slurm and other systems that it gets. See `script_mistakes` for the last three.
+    """
 
     variables: frozenset[str]
     may_refuse: bool
-    has_ray: bool
+    launcher: str
     has_world_size: bool
+    lacks_rank: bool
 
 
 class JobScripts(NamedTuple):
@@ -92,9 +103,10 @@ def job_scripts(tasks: Iterable[Task]) -> JobScripts:
             continue
         variables = _variables(task, command)
         is_gang = task.gang.replicas > 1 or task.gang.is_single
-        has_world_size = is_gang and not sets_world_size(command)
+        has_world_size = is_gang and may_have_several_gpus(task) and not sets_world_size(command)
+        lacks_rank = is_rank_unset(task) and not sets_rank(command)
         for path, may_refuse in scripts.items():
-            use = _Use(variables, may_refuse and inherits_env(task.env), task.gang.launcher == "ray", has_world_size)
+            use = _Use(variables, may_refuse and inherits_env(task.env), task.gang.launcher, has_world_size, lacks_rank)
             if (content := task.files.get(path)) is not None:
                 script = content if isinstance(content, str) else "?".join(content.parts[::2])
                 names.setdefault(script, path)
@@ -137,6 +149,7 @@ def _scripts(command: str) -> dict[str, bool]:
 def _variables(task: Task, command: str) -> frozenset[str]:
     declared = [name for name in declared_variables(task.env) if name.startswith("SLURM_")]
     variables = {"SLURM_CONF", *declared, *_handled(command)}
+    variables |= provided_variables(declared_variables(task.env), command)
     if inherits_env(task.env):
         variables |= {"SLURM_TMPDIR", "SLURM_SUBMIT_DIR"}
         if task.resources.cpu_millis:
@@ -151,7 +164,11 @@ def _handled(script: str) -> set[str]:
 def _check(task: str, path: str, script: bytes, use: _Use) -> list[str]:
     warnings = [_warning(task, path)] if _has_directives(script) else []
     commands = _COMMENT_OR_MESSAGE.sub("", script[:FILE_BYTES].decode(errors="replace"))
-    mistakes = script_mistakes(COMMENT.sub("", commands), has_ray=use.has_ray, has_world_size=use.has_world_size)
+    code = COMMENT.sub("", commands)
+    mistakes = script_mistakes(
+        code, launcher=use.launcher, has_world_size=use.has_world_size, lacks_rank=use.lacks_rank
+    )
+    mistakes += foreign_variable_mistakes(code, provided_variables(use.variables, code))
     warnings += [f"in {path}, which `{task}` runs, {mistake.message}; {mistake.hint}" for mistake in mistakes]
     if not (unset := sorted(set(_READ.findall(commands)) - use.variables - _handled(commands))[:NAMES_COUNT]):
         return warnings

@@ -22,7 +22,8 @@ _EMPTY: dict[str, Any] = {}
 VARIABLE_PREFIXES = ("params.", "tasks.", "matrix.", "run.", "item")
 # Matches the `{{ }}` template syntax of Argo, OSMO and Airflow.
 _FOREIGN_TEMPLATE = re.compile(
-    r"(?<!\$)\{\{-?\s*=?(?P<root>params\.|tasks\.|matrix\.|run\.|item\b|inputs\.|workflow\.|steps\.)[^}\n]{0,60}(\}\})?"
+    r"(?<!\$)\{\{-?\s*=?(?P<root>params\.|tasks\.|matrix\.|run\.|item\b|inputs\.|workflow\.|steps\."
+    r"|(?<=\{\{=) ?[a-z][\w.]{0,40}[.(])[^}\n]{0,60}(\}\})?"  # Argo's `{{=sprig.trim(...)}}`
 )
 _SHELL_SHEBANG = re.compile(r"#!.*\b[a-z]*sh\b")
 

@@ -303,7 +303,8 @@ class TaskReader:
         if len(actions) != 1:
             self._report_action_count(actions, path)
         if raw.args is not UNSET and raw.command is UNSET:
-            self.faults.add((*path, "args"), "`args` can only be used with `command`", key=True)
+            hint = "" if actions else "write the image's entrypoint as `command`"
+            self.faults.add((*path, "args"), "`args` can only be used with `command`", hint=hint, key=True)
         if raw.with_ is not UNSET and raw.call is UNSET and raw.use is UNSET:
             self.faults.add((*path, "with"), "`with` can only be used together with `call` or `use`", key=True)
         if raw.share_run_dir is not UNSET and raw.use is UNSET:

@@ -1,4 +1,4 @@
-"""Find the mistakes in a gang that come from the habits of Kubeflow and of Ray's own launchers.
+"""Find the mistakes in a gang that come from the habits of Kubeflow and of the launchers of Ray and MPI.
 
 The compiler checks the scripts in a workflow file. The API server applies the same checks to the script files that a
 task runs.
@@ -21,6 +21,12 @@ _WORLD_SIZE_AS_NODES: Final = re.compile(
 _SETS_WORLD_SIZE: Final = re.compile(
     r"(?<![\w${])WORLD_SIZE=(?![\"']?\$\{?WORLD_SIZE\b)|\bunset [\w ]{0,200}\bWORLD_SIZE\b"
 )
+# An option or variable for a node's rank, as in `--node_rank=$RANK` or `NODE_RANK=${RANK:-0}`.
+_RANK_AS_NODE_RANK: Final = re.compile(
+    r"""(?<![A-Za-z0-9])(?i:(?:node|machine)[-_]rank)(?:=|[ \t\n\\]+)["']?\$[{(]?RANK\b(?!:?[-=]"?\$)"""
+)
+_SETS_RANK: Final = re.compile(r"""(?<![\w${])RANK=(?!["']?\$\{?RANK\b(?!:?-"?\$))""")
+_MPIRUN: Final = re.compile(r"(?<![\w.-])(mpirun|mpiexec|horovodrun)[ \t\n\\]+-(?!-version|-check-build|V\b)")
 
 
 class Mistake(NamedTuple):
@@ -31,15 +37,20 @@ class Mistake(NamedTuple):
     text: str
 
 
-def script_mistakes(commands: str, *, has_ray: bool, has_world_size: bool) -> list[Mistake]:
+def script_mistakes(commands: str, *, launcher: str, has_world_size: bool, lacks_rank: bool) -> list[Mistake]:
     """Return the mistakes in a script without comments.
 
     Args:
-        has_ray: Whether the script runs under `launcher: ray`.
-        has_world_size: Whether the script starts with ffd's value of WORLD_SIZE.
+        launcher: The gang's launcher, under which the script runs.
+        has_world_size: Whether the script starts with ffd's WORLD_SIZE, and that can exceed the number of nodes.
+        lacks_rank: Whether the script starts without RANK, although it runs in a gang.
     """
     mistakes = []
-    if has_ray and (match := _RAY_JOB.search(commands)):
+    if launcher == "mpi" and (match := _MPIRUN.search(commands)):
+        message = f"`launcher: mpi` already starts the processes, so each of them would run `{match[1]}` again"
+        hint = f"remove `{match[1]}` and its options, and move the variables of `-x` to `env`"
+        mistakes.append(Mistake(message, hint, match[1]))
+    if launcher == "ray" and (match := _RAY_JOB.search(commands)):
         message = "`ray job submit` does not work under `launcher: ray`, which starts Ray without its job server"
         hint = "run the command after `--` directly, and move the `env_vars` of its runtime environment to `env`"
         mistakes.append(Mistake(message, hint, match[0]))
@@ -48,12 +59,32 @@ def script_mistakes(commands: str, *, has_ray: bool, has_world_size: bool) -> li
         message = "$WORLD_SIZE is used as the number of nodes, but it counts processes, one for each GPU of the gang"
         hint = "write $NNODES for the number of nodes, and $NODE_RANK for a node's rank"
         mistakes.append(Mistake(message, hint, match[0]))
+    match = _RANK_AS_NODE_RANK.search(commands) if lacks_rank and "RANK" in commands else None
+    if match and not sets_rank(commands[: match.start()]):
+        message = "$RANK is used as the node's rank, but it is not set in a replica with several GPUs"
+        mistakes.append(Mistake(message, "write $NODE_RANK", match[0]))
     return mistakes
 
 
 def sets_world_size(commands: str) -> bool:
     """Return whether a script replaces WORLD_SIZE. `WORLD_SIZE=${WORLD_SIZE:-1}` keeps ffd's value."""
     return _SETS_WORLD_SIZE.search(commands) is not None
+
+
+def sets_rank(commands: str) -> bool:
+    """Return whether a script sets RANK. `RANK=${RANK:-0}` does not count, because it gives every node the rank 0."""
+    return _SETS_RANK.search(commands) is not None
+
+
+def may_have_several_gpus(task: Task) -> bool:
+    """Return whether a replica can have several GPUs. Otherwise, WORLD_SIZE is also the number of nodes."""
+    return task.resources.gpu_count > 1 or "gpus" in task.request_fields
+
+
+def is_rank_unset(task: Task) -> bool:
+    """Return whether a gang's program starts without RANK, because it is to start one process for each GPU."""
+    has_several_gpus = task.resources.gpu_count > 1
+    return task.gang.replicas > 1 and task.gang.launcher == "none" and has_several_gpus and "RANK" not in task.env
 
 
 def warn_of_split_ray_cluster(task: Task, parts: Mapping[str, Task], path: Path, faults: Diagnostics) -> None:

@@ -16,6 +16,8 @@ class Counterpart(NamedTuple):
 
 
 _TEMPLATE_ADVICE: Final = " to name a pod template, in which the operator sets this; see `ffd docs from-kubernetes`"
+_PER_NODE: Final = ("nprocPerNode", "numProcPerNode", "slotsPerWorker")
+_PER_NODE_ADVICE: Final = ": a gang has one process for each GPU, unless you pass `--nproc-per-node` to `torchrun`"
 _OF_TASK: Final = (
     Counterpart(
         "needs",
@@ -27,7 +29,10 @@ _OF_TASK: Final = (
     Counterpart("retry", ("retryStrategy", "backoffLimit", "restartPolicy", "maxRetry")),
     Counterpart("allow_failure", ("continueOn",)),
     Counterpart("timeout", ("activeDeadlineSeconds",), ", with a unit, as in 3600s"),
+    Counterpart("checkpoint.grace", ("terminationGracePeriodSeconds",), ", with a unit, as in 600s"),
     Counterpart("gang", ("num_nodes", "numNodes")),
+    Counterpart("resources.gpus", _PER_NODE, _PER_NODE_ADVICE),
+    Counterpart("python", ("runtimeEnvYAML",), " for `pip`, with `system_packages: true`, and `env` for `env_vars`"),
     Counterpart("resources.gpus", ("accelerators",)),
     Counterpart("resources.labels", ("nodeSelector", "affinity")),
     Counterpart("resources.tolerate", ("tolerations",), ", which lists the names of the taints"),
@@ -84,6 +89,7 @@ _COUNTERPARTS: Final[dict[type, tuple[Counterpart, ...]]] = {
 _PLACES: Final[dict[type, str]] = {
     raw.RawDocument: "in a task or under `defaults`",
     raw.RawRole: "in the task, next to `roles`",
+    raw.RawGang: "in the task, next to `gang`",
 }
 
 

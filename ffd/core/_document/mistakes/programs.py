@@ -10,7 +10,8 @@ from msgspec import UNSET
 
 from ffd._portable.command_words import COMMENT
 from ffd.core._document.diagnostics import Diagnostics, Path
-from ffd.core._document.mistakes.distributed import script_mistakes
+from ffd.core._document.mistakes.distributed import is_rank_unset, may_have_several_gpus, script_mistakes
+from ffd.core._document.mistakes.foreign_variables import NAME, foreign_variable_mistakes, provided_variables
 from ffd.core._document.mistakes.states import warn_of_unknown_states_in_script
 from ffd.core._document.mistakes.variables import variable_names, warn_of_overridden_env, warn_of_references
 from ffd.core._document.raw import RawTask
@@ -18,6 +19,8 @@ from ffd.core.spec import Task
 
 _SHELL: Final = re.compile(r"(?:.*/)?(?:a|ba|da|k|z)?sh")
 _SCRIPT_OPTION: Final = re.compile(r"-[a-z]{0,9}c[a-z]{0,9}")  # as in `bash -lc SCRIPT`
+# Each check of a program needs one of these in its text.
+_CLUES: Final = re.compile(r"\$\(|\.state|WORLD_SIZE|RANK|_INDEX|VC_|SKYPILOT_|submit|mpirun|mpiexec|horovodrun")
 
 
 def warn_of_program(raw: RawTask, task: Task, path: Path, faults: Diagnostics, is_complete: bool) -> None:
@@ -30,7 +33,7 @@ def warn_of_program(raw: RawTask, task: Task, path: Path, faults: Diagnostics, i
 
     # A workflow can have 100,000 tasks, and most have none of the words that the other checks look for.
     whole = f"{raw.run or ''} {raw.command or ''} {raw.args or ''} {raw.env or ''}"
-    if "$(" not in whole and ".state" not in whole and "WORLD_SIZE" not in whole and "submit" not in whole:
+    if not _CLUES.search(whole):
         return
 
     names = variable_names(raw)
@@ -39,14 +42,30 @@ def warn_of_program(raw: RawTask, task: Task, path: Path, faults: Diagnostics, i
             warn_of_references(text, names, (*path, *field), faults, is_script)
         if is_script and ".state" in text:
             warn_of_unknown_states_in_script(text, (*path, *field), faults)
+    if NAME.search(whole):
+        _warn_of_foreign_variables(raw, names, path, faults)
     if raw.gang is UNSET:
         return
 
     words = [(field, COMMENT.sub("", text)) for field, text, _ in _texts(raw) if field[0] != "env"]
     commands = " ".join(word for _, word in words)
-    for message, hint, text in script_mistakes(commands, has_ray=task.gang.launcher == "ray", has_world_size=True):
+    mistakes = script_mistakes(
+        commands,
+        launcher=task.gang.launcher,
+        has_world_size=may_have_several_gpus(task) or not is_complete,
+        lacks_rank=is_rank_unset(task),
+    )
+    for message, hint, text in mistakes:
         field = next((field for field, word in words if text in word), ("command",))  # It can span several arguments.
         faults.add((*path, *field), message, hint=hint, text=text, warning=True)
+
+
+def _warn_of_foreign_variables(raw: RawTask, names: set[str], path: Path, faults: Diagnostics) -> None:
+    provided = provided_variables(names, "\n".join(text for _, text, _ in _texts(raw)))
+    for field, text, _ in _texts(raw):
+        for message, hint, name in foreign_variable_mistakes(text, provided):
+            faults.add((*path, *field), message, hint=hint, text=name, warning=True)
+            provided.add(name)
 
 
 def _texts(raw: RawTask) -> Iterator[tuple[Path, str, bool]]:
