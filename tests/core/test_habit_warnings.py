@@ -303,6 +303,17 @@ def test_an_argo_expression_gets_a_warning(text, count):
     assert len(warnings) == count and all("treated as plain text" in each.message for each in warnings)
 
 
+@pytest.mark.parametrize(("argo", "ours"), [("name", "handle"), ("uid", "id"), ("status", "state")])
+def test_a_variable_of_an_argo_workflow_gets_a_hint_that_compiles(argo, ours):
+    def compile_with(text: str) -> Any:
+        return compile_document({"tasks": {"t": {"run": "x"}}, "finally": {"f": {"command": ["echo", text]}}})
+
+    (warning,) = compile_with("{{workflow." + argo + "}}").warnings
+    assert warning.hint == "write ${{ run." + ours + " }}"
+    corrected = compile_with(warning.hint.removeprefix("write "))
+    assert (corrected.faults, corrected.warnings) == ((), ())
+
+
 def test_an_overridden_variable_is_reported_where_it_was_written(warnings_of):
     task = {"env": {"NNODES": 1}, "roles": {"a": {"run": "x", "env": {"WORLD_SIZE": 1}}, "b": {"run": "x"}}}
     paths = [each.partition(":")[0] for each in warnings_of(task, defaults={"env": {"MASTER_PORT": 1}})]

@@ -25,6 +25,7 @@ _FOREIGN_TEMPLATE = re.compile(
     r"(?<!\$)\{\{-?\s*=?(?P<root>params\.|tasks\.|matrix\.|run\.|item\b|inputs\.|workflow\.|steps\."
     r"|(?<=\{\{=) ?[a-z][\w.]{0,40}[.(])[^}\n]{0,60}(\}\})?"  # Argo's `{{=sprig.trim(...)}}`
 )
+_ARGO_VARIABLES = {"workflow.name": "run.handle", "workflow.uid": "run.id", "workflow.status": "run.state"}
 _SHELL_SHEBANG = re.compile(r"#!.*\b[a-z]*sh\b")
 
 
@@ -109,7 +110,8 @@ class TextReader:
             self.faults.warn_of_quotes(value, path)
         if "{{" in value and (match := _FOREIGN_TEMPLATE.search(value)):
             original = match.group()
-            corrected = f"${original}" if match["root"] in VARIABLE_PREFIXES else "${{ params.name }}"
+            variable = _ARGO_VARIABLES.get(original.strip("{} "), "params.name")
+            corrected = f"${original}" if match["root"] in VARIABLE_PREFIXES else f"${{{{ {variable} }}}}"
             hint = f"write {corrected.strip('${} ') if path[-1] == 'when' else corrected}"
             message = f"`{original}` has no leading `$`, so it is treated as plain text"
             self.faults.add(path, message, hint=hint, text=original, warning=True)
