@@ -68,6 +68,7 @@ class Watch:
         self._wants_stacks = wants_stacks
         self._passed_count = 0
         self._last_problem = NO_RESPONSE
+        self._probe_ended = threading.Event()  # that of the latest probe
         self._ip = ""  # With this, an outage of the cluster's DNS does not look like a silent server.
 
     def start(self) -> None:
@@ -106,7 +107,13 @@ class Watch:
             self.note_passed()
 
     def _start_probe(self) -> bool:
-        return _start_thread(lambda: self._probe(min(self._watched.lost_after_s + TICK_S, MAX_PROBE_S)))
+        ended = self._probe_ended = threading.Event()
+
+        def run() -> None:
+            self._probe(min(self._watched.lost_after_s + TICK_S, MAX_PROBE_S))
+            ended.set()
+
+        return _start_thread(run)
 
     def _wait_for_silence(self) -> bool:
         """Probe until none has passed for the whole period. Return False if the program ends or is stopped first."""
@@ -125,8 +132,7 @@ class Watch:
                 silent_s += elapsed_s
                 if silent_s >= period_s:
                     return True
-            is_refused = self._last_problem != NO_RESPONSE  # Such probes do not pile up, so they can be frequent.
-            if is_refused:
+            if self._probe_ended.is_set():  # Probes that are refused do not pile up, so they can be frequent.
                 next_probe_s = min(next_probe_s, MAX_INTERVAL_S)
             if next_probe_s <= 0 and self._start_probe():
                 next_probe_s = period_s / PROBES_PER_PERIOD

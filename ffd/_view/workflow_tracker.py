@@ -7,6 +7,7 @@ tasks.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
@@ -37,6 +38,9 @@ WORKFLOW_STATES = {
 WARNED, AWAITING_APPROVAL = "has a warning:", "is waiting for approval from"  # values of `Change.word`
 RUNS_AGAIN = "runs again:"  # the `Change.word` of a cache miss
 MISSES_SHOWN = 20  # for a whole workflow
+RESTARTS_SHOWN = 8  # for each task
+# The warning about a restarted service. The end of an unsuccessful attempt repeats it with the attempt's number.
+RESTART = re.compile(r"(?:in attempt \d+, )?(replica \d+ of gang role \S+ restarted .*)")
 PROGRESS_STEPS = 10  # number of steps in which a fan-out's progress is reported
 
 
@@ -65,6 +69,7 @@ class Row:
         self.step = 0
         self.has_warned = False
         self.announced: tuple[str, ...] = ()  # the NaN warnings, which the end of an attempt repeats
+        self.restarts: tuple[str, ...] = ()  # the announced restarts of services, which it repeats too
         self.origin = ""  # source of the first cached result that the task used
         self.reused_count = 0
 
@@ -170,8 +175,8 @@ class WorkflowTracker:
             return self._cache_miss(event)
         if event.type == "replica.stuck":
             return _first_warning(self._row(event.task), event)
-        if event.type == "attempt.outputs" and (event.data.get("warning") or "").startswith(LOST_PROGRESS):
-            return _first_warning(self._row(event.task), event)
+        if event.type == "attempt.outputs" and event.data.get("warning"):
+            return _early_warning(self._row(event.task), event)
         if event.type == "item.needs_attention":
             return [_attention_warning(self._row(event.task), event)]
         if event.type == "workflow.doubted" and (doubt := event.data["doubt"])["kind"] == "cached_file":
@@ -359,6 +364,22 @@ def _first_warning(row: Row, event: PublicEvent) -> list[Change]:
     return [Change(WARNED, row, event.item or 0 if row.fanout else -1, event.attempt, event.data["warning"])]
 
 
+def _early_warning(row: Row, event: PublicEvent) -> list[Change]:
+    """Report lost progress and restarted services at once. Other warnings wait for the end of the attempt."""
+    text = event.data["warning"]
+    if text.startswith(LOST_PROGRESS):
+        return _first_warning(row, event)
+    if not RESTART.fullmatch(text) or text in row.restarts or len(row.restarts) >= RESTARTS_SHOWN:
+        return []
+    row.restarts += (text,)
+    return [Change(WARNED, row, event.item or 0 if row.fanout else -1, event.attempt, text)]
+
+
+def _is_announced(row: Row, warning: str) -> bool:
+    restart = RESTART.fullmatch(warning)
+    return warning in row.announced or (restart is not None and restart[1] in row.restarts)
+
+
 def _attention_warning(row: Row, event: PublicEvent) -> Change:
     text = event.data["warning"]
     if event.data["reason"] == "nan" and text not in row.announced:
@@ -379,10 +400,10 @@ def _item_changes(row: Row, event: PublicEvent, state: str, cause: Cause | None)
 
     A fan-out task gets a line for each failed attempt, and each time another 10% of its items have finished.
 
-    Only the first warning of each task is printed.
+    Only the first new warning of each task is printed.
     """
     warning = event.data.get("warning")
-    if event.type == "attempt.ended" and warning and not row.has_warned and warning not in row.announced:
+    if event.type == "attempt.ended" and warning and not row.has_warned and not _is_announced(row, warning):
         return _first_warning(row, event)
     if not row.fanout:
         if state in ("running", "stopping", "backoff"):

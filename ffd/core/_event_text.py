@@ -119,6 +119,12 @@ def _warning_suffix(e: ev.OutputsSet | ev.AttemptEnded) -> str:
     return f"; warning: {warning_text(e.warnings)}" if e.warnings else ""
 
 
+def _outputs_text(e: ev.OutputsSet) -> str:
+    if e.service_restarts is not None:
+        return f"{_attempt_label(e)} has a warning: {warning_text(e.warnings)}"
+    return f"{_attempt_label(e)} set {', '.join(e.outputs) or 'no output'}{_warning_suffix(e)}"
+
+
 def warning_text(warnings: Mapping[str, str] | None) -> str:
     """Join the warnings about a task's outputs into one line, separated by semicolons."""
     return "; ".join(warnings.values()) if warnings else ""
@@ -192,7 +198,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
         + (f"with code {e.exit_code}" if e.exit_code >= 0 else "without an exit code")
     ),
     ev.AttemptStopping: lambda e: _with_cause(f"{_attempt_label(e)} stopping", e.cause),
-    ev.OutputsSet: lambda e: f"{_attempt_label(e)} set {', '.join(e.outputs) or 'no output'}{_warning_suffix(e)}",
+    ev.OutputsSet: _outputs_text,
     ev.FailureArtifactsStored: lambda e: (
         f"{_attempt_label(e)} did not succeed, but stored {', '.join(each.name for each in e.artifacts)}"
     ),

@@ -52,7 +52,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
         retried_by: The user who started the current round with a manual retry, or "".
         by_display_name, retried_by_display_name: The display names of those users, or "".
         warning: Names an item that needs attention and the first doubt or else, in lists, a running item whose latest
-            metric is NaN.
+            metric is NaN or whose service has restarted.
         expires_at_ms: When a finished workflow is deleted with its files, or 0 if no period applies.
         will_be_archived: Whether its history and logs then move to the archive.
         doubts: The reasons why a result may be wrong, even if the workflow has succeeded.

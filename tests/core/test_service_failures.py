@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from itertools import permutations
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from ffd._cli.running.closing_warnings import task_warnings
+from ffd._daemon.backend.diff.attempt_log import AttemptLog
 from ffd._view.formatting import exit_description, why_task
+from ffd._view.workflow_tracker import RESTARTS_SHOWN, WARNED, WorkflowTracker
 from ffd.core import events as ev
 from ffd.core._state.reload import load_ended
-from ffd.core._views.service_warnings import run_restarts
+from ffd.core._views.public_events import public_event
+from ffd.core._views.service_warnings import run_restarts, running_restart
 from ffd.core._views.why import explain
 from ffd.core._views.workflows import task_pages
 from ffd.core.commands import Cancel
@@ -94,6 +99,36 @@ def test_a_restart_is_shown_however_the_task_ends(state: str) -> None:
     assert text in why_task(page)  # the line of the terminal dashboard
     assert task_warnings([page]) == ([] if state == "running" else [f"t: {text}"])
     assert not world.of(ev.DoubtRaised)
+
+
+def progress_warnings(world: Cluster) -> list[str]:
+    """Return the warnings that `ffd run` has printed so far, before its closing lines."""
+    tracker = WorkflowTracker("demo.1", [])
+    events = [public_event(1, 0, 0, event) for event in world.of((ev.OutputsSet, ev.AttemptEnded))]
+    return [change.detail for event in events for change in tracker.apply(event) if change.word == WARNED]
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_a_restart_is_announced_at_once_and_only_once(code: int) -> None:
+    world = running()
+    assert running_restart(world.state.workflows[1]) == ""
+    world.send(restarted())
+    assert progress_warnings(world) == [ONCE]
+    assert running_restart(world.state.workflows[1]) == f"t: {ONCE}"
+    assert public_event(1, 0, 0, world.of(ev.OutputsSet)[0]).text == f"t[0]#1 has a warning: {ONCE}"
+    end(world, code)
+    assert progress_warnings(world) == [ONCE]
+
+
+def test_a_crash_loop_prints_few_lines_and_is_counted_for_a_diff() -> None:
+    world = running()
+    for number in range(1, 21):
+        world.send(restarted(number))
+    world.send(restarted(4, rank=1))
+    assert len(progress_warnings(world)) == RESTARTS_SHOWN
+    log = AttemptLog()
+    log.note([SimpleNamespace(events=world.of(ev.OutputsSet))])
+    assert log.tasks["t"].service_restarts_count == 24
 
 
 def test_the_restart_of_an_earlier_attempt_is_still_shown() -> None:
@@ -207,3 +242,18 @@ def test_a_service_is_not_lost_during_a_stop() -> None:
     world.send(Cancel(workflow=1))
     world.send(_ServiceLost(FIRST, 2, "no response"))
     assert [each.cause.kind for each in world.of(ev.AttemptStopping)] == ["cancelled"]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "hint"),
+    [
+        (", lost_after: 5m}", "}, lost_after: 5m", "under a service's `ready`"),
+        ("retry: 0", "timeout: {lost_after: 5m}", "under a service's `ready`"),
+        ("port: http", "port: 8000", "listen on $FFD_PORT_http"),
+        ("restart: 1000", "restart: always", "e.g. restart: 3"),
+        ("restart: 1000", "restart: true", "e.g. restart: 3"),
+    ],
+)
+def test_a_mistake_in_a_service_gets_a_hint(old: str, new: str, hint: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(hint)):
+        from_yaml((WORKFLOW % 0).replace(old, new))

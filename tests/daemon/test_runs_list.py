@@ -16,10 +16,12 @@ from ffd._daemon.queries.runs import FINISHED_COUNT
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.pages import UseValues
+from ffd.core.reports import _ServiceRestarted
 from ffd.core.spec import Resources
 from ffd.errors import Refusal
 from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
 from ffd.plugins.ports import ListQuery, Principal
+from ffd.testing._builders import from_yaml
 
 
 def training(name, gpu_count, **kwargs):
@@ -112,3 +114,18 @@ async def test_a_long_queue_hides_no_large_run_and_other_projects_stay_hidden():
         access = Access(daemon.engine, Principal(name="ada", projects=("a",)), ApiLimits())
         for project, expected in (("", [large]), ("*", [large]), ("b", [])):
             assert [page.id for page in await access.workflows(ListQuery(project, holds_gpus=True))] == expected
+
+
+@run
+async def test_a_running_run_shows_the_restart_of_a_service():
+    roles = "{trainer: {run: train}, judge: {service: true, restart: 1, run: serve}}"
+    spec = from_yaml(f"tasks: {{rl: {{foreach: [a, b], env: {{VIRTUAL_DURATION: 1m}}, roles: {roles}}}}}")
+    async with World().daemon() as daemon:
+        workflow = (await submit(daemon, *spec.tasks)).workflow
+        await anyio.sleep(1)
+        assert [page.warning for page in await runs(daemon)] == [""]
+        await leader_term(daemon).inbox.tell(_ServiceRestarted(AttemptId(workflow, "rl", 1, 1), 1, 1, 0, "exit code 1"))
+        await anyio.sleep(1)
+        (page,), (listed,) = await runs(daemon), await daemon.engine.workflows(ListQuery())
+        assert page.warning == listed.warning
+        assert page.warning.startswith("rl[1]: replica 0 of gang role judge restarted once")

@@ -46,6 +46,10 @@ def test_the_cause_of_a_trainer_mentions_the_crash_of_its_server(scenario: Scena
     scenario.check_blame()
 
 
+def test_a_restart_shows_in_the_list_of_runs_and_in_a_diff(scenario: Scenario) -> None:
+    scenario.check_diff()
+
+
 def test_a_hung_server_without_a_restart_is_the_cause(scenario: Scenario) -> None:
     scenario.check_lost()
 

@@ -126,6 +126,16 @@ def test_a_server_that_still_answers_is_spared(server: Server, trouble: str, mon
     server.wait_for_probes(6)
 
 
+def test_probes_do_not_pile_up_if_a_hang_follows_an_error(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service_watch, "MAX_INTERVAL_S", 0.01)
+    server.watch(lost_after_s=4.0)
+    server.status = 503
+    server.wait_for_probes(2)
+    server.ignored_count = 1000
+    assert server.killed.wait(60)
+    assert 1000 - server.ignored_count <= service_watch.PROBES_PER_PERIOD + 1
+
+
 def test_a_pause_of_the_wrapper_is_not_silence(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     server.watch(lost_after_s=3.0)
     server.ignored_count = 2

@@ -10,6 +10,7 @@ from ffd._daemon.backend.expiry_dates import with_expiry
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.queries.publisher import Scope
 from ffd.core._state.apply import State
+from ffd.core._views.service_warnings import running_restart
 from ffd.core._views.workflows import live_workflow_pages, workflow_page
 from ffd.core.model import Listing, Workflow
 from ffd.core.pages import WorkflowPage
@@ -57,7 +58,10 @@ def _has_state(state: State, workflow: int, stored_state: str, query: ListQuery)
 
 
 def _with_warning(term: LoadedTerm, page: WorkflowPage) -> WorkflowPage:
-    """Add a warning such as `train: loss is NaN`. Infinity gets none, because `best_loss` often starts with it."""
+    """Add a warning such as `train: loss is NaN`, or else one about a restarted service.
+
+    Infinity gets none, because `best_loss` often starts with it.
+    """
     if page.warning:
         return page
     live = term.state.workflows.get(page.id)
@@ -65,7 +69,8 @@ def _with_warning(term: LoadedTerm, page: WorkflowPage) -> WorkflowPage:
         if live and term.state.is_live(attempt) and (names := [name for name in values if values[name] == "nan"]):
             item = f"[{attempt.item}]" if live.dag.tasks[attempt.task].is_fanout else ""
             return replace(page, warning=f"{attempt.task}{item}: {names[0]} is NaN")
-    return page
+    restart = running_restart(live) if live else ""
+    return replace(page, warning=restart) if restart else page
 
 
 async def _with_outputs(term: LoadedTerm, page: WorkflowPage) -> WorkflowPage:

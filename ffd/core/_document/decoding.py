@@ -107,6 +107,10 @@ class _Cleaner:
                 message, hint = error.message, error.hint
         elif isinstance(value, int) and "ports" in path[-2:] and "roles" in path:
             hint = "list names, e.g. ports: [http]; ffd picks a free port number for each name"
+        elif isinstance(value, int) and path[-2:] == ("ready", "port"):
+            hint = "write a name from the role's `ports`, e.g. port: http, and listen on $FFD_PORT_http"
+        elif path[-3:-2] == ("roles",) and path[-1] == "restart":
+            hint = "write how often each replica may start again, e.g. restart: 3"
         elif isinstance(value, str) and path[2:] == ("matrix",):
             hint = 'give each key its own list, e.g. matrix: {lr: "${{ params.lrs }}"}'
         elif isinstance(value, str) and any(isinstance(option, inspect.ListType) for option in options):
@@ -195,6 +199,8 @@ class _Cleaner:
             hint = "YAML merge keys are not supported; put shared task fields under `defaults`"
         elif cls is raw.RawRole and key in raw.RawTask.__struct_fields__ and key != "gang":
             hint = "this field applies to all gang roles: move it to the task, next to `roles`"
+        elif cls in (raw.RawRole, raw.RawTask, raw.RawTimeout) and key == "lost_after":
+            hint = "move this field under a service's `ready`, e.g. ready: {port: http, path: /health, lost_after: 5m}"
         elif cls is raw.RawTask and key in ("service", "ports", "ready", "restart"):
             hint = "this field belongs to a gang role under `roles`"
             if key == "restart":

@@ -35,3 +35,15 @@ def run_restarts(live: LiveWorkflow, only_task: str = "", only_item: int = -1) -
             if len(found) > MAX_SHOWN_COUNT:
                 return [*found[:MAX_SHOWN_COUNT], "more services have restarted; see `ffd describe` and `ffd items`"]
     return found
+
+
+def running_restart(live: LiveWorkflow) -> str:
+    """Return a warning about a restart in one of a run's active items, for lists of runs, or "" if there is none."""
+    for name, task in live.tasks.items():
+        if task.row.state != "open" or not task.vertex.spec.gang.roles:
+            continue
+        for number, item in enumerate(task.items[:MAX_SEARCHED_COUNT]):
+            if item.live is not None and (warnings := item_restarts(item)):
+                index = f"[{number}]" if live.dag.tasks[name].is_fanout else ""
+                return f"{name}{index}: {next(iter(warnings.values()))}"
+    return ""

@@ -36,7 +36,7 @@ expected:
       7.300  rl[0]#2 rank 0 started
       7.300  rl[0]#2 running
       9.000  > restarted rl#2 rank 0
-      9.000  rl[0]#2 set no output; warning: replica 0 of gang role server restarted once, at 1970-01-01T00:00:09+00:00: exit code 1
+      9.000  rl[0]#2 has a warning: replica 0 of gang role server restarted once, at 1970-01-01T00:00:09+00:00: exit code 1
      10.300  rl[0]#2 rank 1 ended with code 7
      10.300  rl[0]#2 stopping: error: gang role trainer: exit code 7 (rank 1)
      10.500  rl[0]#2 rank 0 ended with code 143

@@ -137,6 +137,17 @@ class Scenario:
         assert cause["message"] == f"{own}; shortly before, {REPLICA} had failed: {CRASH}", (cause, gang.log())
         gang.assert_shown(f"in attempt 1, {REPLICA} restarted once, at {TIME}: {CRASH}", closing_lines)
 
+    def check_diff(self) -> None:
+        """Two runs succeed, but the server of one has restarted."""
+        calm, shaky = (Gang(self.site, name, self.host, "patient", restart=1) for name in ("calm", "shaky"))
+        shaky.order("crash")
+        shaky.wait_for_warning("restarted once")
+        assert f"rl: {REPLICA} restarted once" in shaky.text("ls")
+        for gang in (calm, shaky):
+            gang.order("finish")
+            gang.end()
+        assert "restarts of services in rl: 0 -> 1" in calm.text("diff", "calm", "shaky")
+
     def check_lost(self) -> None:
         """A server without `restart` hangs while no daemon runs. It is the cause, and the task is retried."""
         gang = Gang(self.site, "lost", self.host, "fragile", restart=0, retry={"max": 1, "backoff": "100ms"})

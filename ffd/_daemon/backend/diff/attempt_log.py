@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import anyio.to_thread
 
 from ffd.core import events as ev
-from ffd.core.model import Place
+from ffd.core.model import AttemptId, Place
 from ffd.core.spec import WHOLE_MILLIS, WHOLE_SNAPSHOT
 from ffd.plugins.ports import StoryEntry, WorkflowHistory
 
@@ -29,6 +29,7 @@ class TaskAttempts:
     Attributes:
         causes: The number of unsuccessful attempts, by the kind of their cause.
         resumes_count: The attempts that started after an earlier attempt of their item had saved a checkpoint.
+        restart_counts: The number of restarts of a service's replica, by its attempt and rank.
         by_version: The number of attempts for each index of `AttemptLog.versions`.
         gpu_counts: The GPUs of a replica, such as 8 or 0.5.
     """
@@ -39,6 +40,7 @@ class TaskAttempts:
         self.saved_items: set[int] = set()
         self.causes: Counter[str] = Counter()
         self.resumes_count = 0
+        self.restart_counts: dict[tuple[AttemptId, int], int] = {}
         self.by_version: Counter[int] = Counter()
         self.gang_sizes: set[int] = set()
         self.gpu_counts: set[float] = set()
@@ -47,6 +49,10 @@ class TaskAttempts:
     @property
     def repeats_count(self) -> int:
         return self.count - len(self.started_items)
+
+    @property
+    def service_restarts_count(self) -> int:
+        return sum(self.restart_counts.values())
 
 
 class AttemptLog:
@@ -66,6 +72,8 @@ class AttemptLog:
                 task.gpu_models.update(filter(None, event.gpu_models))
                 if event.outcome != "succeeded" and event.cause is not None:
                     task.causes[event.cause.kind] += 1
+            elif isinstance(event, ev.OutputsSet) and (restarts := event.service_restarts) is not None:
+                self.tasks[event.attempt.task].restart_counts[event.attempt, restarts.rank] = restarts.number
             elif isinstance(event, ev.CheckpointSaved | ev.ProgressSeen):
                 self.tasks[event.attempt.task].saved_items.add(event.attempt.item)
             elif isinstance(event, ev.FilesRemoved):

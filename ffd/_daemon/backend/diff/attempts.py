@@ -90,6 +90,9 @@ def _compare_counts(report: Report, name: str, a: _Side, b: _Side) -> None:
     old, new = a.attempts.resumes_count, b.attempts.resumes_count
     if _is_lasting(a, b, old, new):
         report.differs("attempts", "attempts after a checkpoint", str(old), str(new), name)
+    old, new = a.attempts.service_restarts_count, b.attempts.service_restarts_count
+    if _is_lasting(a, b, old, new):
+        report.differs("attempts", "restarts of services", str(old), str(new), name)
     if (old_text := _earlier_versions(a)) != (new_text := _earlier_versions(b)):
         report.differs("attempts", "attempts with an earlier version", old_text, new_text, name)
 
