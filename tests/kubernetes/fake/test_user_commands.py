@@ -25,7 +25,7 @@ PROGRAMS: dict[str, dict[str, Any]] = {
 @pytest.mark.parametrize(
     ("home", "image_path", "expected"),
     [
-        ("{home}", "/usr/bin:/bin", "/usr/bin:/bin:{home}/.local/bin"),
+        ("{home}", "/usr/bin:/bin", "/usr/bin:/bin:{home}/.local/bin/"),
         ("{home}/not-writable", "/usr/bin:/bin", "/usr/bin:/bin"),
         ("", "/usr/bin:/bin", "/usr/bin:/bin"),
     ],
@@ -44,4 +44,18 @@ def test_it_follows_the_directories_that_the_task_appends(tmp_path: Path) -> Non
     command, env = container_of(tmp_path, script=PRINT, env={"PATH": "$PATH:/opt/bin"})
     env |= {"HOME": str(tmp_path), "PATH": os.defpath}
     result = subprocess.run(command, env=env, capture_output=True, text=True, cwd=tmp_path)
-    assert result.stdout == f"{os.defpath}:/opt/bin:{tmp_path}/.local/bin\n", result.stderr
+    assert result.stdout == f"{os.defpath}:/opt/bin:{tmp_path}/.local/bin/\n", result.stderr
+
+
+@pytest.mark.parametrize("program", ["run", "shell", "python"])
+def test_a_script_that_adds_the_directory_unless_it_is_listed_still_puts_it_first(program: str, tmp_path: Path) -> None:
+    script = "case :$PATH: in *:$HOME/.local/bin:*) ;; *) PATH=$HOME/.local/bin:$PATH ;; esac; echo ${PATH%%:*}"
+    programs: dict[str, dict[str, Any]] = {
+        "run": {"script": script},
+        "shell": {"argv": ("/bin/sh", "-c", script)},
+        "python": {"argv": (sys.executable, "-Sc", f"import os; os.system({script!r})")},
+    }
+    command, env = container_of(tmp_path, **programs[program])
+    env |= {"HOME": str(tmp_path), "PATH": os.defpath}
+    result = subprocess.run(command, env=env, capture_output=True, text=True, cwd=tmp_path)
+    assert result.stdout == f"{tmp_path}/.local/bin\n", result.stderr

@@ -38,7 +38,7 @@ INSTALL = (
     "cp $d/tool $d/ls"
 )
 USE = f"{INSTALL}; ls -d /bin; tool"
-FOUND = "/bin\nfound /bin:/ffd/home/.local/bin\n"
+FOUND = "/bin\nfound /bin:/ffd/home/.local/bin/\n"
 PROBE = "import subprocess\ntry: subprocess.run('missing')\nexcept FileNotFoundError: pass"
 RESUME = "[ ! -e left ]; touch left; [ -e saved/step ] || { touch saved/step; exit 1; }"
 SUCCEEDING: dict[str, dict[str, Any]] = {
@@ -147,7 +147,7 @@ def check_shell(cli: Cli, task: str) -> None:
 
     eventually(read_screen, lambda text: b"$ " in text, timeout_s=WAIT_S)
     os.write(ours, f"{INSTALL}; touch /workspace/new && tool\n".encode())
-    eventually(read_screen, lambda text: b":/ffd/home/.local/bin\r" in text, timeout_s=WAIT_S)
+    eventually(read_screen, lambda text: b":/ffd/home/.local/bin/\r" in text, timeout_s=WAIT_S)
     os.write(ours, b"exit\n")
     assert finish(process)[0] == 0
 

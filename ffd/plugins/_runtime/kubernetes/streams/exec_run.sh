@@ -38,7 +38,7 @@ for ffd_path in $(grep -l FFD_OUTPUT= /proc/[0-9]*/environ); do ffd_consider "${
   else
     echo "ffd: cannot read the variables of the task's program, so the command has those of the container" >&3
   fi
-  case "$PATH:" in *":$HOME/.local/bin:"*) ;; *) __EXTEND_PATH__ ;; esac
+  case "$PATH:" in *":$HOME/.local/bin/:"*) ;; *) __EXTEND_PATH__ ;; esac
   [ -z "$ffd_term" ] || export "TERM=$ffd_term"
   exec "$@" 2>&3 3>&-
 )
