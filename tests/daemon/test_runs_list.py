@@ -32,6 +32,13 @@ async def runs(daemon, by=""):
     return await daemon.engine.runs(lambda project: True, by, 50)
 
 
+async def warnings_in_lists(daemon):
+    """Return the warnings in the dashboard's list, in that of `ffd ls`, and in a sorted list."""
+    ordered = await daemon.engine.live_workflows(ListQuery(), (), "priority", 0)
+    lists = [await runs(daemon), await daemon.engine.workflows(ListQuery()), ordered]
+    return {page.warning for (page,) in lists}
+
+
 @run
 async def test_a_run_has_gpus_progress_and_use_and_keeps_its_last_values_after_a_restart():
     world = World(gpu_count=8)
@@ -126,6 +133,15 @@ async def test_a_running_run_shows_the_restart_of_a_service():
         assert [page.warning for page in await runs(daemon)] == [""]
         await leader_term(daemon).inbox.tell(_ServiceRestarted(AttemptId(workflow, "rl", 1, 1), 1, 1, 0, "exit code 1"))
         await anyio.sleep(1)
-        (page,), (listed,) = await runs(daemon), await daemon.engine.workflows(ListQuery())
-        assert page.warning == listed.warning
-        assert page.warning.startswith("rl[1]: replica 0 of gang role judge restarted once")
+        (warning,) = await warnings_in_lists(daemon)
+        assert warning.startswith("rl[1]: replica 0 of gang role judge restarted once")
+
+
+@run
+async def test_every_list_names_a_metric_while_it_is_nan():
+    async with World().daemon() as daemon:
+        workflow = (await submit(daemon, lasting("train", "1m"))).workflow
+        await anyio.sleep(1)
+        for loss, warning in (("nan", "train: loss is NaN"), (0.5, "")):
+            await daemon.engine.progress(AttemptId(workflow, "train", 0, 1), 0, {"loss": loss})
+            assert await warnings_in_lists(daemon) == {warning}

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from ffd._daemon.backend.expiry_dates import with_expiry
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.queries.publisher import Scope
+from ffd._daemon.queries.run_warnings import with_running_warning
 from ffd.core._state.apply import State
-from ffd.core._views.service_warnings import running_restart
 from ffd.core._views.workflows import live_workflow_pages, workflow_page
 from ffd.core.model import Listing, Workflow
 from ffd.core.pages import WorkflowPage
@@ -23,7 +23,8 @@ SCAN_COUNT = 2_000  # the most listings per read while the daemon filters them
 
 async def list_pages(term: LoadedTerm, store: Store, query: ListQuery) -> list[WorkflowPage]:
     """Return the status of each matching workflow, newest first."""
-    pages = [_with_warning(term, page) for page in await _status_pages(term, store, query)]
+    pages = await _status_pages(term, store, query)
+    pages = [with_running_warning(page, term.state, term.ephemeral) for page in pages]
     return [await _with_outputs(term, page) for page in pages] if query.outputs else pages
 
 
@@ -42,7 +43,8 @@ async def list_unfinished(
             and query.by in ("", row.by, row.retried_by if retried else "")
         )
 
-    return await term.reads.cluster(lambda state: live_workflow_pages(state, matches, order, skip, query.limit))
+    pages = await term.reads.cluster(lambda state: live_workflow_pages(state, matches, order, skip, query.limit))
+    return [with_running_warning(page, term.state, term.ephemeral) for page in pages]
 
 
 def _has_part(run: Workflow | Listing, query: ListQuery) -> bool:
@@ -55,22 +57,6 @@ def _has_state(state: State, workflow: int, stored_state: str, query: ListQuery)
         return True
     live = state.workflows.get(workflow)
     return "waiting" in query.states and live is not None and live.awaits_first_attempt()
-
-
-def _with_warning(term: LoadedTerm, page: WorkflowPage) -> WorkflowPage:
-    """Add a warning such as `train: loss is NaN`, or else one about a restarted service.
-
-    Infinity gets none, because `best_loss` often starts with it.
-    """
-    if page.warning:
-        return page
-    live = term.state.workflows.get(page.id)
-    for attempt, values in term.ephemeral.progress(page.id).items():
-        if live and term.state.is_live(attempt) and (names := [name for name in values if values[name] == "nan"]):
-            item = f"[{attempt.item}]" if live.dag.tasks[attempt.task].is_fanout else ""
-            return replace(page, warning=f"{attempt.task}{item}: {names[0]} is NaN")
-    restart = running_restart(live) if live else ""
-    return replace(page, warning=restart) if restart else page
 
 
 async def _with_outputs(term: LoadedTerm, page: WorkflowPage) -> WorkflowPage:

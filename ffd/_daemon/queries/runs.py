@@ -18,12 +18,12 @@ from msgspec.structs import asdict, replace
 
 from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd._daemon.queries.reads import Reads
+from ffd._daemon.queries.run_warnings import with_running_warning
 from ffd.core import events as ev
 from ffd.core._state.apply import State
 from ffd.core._trials.best_trial import BestTrial, best_trial, objective_of
 from ffd.core._views.gang_roles import gpu_millis_by_rank
 from ffd.core._views.measured_use import values_of
-from ffd.core._views.service_warnings import running_restart
 from ffd.core._views.workflows import workflow_page
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import TERMINAL, Attempt, AttemptId, Listing
@@ -121,13 +121,14 @@ class Runs:
         for attempt, _ in state.allocations.items() if attempts else ():
             if attempt.workflow in attempts:
                 attempts[attempt.workflow].append(attempt)
-        return [
-            self._with_attempts(_run_page(workflow_page(state, workflow)), state.workflows[workflow], ids, now_ms)
-            for workflow, ids in attempts.items()
-        ]
+        pages = []
+        for workflow, ids in attempts.items():
+            page = with_running_warning(workflow_page(state, workflow), state, self._ephemeral)
+            pages.append(self._with_attempts(_run_page(page), state.workflows[workflow], ids, now_ms))
+        return pages
 
     def _with_attempts(self, page: RunPage, live: LiveWorkflow, ids: Sequence[AttemptId], now_ms: int) -> RunPage:
-        """Add the measured use of a workflow's active attempts, the progress of the main one, and any restart."""
+        """Add the measured use of a workflow's active attempts, and the progress of the main one."""
         active = ((each, live.tasks[each.task].items[each.item].live) for each in ids)
         gpu_millis = {each: _gpu_millis(live, each, attempt) for each, attempt in active if attempt is not None}
         if not gpu_millis:
@@ -137,7 +138,7 @@ class Runs:
         received = (each for attempt in largest for each in self._ephemeral.use.latest(attempt, now_ms).values())
         samples = [each.sample for each in islice(received, MAX_EXAMINED_REPLICAS)]
         page = _with_progress(page, main, live.dag.tasks[main.task].is_fanout, self._ephemeral.metrics(main))
-        return replace(page, use=_combined(samples) if samples else None, warning=page.warning or running_restart(live))
+        return replace(page, use=_combined(samples) if samples else None)
 
     async def _finished_page(self, page: WorkflowPage) -> RunPage:
         key = (page.id, page.round)
