@@ -43,6 +43,10 @@ def test_tasks_avoid_a_host_whose_cuda_has_stopped_working_or_wait_for_it():
         nodes = json.loads(user.ffd("nodes", "-o", "json"))
         return [node["name"] for node in nodes if "CUDA has stopped working" in node["why"]]
 
+    def advised_nodes():
+        advice = " ".join(user.ffd("why", "forced").split())
+        return [node for node in sick_nodes() if f"ffd nodes uncordon {node}" in advice]
+
     with slurm_user('[slurm]\nidle_ms = "8s"\npoll_ms = "2s"\n') as user:
         machine = StandInMachine(user.home, user.cluster.run("printenv", "PATH", env=user.env).stdout.strip())
         machine.set_states("ok " * 8)
@@ -63,10 +67,10 @@ def test_tasks_avoid_a_host_whose_cuda_has_stopped_working_or_wait_for_it():
         until(lambda: not user.jobs(), "the end of the allocations")
 
         submit("forced", 4)
-        (node,) = until(sick_nodes, "the same problem in the next job")
+        until(sick_nodes, "the same problem in the next job")
         user.kill_daemon()
-        user.start_daemon()
-        until(lambda: f"ffd nodes uncordon {node}" in " ".join(user.ffd("why", "forced").split()), "the advice")
+        user.start_daemon()  # If this outlasts `idle_ms`, a new job starts, whose nodes have new names.
+        (node,) = until(advised_nodes, "the advice")
         user.ffd("nodes", "uncordon", node)
         assert user.wait("forced") == "succeeded" and "GPU driver problem" in user.ffd("why", "forced")
         until(lambda: not user.jobs(), "the end of the allocation")
