@@ -174,6 +174,7 @@ MOVED = {
     "ffd.core.document.shape": "ffd.core._document.decoding",
     "ffd.core.document.summary": "ffd.core._document.summary",  # also the name of a function
     "ffd.core.document.texts": "ffd.core._document.interpolation",
+    "ffd.core.document.typography": "ffd.core._document.mistakes.typography",
     "ffd.core.document.use": "ffd.core._document.subworkflow",
     "ffd.core.draft": "ffd.core._workflow.prebuilt",
     "ffd.core.entry": "ffd.core._handlers.preconditions",
@@ -965,7 +966,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.core._document.subworkflow_inlining": {
         "with_used": "inline_subworkflows",
     },
-    "ffd.core._document.typography": {
+    "ffd.core._document.mistakes.typography": {
         "Misread": "Lookalike",
         "misread_in": "find_lookalikes",
     },

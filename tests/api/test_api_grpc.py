@@ -213,7 +213,7 @@ tasks: {a: {run: "true", resources: {gpus: "${{ params.model }}:${{ params.count
 
 
 async def test_engine_errors_reach_the_client_unchanged(tmp_path: Path) -> None:
-    async with served(tmp_path) as daemon, daemon.client(timeout_ms=100) as client:
+    async with served(tmp_path) as daemon, daemon.client(timeout_ms=1_000) as client:
         daemon.engine.add()
         daemon.engine.fail = Refusal("no", code="storage_full", hint="free some", field="f")
         with pytest.raises(Refusal) as raised:

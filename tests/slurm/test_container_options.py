@@ -24,6 +24,7 @@ def wrap(directory, program, variables, **fields):
         base_dir="",
         checkpoint_path="",
         volumes=(),
+        scratch_dirs=(),
         env={},
         secrets={},
         kept_dirs=(),

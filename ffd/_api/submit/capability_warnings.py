@@ -13,7 +13,7 @@ from ffd._host.variables import GPU_LIST
 from ffd.core._document import has_file_artifacts
 from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._expr import references
-from ffd.core._packed_env import entry_values, has_inputs, inherits_env, sets_inherit_env
+from ffd.core._packed_env import declared_variables, entry_values, has_inputs, inherits_env, sets_inherit_env
 from ffd.core._roles import all_role_tasks
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.upstream_run_dirs import other_run_dirs
@@ -50,7 +50,7 @@ CAPABILITY_CHECKS = (
         "`inherit_env` is ignored: only local and Slurm tasks can get the daemon's environment",
     ),
     CapabilityCheck(
-        lambda task: GPU_LIST in task.env and task.resources.has_gpus,
+        lambda task: task.resources.has_gpus and GPU_LIST in declared_variables(task.env),
         lambda capabilities: not capabilities.inherits_env,  # A pod keeps the task's value.
         f"{GPU_LIST} in `env` is ignored if a task requests GPUs, because this daemon sets it to the assigned ones: "
         "remove it, and choose GPUs with `resources.gpus` and `gpu_type`",

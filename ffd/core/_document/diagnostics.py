@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from ffd.core._document.typography import is_in_curly_quotes
+from ffd.core._document.mistakes.typography import is_in_curly_quotes
 from ffd.core._expr import render_string
 from ffd.core.spec import Spec
 

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 from ffd.core._document.diagnostics import Diagnostics, Path
 from ffd.core._document.limits import DocumentLimits
+from ffd.core._document.mistakes.typography import find_lookalikes
 from ffd.core._document.raw import Scalar
 from ffd.core._document.scalars import InvalidScalar, check_json
 from ffd.core._document.script import compile_script
 from ffd.core._document.shell import Place
-from ffd.core._document.typography import find_lookalikes
 from ffd.core._expr import Expect, ExprError, parse_text
 from ffd.core.spec import Template, Text
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from ffd.core._document.diagnostics import Diagnostics, Path
+from ffd.core._packed_env import declared_variables
 from ffd.core.spec import Task
 
 _RAY_JOB: Final = re.compile(r"(?<![\w.-])ray[ \t\n\\]+job[ \t\n\\]+submit\b")
@@ -84,7 +85,8 @@ def may_have_several_gpus(task: Task) -> bool:
 def is_rank_unset(task: Task) -> bool:
     """Return whether a gang's program starts without RANK, because it is to start one process for each GPU."""
     has_several_gpus = task.resources.gpu_count > 1
-    return task.gang.replicas > 1 and task.gang.launcher == "none" and has_several_gpus and "RANK" not in task.env
+    is_plain_gang = task.gang.replicas > 1 and task.gang.launcher == "none"
+    return is_plain_gang and has_several_gpus and "RANK" not in declared_variables(task.env)
 
 
 def warn_of_split_ray_cluster(task: Task, parts: Mapping[str, Task], path: Path, faults: Diagnostics) -> None:
