@@ -66,6 +66,15 @@ def test_a_command_needs_the_exec_permission_while_it_runs(daemon: RealDaemon, s
         scenario.check_revocation(ssh, daemon.state.parent / "tokens.toml")
 
 
+def test_a_command_runs_in_bash_if_the_task_has_it(ssh: Ssh, tmp_path: Path) -> None:
+    (tmp_path / ".bashrc").write_text("echo startup file\n")
+    work = {**TASK, "env": {"HOME": str(tmp_path), "SSH_CLIENT": "127.0.0.1 1 22", "SHLVL": "0"}}
+    bare = {"command": ["/bin/sleep", "3000"], "env": {"PATH": "/missing"}}
+    with ssh.running_tasks("box", {"work": work, "bare": bare}):
+        assert ssh.run(HOST, "source /dev/null && echo {a,b} $# &> log && cat log") == (0, b"a b 0\n", "")
+        assert ssh.run("box.1.bare.ffd", "echo \"it's\" $#; exit 3") == (3, b"it's 0\n", "")
+
+
 @pytest.mark.full
 @pytest.mark.safety
 def test_transfers_terminals_editors_and_lifetimes(daemon: RealDaemon, ssh: Ssh) -> None:

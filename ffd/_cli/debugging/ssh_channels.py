@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 
 SSH_ERROR = 255  # ssh's exit code if the command has none
 NOT_FOUND = 127  # a shell's exit code for a missing program
+# A command runs in Bash if the task has it, like a prompt or a `run` script. Debian's sh has no `source`, and reads
+# `train &> log` as a background job, which ends with the session. Bash may read .bashrc if its stdin is a socket.
+START_COMMAND = 'command -v bash >/dev/null && exec bash --norc -c "$1"; exec /bin/sh -c "$1"'
 # Distributions keep sftp-server outside the PATH.
 SFTP_DIRS = "/usr/lib/openssh:/usr/libexec/openssh:/usr/lib/ssh:/usr/libexec/ssh:/usr/libexec"
 START_SFTP = f"PATH=$PATH:{SFTP_DIRS}; command -v sftp-server >/dev/null || exit {NOT_FOUND}; exec sftp-server"
@@ -217,7 +220,7 @@ class CommandChannel(Channel, asyncssh.SSHServerSession[bytes]):
         return True
 
     def exec_requested(self, command: str) -> bool:
-        self._first.argv[:] = ("/bin/sh", "-c", command)
+        self._first.argv[:] = ("/bin/sh", "-c", START_COMMAND, "sh", command)
         self._program = command.partition(" ")[0]
         return True
 
