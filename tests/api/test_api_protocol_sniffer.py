@@ -12,6 +12,9 @@ from typing import Any
 import aiohttp
 import anyio
 import pytest
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.events import ConnectionTerminated, ResponseReceived, StreamReset
 from support.api.scripted import ScriptedEngine, Served, served
 
 from ffd._api.connections import protocol_sniffer
@@ -145,3 +148,46 @@ async def test_tls_request_with_a_token_may_use_any_host_name(tmp_path: Path, ce
                 assert reply.status == 200
             async with session.get("/healthz", headers=named) as reply:
                 assert (reply.status, (await reply.json())["field"]) == (403, "Host")
+
+
+async def test_http2_over_tls_serves_grpc_and_sends_other_requests_to_http1(tmp_path: Path, certificate: Tls) -> None:
+    """The client offers both protocols, as browsers do, and as some proxies do for gRPC."""
+    trusted = ssl.create_default_context(cafile=certificate.cert_file)
+    trusted.set_alpn_protocols(["h2", "http/1.1"])
+    link = H2Connection()
+    link.initiate_connection()
+
+    def send(method: str, content_type: str = "") -> int:
+        stream_id = link.get_next_available_stream_id()
+        headers = [(":method", method), (":scheme", "https"), (":authority", "localhost"), (":path", W)]
+        if content_type:
+            headers += [("content-type", content_type), ("te", "trailers")]
+        link.send_headers(stream_id, headers)
+        link.send_data(stream_id, b"{}", end_stream=True)
+        return stream_id
+
+    async def receive_until(kind: type) -> list[Any]:
+        writer.write(link.data_to_send())
+        events: list[Any] = []
+        while not any(isinstance(event, kind) for event in events):
+            data = await reader.read(65536)
+            assert data, events
+            events += link.receive_data(data)
+        return events
+
+    async with served(tmp_path, listen=("grpcs://127.0.0.1:0",), http=(), tls=certificate) as daemon:
+        port = int(daemon.server.addresses[0].rpartition(":")[2])
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trusted)
+        assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
+        link.reset_stream(send("GET"))  # The client gives up before the daemon can answer.
+        plain = [send("GET"), send("POST", "application/json")]
+        call = send("POST", "application/grpc+proto")
+        events = await receive_until(ResponseReceived)
+        resets = {event.stream_id: event.error_code for event in events if isinstance(event, StreamReset)}
+        assert [resets[stream_id] for stream_id in plain] == [ErrorCodes.HTTP_1_1_REQUIRED] * 2
+        assert [event.stream_id for event in events if isinstance(event, ResponseReceived)] == [call]
+
+        for _ in range(3 * ApiLimits().connection_streams_count + 1000):  # These resets count toward the limit.
+            link.reset_stream(send("GET"))
+        assert (await receive_until(ConnectionTerminated))[-1].error_code == ErrorCodes.ENHANCE_YOUR_CALM
+        writer.transport.abort()

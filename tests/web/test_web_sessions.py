@@ -14,6 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import cycle
 
 import pytest
+from support.servers.certificates import write_certificate
 from support.servers.lifecycle import Server, free_ports, responds
 from support.servers.nginx import Nginx
 from support.web import chromium, web_daemon
@@ -39,6 +40,16 @@ def daemon():
 def enter_token(page, token):
     page.get_by_label("Token").fill(token)
     page.keyboard.press("Enter")
+
+
+def test_a_browser_opens_the_pages_on_a_grpcs_address(page, tmp_path):
+    """A browser negotiates HTTP/2 there, over which the daemon serves only gRPC."""
+    certificate = str(write_certificate(tmp_path / "tls.pem"))
+    with web_daemon.running(listen=["grpcs://127.0.0.1:0"], tls_cert=certificate, tls_key=certificate) as daemon:
+        page.goto(f"https://ffd.test:{daemon.port}/ui/")
+        enter_token(page, "writer")
+        page.locator("#page[data-ready]").wait_for()
+        assert page.evaluate(CANCEL, 1) == 404
 
 
 def test_a_reader_signs_in_with_a_token_and_may_not_cancel(daemon, page):

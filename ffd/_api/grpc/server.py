@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +26,8 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.protocol import H2Protocol
 from h2.errors import ErrorCodes
-from h2.events import StreamReset
+from h2.events import RequestReceived, StreamReset
+from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes
 
 from ffd._api.access import Access
@@ -300,6 +301,8 @@ class _Connection(CoalescingProtocol):
         self.connection._connection.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: limit})
         self.connection.flush()
         self.processor.processors[StreamReset] = self._stream_reset
+        if transport.get_extra_info("sslcontext"):
+            self.processor.processors[RequestReceived] = self._request_received
         self._check_login_later(transport)
 
     def _check_login_later(self, transport: asyncio.BaseTransport) -> None:
@@ -311,11 +314,28 @@ class _Connection(CoalescingProtocol):
 
         self._login_timer = asyncio.get_running_loop().call_later(protocol_sniffer.IDLE_TIMEOUT_S, check)
 
+    def _request_received(self, event: Any) -> None:
+        """Serve a gRPC call, and ask the sender of any other request to repeat it with HTTP/1.1 (RFC 9113, section 7).
+
+        Browsers and curl offer both protocols in the TLS handshake, and get HTTP/2. The handshake cannot prefer
+        HTTP/1.1, because some proxies also offer both for gRPC.
+        """
+        if dict(event.headers).get("content-type", "").startswith("application/grpc"):
+            self.processor.process_request_received(event)
+            return
+        self._count_reset()
+        with suppress(ProtocolError):  # The client has already closed the stream or the connection.
+            self.connection._connection.reset_stream(event.stream_id, ErrorCodes.HTTP_1_1_REQUIRED)
+
     def _stream_reset(self, event: Any) -> None:
         """Disconnect a client that opens and resets streams in bulk, which evades the limit on concurrent streams."""
-        if event.stream_id in self.processor.streams and self._resets.take(""):
-            asyncio.get_running_loop().call_soon(self._go_away, ErrorCodes.ENHANCE_YOUR_CALM)
+        if event.stream_id in self.processor.streams:
+            self._count_reset()
         self.processor.process_stream_reset(event)
+
+    def _count_reset(self) -> None:
+        if self._resets.take(""):
+            asyncio.get_running_loop().call_soon(self._go_away, ErrorCodes.ENHANCE_YOUR_CALM)
 
     def _go_away(self, code: ErrorCodes) -> None:
         if not self.connection.is_closing():
