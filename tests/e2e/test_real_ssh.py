@@ -72,7 +72,7 @@ def test_a_command_runs_in_bash_if_the_task_has_it(ssh: Ssh, tmp_path: Path) -> 
     bare = {"command": ["/bin/sleep", "3000"], "env": {"PATH": "/missing"}}
     with ssh.running_tasks("box", {"work": work, "bare": bare}):
         assert ssh.run(HOST, "source /dev/null && echo {a,b} $# &> log && cat log") == (0, b"a b 0\n", "")
-        assert ssh.run("box.1.bare.ffd", "echo \"it's\" $#; exit 3") == (3, b"it's 0\n", "")
+        assert ssh.run("box.1.bare.ffd", 'echo "it\'s" $#; exit 3') == (3, b"it's 0\n", "")
 
 
 @pytest.mark.full
