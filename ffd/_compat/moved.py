@@ -921,6 +921,7 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.core._document.compile": {
         "Compiled": "ffd.core._document.diagnostics:Compiled",
+        "read_volume": "ffd.core._document.volumes:read_volume",
         "refuse_count": "check_task_count",
     },
     "ffd.core._document.diagnostics": {
