@@ -39,7 +39,7 @@ def random_lab(rng: Random) -> SharedCluster:
     return cluster
 
 
-@effort.each_seed([*range(12), 87315195, 30311837, 16297281], fresh=200)
+@effort.each_seed([*range(12), 87315195, 30311837, 16297281, 66606375], fresh=200)
 def test_announced_preemption_comes_true(seed: int) -> None:
     """If `ffd why` says that a gang will preempt, then within two minutes it has done so or the answer has changed."""
     cluster = random_lab(Random(seed))
@@ -76,6 +76,20 @@ def test_short_job_preempts_although_a_long_one_with_the_same_request_may_not(mi
     short = cluster.submit(3 * MINUTE, Job("a", 8, declared_ms=HOUR))
     cluster.run(min_runtime_ms + 5 * MINUTE)
     assert short.starts and not long.starts
+
+
+@pytest.mark.parametrize("min_runtime_ms", [0, MINUTE])
+def test_new_job_preempts_although_a_restarted_one_with_the_same_request_may_not(min_runtime_ms: int) -> None:
+    """The victim is within its quota and could preempt in turn, which rules it out only for a job that has run."""
+    cluster = SharedCluster(pool(2), QUOTAS["hard"], Policy(min_runtime_ms=min_runtime_ms))
+    restarted = cluster.submit(0, Job("a", 0, cpus=40, priority=900, declared_ms=DAY))
+    cluster.submit(MINUTE, Job("a", 8, cpus=40, priority=500))
+    cluster.submit(2 * MINUTE, Job("b", 8, cpus=40))
+    new = cluster.submit(HOUR, Job("a", 0, cpus=40, priority=900))
+    cluster.run(HOUR - MINUTE)
+    assert len(restarted.starts) == len(restarted.stops) == 1
+    cluster.run(HOUR + 2 * MINUTE)
+    assert new.starts
 
 
 def test_job_stops_waiting_for_a_protected_victim_once_it_no_longer_needs_it() -> None:

@@ -716,6 +716,7 @@ class Cycle:
                 self._now_ms,
                 has_yielded=gang_to_go_first is not None,
                 has_excluded_nodes=self._admitter.has_excluded_nodes,
+                has_run_before=candidate.entry[ENTRY_ATTEMPT] > 0,
             )
         else:
             self._search_budget.record_success(lane)

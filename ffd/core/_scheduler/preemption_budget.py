@@ -244,6 +244,7 @@ class VictimSearchBudget:
         *,
         has_yielded: bool,
         has_excluded_nodes: bool,
+        has_run_before: bool = False,
     ) -> None:
         """Record that a search found no victims, and decide when to search again.
 
@@ -254,6 +255,8 @@ class VictimSearchBudget:
             block: The quota that blocks the gang, or None if it lacks capacity.
             has_yielded: Whether the gang gave up its victims because it would have delayed a reservation.
             has_excluded_nodes: Whether the search left out nodes that a gang of another lane might use.
+            has_run_before: Whether the gang has had an attempt. The rules against preemption loops then forbid some
+                victims that a gang may stop before its first attempt.
         """
         if has_yielded:
             self.record_yield(lane)
@@ -261,10 +264,12 @@ class VictimSearchBudget:
         # An attempt cannot be preempted during its first `min_runtime_ms`, so time alone can bring new victims.
         next_victim_at_ms = next_unprotected_ms(self._state, now_ms)  # 0 if no attempt is that young
         has_nodes_on_hold = bool(self._state.ready_queue.holds)
-        other_lanes_may_succeed = has_yielded or has_excluded_nodes or has_nodes_on_hold
-        if other_lanes_may_succeed:
+        others_may_have_more_victims = has_run_before and lane.kind.shape.kinds_count > 1
+        if has_yielded or has_excluded_nodes or has_nodes_on_hold or others_may_have_more_victims:
             self.record_lane_failure(lane, live)
             self.check_again(lane, live, at_ms=next_victim_at_ms)
+            if others_may_have_more_victims:
+                self._check_at_next_release(lane, block)
         elif next_victim_at_ms:
             self.wait(lane, live, until_ms=next_victim_at_ms, needs_patience=False)
         else:
@@ -276,8 +281,11 @@ class VictimSearchBudget:
         `block` is the quota that blocks the gang, or None if it lacks capacity.
         """
         self._remember_no_victims(lane.kind.shape, live, has_searched=True)
+        self._check_at_next_release(lane, block)
+
+    def _check_at_next_release(self, lane: Lane, block: QuotaBlock | None) -> None:
+        """Request a check for when capacity is next released, if a quota blocks `lane`. The queue skips such lanes."""
         if block is not None and not self._is_dry_run:
-            # The queue skips a lane that a quota blocks, so ask for a check when capacity is next released.
             self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
 
     def record_lane_failure(self, lane: Lane, live: LiveWorkflow) -> None:
