@@ -27,6 +27,7 @@ from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.manifest.sidecar import with_sidecar_share
+from ffd.plugins._runtime.kubernetes.pod_overlay import overlay_errors
 from ffd.plugins._runtime.kubernetes.settings import PodTemplate
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._support import tenant_policy
@@ -107,6 +108,16 @@ def test_a_template_that_has_changed_since_the_submission_is_checked_again() -> 
     overlay = {"spec": {"containers": [{"name": "task", "volumeMounts": [{"name": "nfs", "mountPath": "/work"}]}]}}
     settings = replace(SETTINGS, templates={"nfs": PodTemplate(pod=overlay)})
     with pytest.raises(Unstartable, match="overlaps /work, which the template nfs mounts"):
+        pod_of(settings, make_launch(scratch_dirs=("/work",), template="nfs"), 0, {})
+
+
+def test_a_template_may_use_the_name_of_a_scratch_volume_for_tasks_that_have_none() -> None:
+    volume = {"name": "ffd-scratch-0", "nfs": {"server": "nfs", "path": "/"}}
+    overlay = {"spec": {"volumes": [volume]}}
+    settings = replace(SETTINGS, templates={"nfs": PodTemplate(pod=overlay)})
+    assert overlay_errors(overlay) == []
+    assert volume in pod_of(settings, make_launch(template="nfs"), 0, {})["spec"]["volumes"]
+    with pytest.raises(Unstartable, match="needs the name ffd-scratch-0, which the template nfs uses"):
         pod_of(settings, make_launch(scratch_dirs=("/work",), template="nfs"), 0, {})
 
 

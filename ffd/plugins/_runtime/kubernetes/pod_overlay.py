@@ -28,6 +28,7 @@ from ffd.plugins._runtime.kubernetes.pod_status import CONTAINER, SIDECAR
 
 Json = dict[str, Any]
 
+SCRATCH_VOLUME = "ffd-scratch-{number}"  # the name of each scratch volume in a pod, counted from 0
 MERGED_BY_NAME = ("containers", "initContainers", "volumes", "env")
 HAS_ONE_SOURCE = ("volumes", "env")  # For example, a variable's `valueFrom` must replace its `value`.
 ENTRY_KEYS = {**dict.fromkeys(MERGED_BY_NAME, "name"), "volumeMounts": "mountPath"}  # They name an entry in a path.
@@ -47,7 +48,6 @@ PROTECTED = {
     r"spec\.(hostname|hostnameOverride|subdomain|setHostnameAsFQDN)": "remove it",
     rf"(spec|{_OWN})\.securityContext\.runAsUser": "set the template's user_id",
     r"spec\.volumes\[(sdk|identity|checkpoints|envs|run|gang|sidecar|sidecar-log|claim-\d+)\]": "choose another name",
-    r"spec\.volumes\[ffd-scratch-\d+\]": "choose another name",
     r"spec\.volumes\[home\]\.(?!name$|emptyDir$|ephemeral$)\w+": "use emptyDir or ephemeral, or choose another name",
     rf"spec\.(containers\[{SIDECAR}\]|initContainers\[{CONTAINER}\])": "choose another name",
     rf"{_SIDECAR}\.(image|resources)": "use the kubernetes.sidecar_* settings",
@@ -168,7 +168,14 @@ def check_scratch_dirs(scratch_dirs: Sequence[str], template: str, overlay: Json
     """Raise Refusal if a scratch volume is at, inside or around a directory that a template mounts for the task.
 
     ffd cannot tell whether a template's volume outlives the pod, but must know that of every path in a scratch volume.
+    Also refuse a template's volume that has the name of a scratch volume, because the merge would replace that volume.
     """
+    volume_names = {volume["name"] for volume in overlay.get("spec", {}).get("volumes", ())}
+    for number, scratch in enumerate(scratch_dirs):
+        if (name := SCRATCH_VOLUME.format(number=number)) in volume_names:
+            message = f"the scratch volume at {scratch} needs the name {name}, which the template {template} uses"
+            raise Refusal(message, field="volumes", hint="ask the operator to rename the template's volume")
+
     containers = [each for each in overlay.get("spec", {}).get("containers", ()) if each["name"] == CONTAINER]
     mounts = [posixpath.join("/", mount["mountPath"]) for each in containers for mount in each.get("volumeMounts", ())]
     for scratch, mount in itertools.product(scratch_dirs, map(posixpath.normpath, mounts)):

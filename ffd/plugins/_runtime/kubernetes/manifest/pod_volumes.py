@@ -26,6 +26,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
 )
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins._runtime.kubernetes.manifest.sidecar import task_share
+from ffd.plugins._runtime.kubernetes.pod_overlay import SCRATCH_VOLUME
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
@@ -112,7 +113,8 @@ def _mounts(
     # The pod's own limit includes the sidecar's share, so the volume needs a limit too.
     disk_bytes = task_share(launch.resources).disk_bytes
     for number, mount in enumerate(launch.scratch_dirs):
-        yield f"ffd-scratch-{number}", mount, {"emptyDir": {"sizeLimit": str(disk_bytes)} if disk_bytes else {}}, {}
+        source = {"emptyDir": {"sizeLimit": str(disk_bytes)} if disk_bytes else {}}
+        yield SCRATCH_VOLUME.format(number=number), mount, source, {}
 
 
 def _claim(name: str) -> dict[str, Any]:
