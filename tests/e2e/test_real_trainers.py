@@ -124,7 +124,7 @@ def test_each_checkpoint_of_the_trainer_gets_one_score(daemon: RealDaemon, tmp_p
     (tasks,) = [body for _, _, body in FENCE.findall(GUIDE.read_text()) if "tasks.train.checkpoints" in body]
     env = trainer_env() | {"ORDERS": str(run.orders)}
     run.edit("tasks:\n", f"defaults: {json.dumps({'env': env})}\ntasks:\n{tasks}\n")
-    fields = re.findall(r"`(checkpoint: .*each.*?)` and `(.*?)`", GUIDE.read_text())[0]
+    fields = re.findall(r"`(checkpoint: .*each.*?)`\s+and\s+`(.*?)`", GUIDE.read_text())[0]
     run.edit("checkpoint: {path: out}", "\n    ".join(fields))
     run.edit("--save_total_limit 5", "--save_total_limit 1")
     run.edit("window: 6h", "window: 6h, max: 3")
