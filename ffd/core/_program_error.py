@@ -36,6 +36,7 @@ _PROCESS: Final = re.compile(r"(?:\[rank\d+\]: ?|\[[a-z_]+\d+\]:|\[\d+,\d+\]<std
 _TRACEBACK: Final = "Traceback (most recent call last)"
 _FRAME: Final = re.compile(r' +File ".*", line \d+')
 _TOP_LEVEL: Final = (", in <module>", ", in _run_module_as_main", ", in _bootstrap")
+_RECORDER_NOTE: Final = "ffd: flight recorder: "  # The task wrapper prints this line while the program fails or stops.
 _NATIVE: Final = "  what():"  # an uncaught C++ exception
 _EXCEPTION: Final = re.compile(r"[\w.]*(?:\wError|Exception)(?:\([\w.]+\))?: |  what\(\): ")
 # Since PyTorch 2.15, the NCCL backend raises no exception. It logs this line, and later aborts the process.
@@ -149,7 +150,7 @@ def uncaught_exception(log: bytes) -> tuple[str, str] | None:
         return None
     text = log.decode(errors="replace")
     text = _EPILOGUE.sub("", _STYLE.sub("", _TORCHRUN_TABLE.sub("", text)))
-    last_lines = text.rstrip().split("\n")[-CRASH_DISTANCE - 2 :]
+    last_lines = _last_lines(text.rstrip())[-CRASH_DISTANCE - 2 :]
     if _REPORTED_CRASH.search("\n".join(last_lines)):
         return "", error_line(excerpt(log, SUCCESS_SEARCHED_BYTES)) or "a worker failed"
 
@@ -244,9 +245,11 @@ def _parse(text: str, reach: int = LAST_LINES_COUNT) -> list[_Line]:
 
     `reach` applies to exceptions without a top-level frame, which an excerpt may have left out.
     """
-    lines = [_Line(raw) for raw in text.rstrip("\n").split("\n")[-SEARCHED_LINES_COUNT:]]
+    lines = [_Line(raw) for raw in _last_lines(text)]
     tracebacks: dict[str, list[_Line]] = {}  # by process, the lines of its unfinished traceback
     for line in lines:
+        if line.text.startswith(_RECORDER_NOTE):
+            continue  # It does not end a traceback.
         frames = tracebacks.pop(line.process, [])
         if _TRACEBACK in line.text:
             tracebacks[line.process] = [line]
@@ -267,6 +270,26 @@ def _parse(text: str, reach: int = LAST_LINES_COUNT) -> list[_Line]:
             tracebacks[line.process] = frames
     _measure_distances(lines)
     return [line for line in lines if line.kind != "noise"]
+
+
+def _last_lines(text: str) -> list[str]:
+    """Split the end of a log into lines. If ffd's note has interrupted a line, join its parts after the note.
+
+    For example, Python writes an exception's module and its name separately, so the note can land between them.
+    """
+    lines: list[str] = []
+    unfinished = ""
+    for raw in text.rstrip("\n").split("\n")[-SEARCHED_LINES_COUNT:]:
+        before, marker, note = raw.partition(_RECORDER_NOTE)
+        unfinished += before
+        if marker:
+            lines.append(marker + note)
+        else:
+            lines.append(unfinished)
+            unfinished = ""
+    if unfinished:
+        lines.append(unfinished)
+    return lines
 
 
 def _measure_distances(lines: list[_Line]) -> None:

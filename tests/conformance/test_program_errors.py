@@ -104,6 +104,24 @@ def test_the_replica_with_the_error_is_blamed_even_if_its_peer_exits_first(rank:
     assert (cause_of(*logs).rank, cause_of(*logs).message) == (rank, f"exit code 1: {BUG}")
 
 
+STOPPED_TORCHRUN = traceback("torch.distributed.elastic.multiprocessing.api.SignalException: Process 7 got signal: 15")
+RECORDER_NOTE = "ffd: flight recorder: ranks 2, 3 waited in all_reduce 5 of process group 0 (see /tmp/trace_2)\n"
+
+
+@pytest.mark.parametrize(
+    ("log", "expected"), [(STOPPED_TORCHRUN, ""), (traceback(BUG), BUG), (traceback(LOST_PEER), LOST_PEER)]
+)
+def test_the_note_of_the_flight_recorder_can_interrupt_a_traceback_anywhere(log: str, expected: str) -> None:
+    for offset in range(len(log) + 1):
+        tail = excerpt(f"{STEP}{log[:offset]}{RECORDER_NOTE}{log[offset:]}".encode(), 4096)
+        assert error_line(tail) == expected, offset
+
+
+def test_a_stopped_torchrun_is_not_blamed_if_the_note_splits_the_name_of_its_exception() -> None:
+    cause = cause_of(traceback(LOST_PEER), STOPPED_TORCHRUN.replace(".SignalExc", f".{RECORDER_NOTE}SignalExc"))
+    assert (cause.rank, cause.message) == (0, f"exit code 1: {LOST_PEER}")
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_the_error_is_found_in_any_interleaving_of_eight_workers(seed: int) -> None:
     rng = random.Random(seed)
