@@ -168,7 +168,9 @@ class History:
         for live in list(state.workflows.values()):
             if live.tasks["t"].items[0].state == "ready":
                 page = explain(state, live.row.id, "t", 0, cluster.now_ms)
-                assert page.reason and (page.reason != "order" or not state.is_fair), page.checks
+                is_behind_avoiding_gang = any("goes first, but avoids" in line for line in page.answer.details)
+                assert page.reason, page.checks
+                assert page.reason != "order" or not state.is_fair or is_behind_avoiding_gang, page.checks
         assert all(page.reason for page in queue_pages(state)) and state.ready_queue.recovery_holds == holds
 
 
@@ -207,7 +209,7 @@ def no_repeated_tries(monkeypatch) -> None:
         monkeypatch.setattr(Cycle, "_schedule", checked)
 
 
-PAST_FAILURES = (85743156, 23262246, 76888250, 21021887, 21021907, 63840600, 87278119)
+PAST_FAILURES = (85743156, 23262246, 76888250, 21021887, 21021907, 63840600, 87278119, 16366661)
 
 
 @pytest.mark.scaled

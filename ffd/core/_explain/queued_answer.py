@@ -138,7 +138,8 @@ def _rest(findings: Findings) -> Blocker:
 
 
 def _order(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
-    return Blocker(("other work goes first",), "No start estimate: it depends on the work ahead.", SEE_QUEUE, [])
+    when = "No start estimate: it depends on the work ahead."
+    return Blocker(("other work goes first",), when, SEE_QUEUE, findings.notes_of("order"))
 
 
 def _cluster(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:

@@ -260,6 +260,7 @@ class Lane:
         blocked_at: The value of `ClusterCapacity.version` when the items last failed to fit on the nodes that this lane
             may use. A node is ruled out if the project lacks quota for its GPU model, or if it leaves the cluster too
             soon.
+        blocked_by: The gang that set `blocked_at`, if it may not use some nodes that the lane's other gangs might.
         blocked_in_cycle: The number of the scheduling cycle that last set `blocked_at`.
         emptied: The ready queue's cleanup list, to which the lane adds itself when it becomes empty.
         entitled_at_ms: Since when the lane's gangs have been entitled to preempt, or `NEVER`.
@@ -271,6 +272,7 @@ class Lane:
 
     __slots__ = (
         "blocked_at",
+        "blocked_by",
         "blocked_in_cycle",
         "branch",
         "compact_at_count",
@@ -292,6 +294,7 @@ class Lane:
         self.project = project
         self.branch = branch
         self.levels: dict[int, list[Entry]] = {}
+        self.blocked_by: Entry | None = None
         self.blocked_in_cycle = NEVER
         self.blocked_at = NEVER
         self.entitled_at_ms = NEVER

@@ -211,17 +211,20 @@ class ReadyQueue:
             self.stamp += 1  # Invalidate the `Kind.held_at` values set during the dry run.
             self.drop_empty()
 
-    def block(self, marked: Shape | Lane, version: int) -> None:
+    def block(self, marked: Shape | Lane, version: int, by: Entry | None = None) -> None:
         """Record that the pending gangs in the group `marked` do not fit, so that the scheduler skips them.
 
         `version` is the current `ClusterCapacity.version`. The gangs are skipped until this counter changes, which
-        happens when capacity is released.
+        happens when capacity is released. If the result may hold only for a lane's first gang, `by` names that gang.
+        The block then also ends when another gang is first.
         """
         self.journal.save_attribute(marked, "blocked_at")
         marked.blocked_at = version
         if isinstance(marked, Lane):
             self.blocked_lanes[marked] = None
             marked.blocked_in_cycle = self.cycle_count
+            self.journal.save_attribute(marked, "blocked_by")
+            marked.blocked_by = by
 
     def begin_cycle(self, reserved: Container[Shape], version: int, now_ms: int) -> None:
         """Prepare the queue for a new scheduling cycle.

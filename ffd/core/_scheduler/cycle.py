@@ -64,7 +64,7 @@ from ffd.core._scheduler.preemption_budget import VictimSearchBudget
 from ffd.core._scheduler.preemption_order import delays_gang_ahead, plan_preemption
 from ffd.core._scheduler.probes import Probes
 from ffd.core._scheduler.proposal import Proposal
-from ffd.core._scheduler.queue_order import Candidate, Heads, close, head_of, item_of
+from ffd.core._scheduler.queue_order import Candidate, Heads, close, head_of, item_of, unblock_new_heads
 from ffd.core._scheduler.recovery_holds import (
     RecoveryHold,
     active_holds,
@@ -122,6 +122,7 @@ class Cycle:
         self._admitter = GangAdmitter(state, self._obligations, self._enforced, now_ms)
 
         # The gangs to try. The lists are reversed, so that `pop` returns their entries in order.
+        unblock_new_heads(state)
         state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
         self._preemption_checks = self._search_budget.lanes_to_check()[::-1]  # lanes that may now be able to preempt
         holds = active_holds(state)[::-1] if state.recovering else []

@@ -196,8 +196,10 @@ class GangAdmitter:
         lane = candidate.lane
         if models is None and not self.has_excluded_nodes:
             state.ready_queue.block(lane.kind.shape, state.capacity.version)
-        elif not self.has_excluded_nodes or _is_first_in_lane(state, candidate):
+        elif not self.has_excluded_nodes:
             state.ready_queue.block(lane, state.capacity.version)
+        elif _is_first_in_lane(state, candidate):
+            state.ready_queue.block(lane, state.capacity.version, by=candidate.entry)
 
     def _places_that_delay_nobody(self, options: BackfillPlacement, duration_ms: int) -> tuple[Place, ...] | None:
         """Choose a placement from `options` that delays no reservation, or return None if there is none.
