@@ -9,6 +9,7 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
+from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.effects import _BatchWaiting
 from ffd.core.spec import Gang, Resources
 from ffd.plugins._runtime.slurm import allocations, commands, layout, protocol
@@ -234,7 +235,22 @@ def test_a_node_with_a_stuck_replica_is_released_only_if_slurm_withholds_it(scri
     worker.ready_at_s = 1.0
     worker.stuck = "rank 0 of a stopped task cannot be killed"
     asyncio.run(jobs._close_draining_nodes(0.0))
-    assert jobs._is_needed(worker, job, jobs._plan(())) == is_kept
+    assert jobs._is_needed(worker, jobs._plan(()), may_block=False) == is_kept
+
+
+def test_the_wait_for_cuda_does_not_count_as_idle_time_of_any_node_of_the_job(scripts):
+    scripts.set("squeue", 'ls "$(dirname "$0")/jobs" | sed "s,.*,ffd-&|7|PENDING|1:00:00|N/A|1|None,"')
+    jobs = request_a_node(scripts, lambda jobs: "pending" in jobs.note())
+    [job] = jobs.jobs.values()
+    for host in ("n0", "n1"):
+        hello = protocol.Hello(job.token, host, host, "", job.request.size.node, True)
+        worker = job.workers[host] = Worker(job.token, host, f"{job.directory}/{host}", hello)
+        worker.ready_at_s = 1.0
+        worker.busy_at_s -= 2 * SlurmSettings().idle_ms / 1000
+    jobs.set_gpu_problems(job.workers["n0"], (NodeProblem("cuda-failed", "error 803"),))
+    jobs.set_gpu_problems(job.workers["n0"], ())
+    jobs.demand = []  # The gang has been admitted, but its launch has not arrived.
+    assert all(jobs._is_needed(worker, jobs._plan(()), may_block=False) for worker in job.workers.values())
 
 
 @pytest.mark.parametrize(

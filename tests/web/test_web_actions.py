@@ -167,7 +167,8 @@ def test_an_edit_of_a_map_keeps_its_other_entries_exactly(daemon, page, origin):
     field = page.get_by_label("config")
     field.fill(field.input_value().replace("old", "new"))
     if origin == "run":
-        click(page, "Preview")
+        with page.expect_response(lambda response: response.request.method == "POST"):  # A preview is a POST too.
+            click(page, "Preview")
     with page.expect_response(lambda response: response.request.method == "POST") as started:
         click(page, "Start run")
     values = api(daemon, f"workflows/{started.value.json()['workflow']}")["params"]

@@ -120,6 +120,8 @@ class Allocations:
             self.health.on_cuda_failure(job, worker.host, worker.cuda_failure)
         elif job is not None and had_failed:
             self.health.on_cuda_recovery(job, worker.host)
+            for each in job.workers.values():  # Otherwise, the job could end just as the waiting gang starts on it.
+                each.busy_at_s = time.monotonic()
         self._on_change()
 
     def _awaits_cuda(self, job: Job) -> bool:
