@@ -22,8 +22,8 @@ from ffd.core.spec import Spec, Task
 BUDGETS = {
     "calls for an item": 408,
     "calls for an admission": 985,
-    "modules of run": 1105,
-    "modules of ls": 662,
+    "modules of run": 1115,
+    "modules of ls": 670,
     "modules of --help": 22,
     "modules of Tab on a command": 22,
     "modules of Tab on a run": 62,

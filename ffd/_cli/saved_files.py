@@ -9,7 +9,7 @@ from ffd.plugins._interfaces.task_files import FileRequest
 from ffd.plugins._support.runtime_history import Period, period_of
 
 if TYPE_CHECKING:
-    from ffd.plugins._runtime.local.file_copy import LocalSender
+    from ffd.plugins._runtime.local.files.file_copy import LocalSender
 
 
 class SavedFiles(NamedTuple):
@@ -19,7 +19,7 @@ class SavedFiles(NamedTuple):
     periods: list[Period]
 
     def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[LocalSender]:
-        from ffd.plugins._runtime.local.file_copy import LocalFiles  # Other readers need no runtime.
+        from ffd.plugins._runtime.local.files.file_copy import LocalFiles  # Other readers need no runtime.
 
         root = period_of(self.periods, request.launch.attempt.workflow).runs_dir or self.runs_dir
         return LocalFiles(root, None).send_files(request)

@@ -23,7 +23,7 @@ from ffd.core._document import DocumentLimits, Fault, Path, render
 from ffd.core._document.decoding import read_as
 from ffd.core._document.diagnostics import Diagnostics, TooManyErrors, quote
 from ffd.core._document.scalars import InvalidScalar, duration_ms
-from ffd.core._handlers.tenants import quotas_after, refuse_path
+from ffd.core._handlers.cluster.tenants import quotas_after, refuse_path
 from ffd.core._quota.budgets import budgets_after
 from ffd.core._quota.parsing import FIELDS, quota_changes
 from ffd.core._resources import parse_amount

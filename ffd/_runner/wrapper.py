@@ -1,4 +1,4 @@
-"""The task wrapper, which runs the program of a task that needs staging (`ffd.core._workflow.staging`).
+"""The task wrapper, which runs the program of a task that needs staging (`ffd.core._workflow.files.staging`).
 
     set up ──► wait for the gang ──► run the program ──► store artifacts ──► remove unchanged copies
     └─ the attempt is launching ─┘   └──────────────── the attempt is running ────────────────────┘

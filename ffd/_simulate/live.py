@@ -17,7 +17,7 @@ from ffd._config.settings import Scheduling
 from ffd._simulate.diagnostics import did_you_mean
 from ffd._simulate.engine import approve
 from ffd._simulate.inventory import more_nodes
-from ffd.core._handlers.tenants import quotas_after
+from ffd.core._handlers.cluster.tenants import quotas_after
 from ffd.core._limits import Limits
 from ffd.core._policy import Policy
 from ffd.core._quota.budgets import budgets_after

@@ -42,7 +42,7 @@ from ffd.core._document import Path, compile_document
 from ffd.core._document.diagnostics import Diagnostics, Locate
 from ffd.core._document.raw import Duration, Raw
 from ffd.core._document.scalars import InvalidScalar, duration_ms
-from ffd.core._handlers.tenants import quotas_after
+from ffd.core._handlers.cluster.tenants import quotas_after
 from ffd.core._quota.parsing import quota_changes
 from ffd.core._resources import parse_amount
 from ffd.core._workflow.fanout import item_count

@@ -18,7 +18,7 @@ from ffd._host.installation import module_command
 from ffd._source import compile_source
 from ffd._source.used_documents import with_used_source
 from ffd.core._document import Fault, Given
-from ffd.core._views.source_files import SourceFiles
+from ffd.core._repeats.source_files import SourceFiles
 from ffd.core.spec import Spec, Task, share_parts
 
 COMMAND = module_command("ffd._source.compile_worker")

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from ffd._portable.subworkflow_files import resolve_path
 from ffd._source import parse_source
 from ffd.core._document.expansion import task_maps
-from ffd.core._views.source_files import SourceFiles, source_of, with_source
+from ffd.core._repeats.source_files import SourceFiles, source_of, with_source
 from ffd.core.spec import Spec
 
 

@@ -7,7 +7,7 @@ call to it is a step. The plain modules hold public data types. docs/invariants.
 A layer imports only from the layers below it, and modules in one row do not import each other:
 
     _step, _invariants, _views                  the entry point, consistency checks and API responses
-    _handlers, _explain, _decision              handlers, the checks for `ffd why`, and the result of a step
+    _handlers, _explain, _decision, _repeats    handlers, the checks for `ffd why`, a step's result, and `--from`
     _scheduler                                  queue order, placement, backfill and preemption
     _state                                      applying events, indexes, and loading and saving rows
     _trials                                     the copies of a sub-workflow, the best trial and a run's directory
@@ -24,11 +24,8 @@ A layer imports only from the layers below it, and modules in one row do not imp
     _role_request                               the resource request of a gang with unequal roles
     model, _roles                               stored state, and each gang role as a task of its own
     spec, _limits, _policy, _storage_format     compiled workflows and configuration
-    _old_messages                               facts that older releases stored only as text
-    _packed_env, _text, _program_error          task fields in `env`; text formats; finding the error in a log
-    _reasons, _use_summary                      what tells causes of one kind apart; an attempt's measured use
-    _row_parts, _metric_names                   types inside the stored rows; the names of metrics
-    _doubt_kinds                                the kinds of lasting warnings about a result
+    _packed_env, _text, _causes                 task fields in `env`; text formats; the kinds of failures and doubts
+    _row_parts, _metric_names, _repetitions     types inside the stored rows; names of metrics; repeated trials
 
 Start with `model`, `commands`, `reports`, `events`, `effects` and `_lifecycle`. Then read `_state.apply` and `_step`,
 whose tables map each input and event to its handlers. Finally, follow a task through `_handlers.submit`,

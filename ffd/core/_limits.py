@@ -16,7 +16,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     live_workflows_count: int = 100_000  # workflows in memory; further submissions are rejected
     live_tasks_count: int = 2_000_000  # total tasks and fan-out items in all unfinished workflows
     fanout_items_count: int = 100_000  # items per task
-    infrastructure_retries_count: int = 10  # per item, in addition to `retry`; see `_workflow.retry_rules`
+    infrastructure_retries_count: int = 10  # per item, in addition to `retry`; see `_workflow.retries.retry_rules`
     output_bytes: int = 1 << 20  # total JSON size of an attempt's outputs
     output_value_bytes: int = 256 << 10  # JSON size of one output value
     tail_bytes: int = 4 << 10  # size of the log excerpt that is stored with a failure

@@ -24,11 +24,10 @@ from ffd.core._handlers import (
     cache_lookup,
     completion,
     control,
+    daemon_restart,
     doubts,
     expiry,
-    inventory,
     launch,
-    nodes,
     preemption_notices,
     progress,
     queue_timeouts,
@@ -38,6 +37,8 @@ from ffd.core._handlers import (
 from ffd.core._handlers.cancel_item import cancel_item
 from ffd.core._handlers.checkpoints.lost_progress import progress_unsaved
 from ffd.core._handlers.checkpoints.readers import checkpoints_scanned
+from ffd.core._handlers.cluster import inventory, nodes
+from ffd.core._handlers.cluster.tenants import note_usage, remove_tenant, set_quota, set_tenant
 from ffd.core._handlers.drop_results import drop_results
 from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
 from ffd.core._handlers.faults.driver_problems import warn_running_attempts
@@ -55,7 +56,6 @@ from ffd.core._handlers.restore import commits_lost
 from ffd.core._handlers.run_numbers import names_found, unload_names
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.submit import submit
-from ffd.core._handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
 from ffd.core._handlers.waits import awaited_runs, budget_items, budgets
 from ffd.core._handlers.work_queue import value_requested
 from ffd.core._queue.groups import NEVER
@@ -134,7 +134,7 @@ HANDLE: dict[type, Stage] = {
     reports._ValueRequested: value_requested,
     reports.ArtifactsChecked: cache_lookup.artifacts_checked,
     reports._CommitsLost: commits_lost,
-    reports.Recovered: launch.recovered,
+    reports.Recovered: daemon_restart.recovered,
     reports._TooManyNames: unload_names,
     reports._NamesFound: names_found,
     reports.Poke: report_handlers.poked,

@@ -46,7 +46,7 @@ Format versions:
     * Tasks of the kind `sbatch`.
     * Inputs with `read_only`.
     * Sub-workflows that fan out over a list that a task computes, or that have `max_parallel`. A workflow stores
-      its lists (`CopiesAdded`), from which `_workflow.computed_copies` rebuilds its graph.
+      its lists (`CopiesAdded`), from which `_workflow.copies.computed_copies` rebuilds its graph.
 11. Rows in format 10 need no migration. It adds:
     * Doubts: the events `DoubtRaised` and `DoubtExtended`, and their fields in workflows and cached results.
     * Cached results record the values that their key leaves out. Tasks can have `cache.version`.
@@ -92,7 +92,7 @@ A new field in a row or event does not need a new format, provided that it comes
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
 
 1. Make `State.load` read both formats and record that it found old rows.
-2. Make `_handlers.launch.recovered`, the first handler that a new leader runs, emit an event that rewrites the rows.
+2. Make `_handlers.daemon_restart`, the first handler that a new leader runs, emit an event that rewrites the rows.
 
 A migration is therefore an ordinary atomic commit, the first one that a new leader makes. Only the leader can write it,
 because the store rejects writes from the previous leader. If the daemon dies before the commit is durable, the next

@@ -16,7 +16,7 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
-from ffd.core import _use_summary
+from ffd.core._row_parts import use_summary as _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.failure_artifact import FailureArtifact
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress

@@ -16,7 +16,9 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core import _old_messages, _reasons, _use_summary
+from ffd.core._causes import old_messages as _old_messages
+from ffd.core._causes import reasons as _reasons
+from ffd.core._row_parts import use_summary as _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.failure_artifact import FailureArtifact
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
@@ -49,9 +51,8 @@ INFRASTRUCTURE_CAUSES: frozenset[str] = frozenset(
 )
 # After one of these causes, the item is requeued immediately. It keeps its priority and does not use up a retry.
 REQUEUED_CAUSES: frozenset[str] = frozenset({"preempted"})
-# Infrastructure failures that count against the node's health. `evicted` is excluded because draining a node, deleting
-# pods or stopping a queue does not mean that the node is broken. If a node runs low on memory or disk, its cluster
-# already stops scheduling on it.
+# Infrastructure failures that count against the node's health. `evicted` does not: a drain, a deleted pod or a stopped
+# queue shows no fault of the node, and a cluster itself stops scheduling on a node that is low on memory or disk.
 NODE_CAUSES: frozenset[str] = frozenset({"node-lost", "gpu-error", "launch"})
 # The causes that a runtime may report for a replica. Any other cause is treated as "error".
 RUNTIME_CAUSES: frozenset[str] = frozenset({"error", "oom", "timeout", "input"}) | INFRASTRUCTURE_CAUSES
@@ -405,7 +406,7 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
     doubts: tuple[_Doubt, ...] = ()
 
 
-# The new size and checksum, by path, of the inputs that changed while their reader ran (`_workflow.artifact_changes`).
+# The new size and checksum, by path, of the inputs that changed while their reader ran (see `artifact_changes`).
 _ChangedInputs = dict[str, tuple[int, str]]
 
 

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core import _use_summary
+from ffd.core._row_parts import use_summary as _use_summary
 from ffd.core._row_parts.item_progress import Attention
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.model import (

@@ -403,7 +403,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_staged(self) -> bool:
-        """Whether the task's own definition needs the task wrapper. See `core._workflow.staging`."""
+        """Whether the task's own definition needs the task wrapper. See `core._workflow.files.staging`."""
         if self.retry.window_ms:  # The wrapper watches the checkpoint directory.
             return True
         if self.follows_checkpoints or self._lists_checkpoints:
@@ -436,7 +436,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 class _CopyTemplate(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The fan-out of a sub-workflow whose `foreach` list is known only at run time.
 
-    The run copies the sub-workflow's tasks once per list element. See `core._workflow.computed_copies`.
+    The run copies the sub-workflow's tasks once per list element. See `core._workflow.copies.computed_copies`.
     """
 
     foreach: str  # the expression for the list; a `matrix` stays on the join task
@@ -468,7 +468,7 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
 
 
 class _Result(msgspec.Struct, frozen=True, gc=False):
-    """A value that a workflow gives to its parent. See `core._document.subworkflow_results`."""
+    """A value that a workflow gives to its parent. See `core._document.subworkflows.results`."""
 
     source: str  # a CEL expression
     type: OutputType
@@ -514,7 +514,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     run_results: dict[str, _RunResult] = {}  # the top-level `outputs` of a main workflow
     is_python: bool = False  # `@ffd.workflow` submitted it, so its expressions keep the order of a dict's keys
     has_selected_dicts: bool = False  # that has mattered for a `matrix` or a sub-workflow's argument at submission
-    source: bytes = b""  # the submitted files, which comparisons ignore; see `core._views.source_files`
+    source: bytes = b""  # the submitted files, which comparisons ignore; see `core._repeats.source_files`
 
 
 SEMANTICS_VERSION: Final = 2

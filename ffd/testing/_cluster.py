@@ -30,7 +30,7 @@ from ffd.core._limits import Limits
 from ffd.core._policy import Policy
 from ffd.core._state.apply import State
 from ffd.core._step import step
-from ffd.core._workflow.computed_copies import run_dag
+from ffd.core._workflow.copies.computed_copies import run_dag
 from ffd.core.commands import Answer, AnyCommand, Retry
 from ffd.core.model import AttemptId, Node, Timer
 from ffd.core.reports import AnyReport

@@ -19,7 +19,7 @@ from ffd.core._limits import Limits
 from ffd.core._resources import amounts_on
 from ffd.core._role_request import ask_of
 from ffd.core._state.apply import State
-from ffd.core._workflow.computed_copies import run_dag
+from ffd.core._workflow.copies.computed_copies import run_dag
 from ffd.core._workflow.dag import Dag, dag_of
 from ffd.core._workflow.work_queue.owners import NO_VALUE
 from ffd.core.effects import Launch, Stop

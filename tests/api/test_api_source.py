@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from ffd._source import compile_source, compile_worker, name_of, parse_source, source_lines
 from ffd.core._document import DocumentLimits, Given, render
-from ffd.core._views.source_files import SourceFiles, source_of, without_source
+from ffd.core._repeats.source_files import SourceFiles, source_of, without_source
 
 pytestmark = pytest.mark.process
 

@@ -23,7 +23,7 @@ from ffd._policy.syntax import RawSchedule
 from ffd._portable.subworkflow_files import as_utf8, used_files
 from ffd._source import compile_source, compile_worker, used_documents
 from ffd.core._document import Given
-from ffd.core._views.source_files import source_of
+from ffd.core._repeats.source_files import source_of
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 

@@ -23,11 +23,11 @@ from ffd._cli.admin import doctor
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported, LaunchFailed
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._runtime.local import hardware
 from ffd.plugins._runtime.local.gpus import watcher as gpu_watcher
 from ffd.plugins._runtime.local.gpus.driver import Driver, GpuStatus
 from ffd.plugins._runtime.local.gpus.health import GpuHealth
-from ffd.plugins._runtime.local.machine import check_cuda_order, this_machine
+from ffd.plugins._runtime.local.host import hardware
+from ffd.plugins._runtime.local.host.machine import check_cuda_order, this_machine
 from ffd.plugins._runtime.local.visible_gpus import may_renumber
 from ffd.plugins._runtime.slurm.node_runtime import describe_node
 from ffd.testing.conformance.runtime import attempt_of, opened

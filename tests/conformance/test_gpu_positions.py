@@ -14,7 +14,7 @@ from ffd.core._cluster.capacity import could_host
 from ffd.core.model import Place
 from ffd.core.reports import InventoryReported, LaunchFailed
 from ffd.plugins._runtime.local.gpus.positions import arranged
-from ffd.plugins._runtime.local.machine import this_machine
+from ffd.plugins._runtime.local.host.machine import this_machine
 from ffd.testing._builders import gpus
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._program_error import error_line, excerpt, explains, uncaught_exception
+from ffd.core._causes.program_error import error_line, excerpt, explains, uncaught_exception
 from ffd.core.model import AttemptId, Cause, Node
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.exit_report import Exit, exit_report

@@ -18,7 +18,7 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.reports import LaunchFailed
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._runtime.local.inline_files import FileInUse, SharedFiles
+from ffd.plugins._runtime.local.files.inline_files import FileInUse, SharedFiles
 from ffd.plugins._runtime.local.prepare import link_sdk
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 

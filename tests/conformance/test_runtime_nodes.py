@@ -14,8 +14,8 @@ from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.errors import Refusal
 from ffd.plugins._runtime.gpu_models import short_model
-from ffd.plugins._runtime.local import cgroup
-from ffd.plugins._runtime.local.machine import this_machine
+from ffd.plugins._runtime.local.host import cgroup
+from ffd.plugins._runtime.local.host.machine import this_machine
 from ffd.plugins._runtime.local.runtime import LocalRuntime
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins._support.pretend import parse_pretend
@@ -144,12 +144,12 @@ fi
         (tmp_path / bus).mkdir()
         (tmp_path / bus / "numa_node").write_text(f"{numa}\n")
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    monkeypatch.setattr("ffd.plugins._runtime.local.machine.PCI_DEVICES", tmp_path)
+    monkeypatch.setattr("ffd.plugins._runtime.local.host.machine.PCI_DEVICES", tmp_path)
     node, devices = this_machine(tmp_path)
     assert (node.gpu_count, node.numa, node.mig) == (2, (1, 0), {"3g.20gb": 1, "1g.5gb": 2})
     assert devices.visible(Place("n", (0, 1)), "") == "GPU-b,GPU-c"
     assert devices.visible(Place("n", mig=(1, 0)), "1g.5gb") == "MIG-c,MIG-b"
-    monkeypatch.setattr("ffd.plugins._runtime.local.machine.PCI_DEVICES", tmp_path / "elsewhere")
+    monkeypatch.setattr("ffd.plugins._runtime.local.host.machine.PCI_DEVICES", tmp_path / "elsewhere")
     assert this_machine(tmp_path)[0].numa == ()
 
 

@@ -22,7 +22,7 @@ from ffd.core.spec import Resources, Volume
 from ffd.plugins._runtime import exit_report
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local import file_pool
-from ffd.plugins._runtime.local.directory_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, DirectoryPool
+from ffd.plugins._runtime.local.files.directory_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, DirectoryPool
 from ffd.plugins._runtime.local.prepare import INHERITED, PACKAGE, HostContext, link_sdk, prepare
 from ffd.plugins._runtime.local.records import RecordContents, exit_of, parse
 from ffd.plugins._runtime.local.sdk_copy import SdkCopy

@@ -18,8 +18,8 @@ from ffd.core._workflow.outputs import SECRET_MASK, read_outputs
 from ffd.core.spec import Resources, Task
 from ffd.plugins._runtime.exit_report import parse_outputs
 from ffd.plugins._runtime.local import mask_secrets
+from ffd.plugins._runtime.local.files.secret_files import read_secret, secret_warning
 from ffd.plugins._runtime.local.mask_secrets import Masker, mask_outputs
-from ffd.plugins._runtime.local.secret_files import read_secret, secret_warning
 from ffd.sdk._masking import hide_secrets, restore_secrets
 from ffd.sdk.values import check_progress, encode_object, encode_output
 from ffd.testing.conformance.runtime import Wish, opened

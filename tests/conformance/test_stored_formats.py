@@ -28,16 +28,16 @@ from ffd._daemon.write_path.records import StoredRecords
 from ffd._daemon.write_path.restores import read_lineage
 from ffd._daemon.write_path.run_numbers import RunNumbers
 from ffd.core._document.scalars import NEVER_MS
+from ffd.core._repeats.source_files import source_of
+from ffd.core._repeats.stored_run import pinned_lock, stored_run
 from ffd.core._state.apply import State
 from ffd.core._step import step
 from ffd.core._storage_format import FORMAT
-from ffd.core._views.source_files import source_of
-from ffd.core._views.stored_run import pinned_lock, stored_run
 from ffd.core._views.tenants import quota_pages
 from ffd.core._views.usage import usage_report
 from ffd.core._views.workflows import attempt_ids
+from ffd.core._workflow.copies.subworkflows import run_subdir
 from ffd.core._workflow.expr_context import output_values
-from ffd.core._workflow.subworkflows import run_subdir
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
 from ffd.core.events import AttemptEnded, NodeAwaited, OutputsSet, PriorityChanged, SchedulePaused, WorkflowEnded

@@ -19,7 +19,7 @@ from ffd.core._views.cluster import drain_page
 from ffd.core._views.pending import pending_groups
 from ffd.core._views.tenants import quota_pages
 from ffd.core._views.usage import usage_report
-from ffd.core._workflow.retry_rules import window_left_ms
+from ffd.core._workflow.retries.retry_rules import window_left_ms
 from ffd.core.commands import Drain, Restart, SetQuota, SetTenant
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, ReplicaStarted

@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from ffd._view.formatting import cause_line
+from ffd.core._causes.reasons import KnownReason
 from ffd.core._event_text import cause_text
-from ffd.core._reasons import KnownReason
 from ffd.core._views.public_events import _cause
 from ffd.core._workflow.attention import NOTHING_SAVED
 from ffd.core.model import AttemptId, Cause

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ffd._source import compile_source
-from ffd.core._workflow.spec_diff import diff_spec
+from ffd.core._workflow.retries.spec_diff import diff_spec
 from ffd.core.effects import Launch
 from ffd.core.spec import Checkpoint, Spec
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import checkpoint_path

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ffd.core._workflow.input_artifacts import producers_of_lost_inputs
+from ffd.core._workflow.files.input_artifacts import producers_of_lost_inputs
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.testing._builders import from_yaml, nodes, submit

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._handlers.inventory import FEW_NODES_COUNT
+from ffd.core._handlers.cluster.inventory import FEW_NODES_COUNT
 from ffd.core._invariants import check
 from ffd.core._state.apply import State
 from ffd.core._step import step

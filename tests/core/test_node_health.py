@@ -10,7 +10,7 @@ from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core._cluster import node_health
 from ffd.core._cluster.node_health import UNMARKED, Health, NodeMark
-from ffd.core._handlers.drain import victims
+from ffd.core._handlers.cluster.drain import victims
 from ffd.core._policy import Policy
 from ffd.core._scheduler.proposal import Proposal, verify
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._program_error import excerpt
+from ffd.core._causes.program_error import excerpt
 from ffd.core._views.why import explain
 from ffd.core.model import Cause, Hang, Timer
 from ffd.core.reports import ReplicaExited, ReplicaStarted, TimerFired, _StacksJudged

@@ -11,7 +11,7 @@ from support import effort
 from ffd.core import events as ev
 from ffd.core._limits import Limits
 from ffd.core._views.workflows import retry_preview
-from ffd.core._workflow import requeue_plan
+from ffd.core._workflow.retries import requeue_plan
 from ffd.core.commands import Approve, CancelItem, Restart, Resume, Retry, Suspend
 from ffd.testing._builders import from_yaml, nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster

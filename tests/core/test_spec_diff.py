@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from ffd.core._workflow.retry_plan import plan_retry
-from ffd.core._workflow.spec_diff import diff_spec
+from ffd.core._workflow.retries.retry_plan import plan_retry
+from ffd.core._workflow.retries.spec_diff import diff_spec
 from ffd.core.commands import Done, Retry
 from ffd.core.spec import Spec
 from ffd.errors import Refusal

@@ -13,7 +13,7 @@ from ffd._simulate.live import load_snapshot
 from ffd.core import events as ev
 from ffd.core._step import step
 from ffd.core._views.workflows import task_pages
-from ffd.core._workflow.retry_review import review_retry
+from ffd.core._workflow.retries.retry_review import review_retry
 from ffd.core.commands import Cancel, RemoveFiles, Restart, Retry
 from ffd.core.reports import ReplicaExited, _CommitsLost, _ValueRequested
 from ffd.errors import Refusal

@@ -14,7 +14,7 @@ from ffd._policy.file import InvalidPolicy, PolicyFile
 from ffd._policy.schedules import wanted_facts
 from ffd._policy.syntax import json_schema
 from ffd._simulate.synthetic import read_synthetic
-from ffd.core._handlers.tenants import quotas_after
+from ffd.core._handlers.cluster.tenants import quotas_after
 from ffd.core.commands import SetQuota
 from ffd.core.model import Quota
 

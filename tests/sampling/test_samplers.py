@@ -24,9 +24,9 @@ from ffd._runner.sampling.gpus import GpuMonitor
 from ffd.core.model import AttemptId
 from ffd.plugins._interfaces import use_samples
 from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
-from ffd.plugins._runtime.local import process_use
-from ffd.plugins._runtime.local.process_use import Process, ProcessMeter, ProcessScanner
-from ffd.plugins._runtime.local.use_sampler import Target, UseSampler
+from ffd.plugins._runtime.local.host import process_use
+from ffd.plugins._runtime.local.host.process_use import Process, ProcessMeter, ProcessScanner
+from ffd.plugins._runtime.local.host.use_sampler import Target, UseSampler
 
 pytestmark = pytest.mark.process
 

@@ -20,7 +20,7 @@ from ffd._daemon.backend.staging import parse_dumps
 from ffd._runner.flight_recorder import report
 from ffd._runner.flight_recorder.dumps import read_dump
 from ffd.core import events as ev
-from ffd.core._program_error import error_line, excerpt, has_lost_peer
+from ffd.core._causes.program_error import error_line, excerpt, has_lost_peer
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core._views.why import explain
 from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead

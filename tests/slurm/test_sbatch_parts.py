@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from ffd._host.variables import slurm_settings
-from ffd.core._workflow.retry_rules import FINAL_CAUSES
+from ffd.core._workflow.retries.retry_rules import FINAL_CAUSES
 from ffd.plugins._runtime.slurm.scripts.history import History
 from ffd.plugins._runtime.slurm.scripts.output_files import Position, paths_of, read_lines
 from ffd.plugins._runtime.slurm.scripts.status import Description, Row, _queued_row

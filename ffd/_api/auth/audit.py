@@ -26,7 +26,7 @@ import msgspec
 from ffd._api.auth.permissions import covers
 from ffd.core import commands
 from ffd.core._event_text import ttl_text
-from ffd.core._handlers.tenants import refuse_path
+from ffd.core._handlers.cluster.tenants import refuse_path
 from ffd.core._quota.budgets import BUDGETS
 from ffd.core._quota.tenant_rules import TENANT_RULES
 from ffd.core._resources import amount_text

@@ -23,7 +23,7 @@ from ffd._api.auth.permissions import (
 from ffd._api.auth.refusal_log import RefusalLog
 from ffd._api.engine import Engine
 from ffd._api.limits import ApiLimits
-from ffd.core._handlers.tenants import refuse_path
+from ffd.core._handlers.cluster.tenants import refuse_path
 from ffd.core._quota.teams import team_of
 from ffd.core.commands import Accepted, Answer, AnyCommand, Retry, Submit
 from ffd.core.model import AttemptId

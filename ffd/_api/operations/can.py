@@ -11,10 +11,10 @@ from ffd._api.auth.operation_table import OPERATIONS
 from ffd._api.auth.permissions import ALL, DAEMON_WIDE, SETTINGS, denial, grant_for, holds, owner_of, place
 from ffd._api.limits import check_name
 from ffd._api.operations.retention import may_delete
+from ffd.core._handlers.cluster.tenants import refuse_path
 from ffd.core._handlers.preconditions import not_owner_error
-from ffd.core._handlers.tenants import refuse_path
 from ffd.core._text import did_you_mean
-from ffd.core._workflow.approval_gates import may_approve
+from ffd.core._workflow.retries.approval_gates import may_approve
 from ffd.core.commands import Approve
 from ffd.errors import Refusal
 from ffd.protocol.role_shapes import Verdict

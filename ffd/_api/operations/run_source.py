@@ -6,8 +6,8 @@ import anyio.to_thread
 import msgspec
 
 from ffd._api.access import Access
-from ffd.core._views.source_files import source_of
-from ffd.core._views.stored_run import own_params
+from ffd.core._repeats.source_files import source_of
+from ffd.core._repeats.stored_run import own_params
 from ffd.core._workflow.one_line import COMMAND_FILENAME
 from ffd.errors import Refusal
 from ffd.protocol.shapes import RunSource

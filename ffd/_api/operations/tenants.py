@@ -2,7 +2,7 @@
 
 A caller can see its own projects, their subprojects and their ancestors in the tenant tree. The names and usage of
 other tenants are hidden, except as part of a common ancestor's totals (invariant S23). Permissions are checked in
-`authz`, and changes are applied in `core._handlers.tenants`.
+`authz`, and changes are applied in `core._handlers.cluster.tenants`.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from ffd.core._expr import references
 from ffd.core._packed_env import declared_variables, entry_values, has_inputs, inherits_env, sets_inherit_env
 from ffd.core._roles import all_role_tasks
 from ffd.core._workflow.dag import Dag
-from ffd.core._workflow.upstream_run_dirs import other_run_dirs
+from ffd.core._workflow.files.upstream_run_dirs import other_run_dirs
 from ffd.core.spec import SCHEME, WHOLE_MILLIS, Spec, Task, Template, Text
 from ffd.plugins.ports import Capabilities
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from ffd.core._expr import references
 from ffd.core._packed_env import image_id, pack_python_request, python_request, with_entries
-from ffd.core._views.stored_run import PINNED, StoredRun, pinned_lock
+from ffd.core._repeats.stored_run import PINNED, StoredRun, pinned_lock
 from ffd.core._workflow.same_work import declared_files
 from ffd.core.spec import Spec, Task, Template
 

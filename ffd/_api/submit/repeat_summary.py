@@ -12,9 +12,9 @@ from ffd._api.submit.repeats import Repeat
 from ffd._portable.word_diff import changed_arguments
 from ffd._source.used_documents import Files, used_documents
 from ffd.core._packed_env import inherits_env
+from ffd.core._repeats.source_files import source_of
+from ffd.core._repeats.stored_run import own_params, pinned_lock
 from ffd.core._text import some
-from ffd.core._views.source_files import source_of
-from ffd.core._views.stored_run import own_params, pinned_lock
 from ffd.core._workflow.one_line import is_one_line
 from ffd.core.commands import Submit
 from ffd.core.spec import WHOLE_SNAPSHOT

@@ -25,9 +25,9 @@ from ffd._api.submit.overrides import with_params
 from ffd._api.submit.pinned_locks import resolvers, with_locks_of
 from ffd._api.submit.review import Review
 from ffd.core._packed_env import inherits_env
-from ffd.core._views.source_files import source_of
-from ffd.core._views.stored_run import StoredRun, pinned_lock
-from ffd.core._views.written_paths import Collision
+from ffd.core._repeats.source_files import source_of
+from ffd.core._repeats.stored_run import StoredRun, pinned_lock
+from ffd.core._repeats.written_paths import Collision
 from ffd.core._workflow.one_line import STDIN_WARNING
 from ffd.core.commands import Submit
 from ffd.core.spec import STORED_SCHEME, Spec

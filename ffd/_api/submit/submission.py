@@ -39,8 +39,8 @@ from ffd._api.submit.submission_compiler import (
 )
 from ffd._web.links import page_url
 from ffd.core._document import resolve_params
+from ffd.core._repeats.source_files import with_source
 from ffd.core._roles import all_role_tasks
-from ffd.core._views.source_files import with_source
 from ffd.core._workflow.prebuilt import PrebuiltWorkflow
 from ffd.core.commands import Accepted, Submit
 from ffd.core.pages import WorkflowPage

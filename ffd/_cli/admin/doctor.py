@@ -434,7 +434,7 @@ def _check_addresses(settings: Settings) -> Finding:
 
 def _check_gpus(config: Config) -> Finding:
     """Report the GPUs that a daemon would use if it started here now."""
-    from ffd.plugins._runtime.local.machine import find_nvidia_smi, this_machine
+    from ffd.plugins._runtime.local.host.machine import find_nvidia_smi, this_machine
 
     if find_nvidia_smi() is None:
         return Finding("gpus", OK, "none (nvidia-smi not found)")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from ffd._cli.lifecycle.spawn import TEMPORARY_LIFETIMES
 from ffd._portable.versions import is_older
 from ffd._view import terminal
-from ffd.core._old_messages import unfit_before_0_6
+from ffd.core._causes.old_messages import unfit_before_0_6
 
 if TYPE_CHECKING:
     from ffd.client._client import Client, SubmitResult
@@ -58,7 +58,7 @@ async def _may_find_gpus() -> bool:
     import anyio.to_thread
 
     from ffd.plugins._runtime.local.gpus.driver import Driver
-    from ffd.plugins._runtime.local.machine import this_machine
+    from ffd.plugins._runtime.local.host.machine import this_machine
 
     node, devices = await anyio.to_thread.run_sync(this_machine, Path("/"), 0, Driver(SMI_WAIT_S))
     return bool(devices.fault or node.gpu_count)

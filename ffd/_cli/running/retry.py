@@ -1,6 +1,6 @@
 """The `ffd retry` command, which previews a retry and then starts it, optionally with an updated workflow file.
 
-`ffd.core._workflow.retry_review` decides which tasks run again.
+`ffd.core._workflow.retries.retry_review` decides which tasks run again.
 """
 
 from __future__ import annotations

@@ -13,8 +13,8 @@ import anyio.to_thread
 from ffd._api.engine import RepeatFindings
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd.core._handlers.preconditions import key_scope
-from ffd.core._views.stored_run import StoredRun, reusable_tasks, stored_run
-from ffd.core._views.written_paths import Collision, WrittenPath, collisions, written_paths
+from ffd.core._repeats.stored_run import StoredRun, reusable_tasks, stored_run
+from ffd.core._repeats.written_paths import Collision, WrittenPath, collisions, written_paths
 from ffd.core._workflow.dag import Dag
 from ffd.core.commands import Submit
 from ffd.core.model import TERMINAL, Workflow

@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from ffd._daemon.queries.reads import Reads
 from ffd._daemon.queries.ref_resolver import LATEST
 from ffd.core._packed_env import metrics_fields, with_entries
+from ffd.core._repeats.source_files import without_source
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._state.apply import State
-from ffd.core._views.source_files import without_source
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.one_line import SPLIT_DATA_VARIABLE, regex_outputs
 from ffd.core.commands import Accepted, Submit

@@ -21,8 +21,8 @@ from ffd._daemon.backend.staging import SERVICE_PHASES
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.idle_stacks import CAPTURE_S
 from ffd._daemon.loaded_term import LoadedTerm
+from ffd.core._causes.program_error import SEARCHED_BYTES, error_line, excerpt
 from ffd.core._handlers.faults.service_failures import silence_text
-from ffd.core._program_error import SEARCHED_BYTES, error_line, excerpt
 from ffd.core._roles import role_task
 from ffd.core._scheduler.pending_item import label
 from ffd.core._text import exit_status_text

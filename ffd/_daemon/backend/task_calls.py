@@ -17,7 +17,7 @@ from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.running_term import require_running
 from ffd._daemon.series.curves import StoredBatch
 from ffd._portable.work_queue import REVISION
-from ffd.core._handlers.role_stop import spared_ranks
+from ffd.core._handlers.roles.role_stop import spared_ranks
 from ffd.core._quota.teams import team_of
 from ffd.core._views import workflows
 from ffd.core._views.attempt_directories import directories_of

@@ -1,6 +1,7 @@
-"""Find the scripts that differ from what a run's results were made with, for a retry (`core._workflow.kept_results`).
+"""Find the scripts that differ from what a run's results were made with, for a retry.
 
 The record of the run's files decides. For a file that it lacks, as in runs of 0.7.0, the modification time does.
+`core._workflow.retries.kept_results` uses the answer.
 
 An edit that is found here makes an unfinished work queue start over. That discards work, so the file's time must show
 the edit too. For any other edit, the queue continues, and its next launch raises a doubt (`submitted_files`).

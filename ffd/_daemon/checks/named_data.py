@@ -39,7 +39,7 @@ from ffd.core._packed_env import artifact_locations, has_inputs, program_variabl
 from ffd.core._roles import role_tasks
 from ffd.core._state.apply import State
 from ffd.core._text import some
-from ffd.core._workflow.input_artifacts import input_artifacts
+from ffd.core._workflow.files.input_artifacts import input_artifacts
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.effects import CheckArtifacts
 from ffd.core.model import AttemptId

@@ -30,7 +30,7 @@ from ffd._daemon.execution.reporters import Reporters
 from ffd._portable.keepalive import MAX_UNHEARD_MS, WAITING_NOTICE, keepalive_interval_ms
 from ffd.core._state.apply import State
 from ffd.core._views.gang_roles import watched_ranks
-from ffd.core._workflow.staging import needs_staging
+from ffd.core._workflow.files.staging import needs_staging
 from ffd.core.model import AttemptId
 from ffd.errors import FfdError
 from ffd.plugins._interfaces import optional

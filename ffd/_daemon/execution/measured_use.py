@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-from ffd.core._use_summary import AttemptUse, UseSummary
+from ffd.core._row_parts.use_summary import AttemptUse, UseSummary
 from ffd.core.model import AttemptId
 from ffd.core.pages import UseValues
 from ffd.plugins._interfaces.use_samples import UseSample

@@ -21,7 +21,7 @@ from functools import partial
 
 from ffd._daemon.clock import Alarm, Clock
 from ffd._daemon.write_path.inbox import Entry
-from ffd.core._handlers.role_stop import spared_ranks
+from ffd.core._handlers.roles.role_stop import spared_ranks
 from ffd.core._state.apply import State
 from ffd.core._state.indexes import AttemptLookup
 from ffd.core.model import AttemptId

@@ -1,7 +1,7 @@
 """Crash recovery: restore the daemon's state whenever it becomes the leader.
 
 Recovery loads the active workflows from the store and asks the runtime which replicas exist.
-`core._handlers.launch.recovered` reconciles the two and repeats any unfinished actions, such as launches and stops.
+`core._handlers.daemon_restart` reconciles the two and repeats any unfinished actions, such as launches and stops.
 Recovery time depends on the amount of active work, not on the size of the history.
 """
 

@@ -10,7 +10,7 @@ sub-workflow, this applies to each of its main tasks.
 
 from __future__ import annotations
 
-from ffd.core._workflow.input_artifacts import file_artifacts
+from ffd.core._workflow.files.input_artifacts import file_artifacts
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.same_work import upstream_tasks
 from ffd.core.spec import Task

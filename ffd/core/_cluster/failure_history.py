@@ -10,7 +10,7 @@ A bad GPU usually shows up as an ordinary exit code. It is then always free, so 
 
 If the program were at fault, no item would succeed elsewhere and nothing would be quarantined. A multi-node gang
 may run for weeks, so its progress counts as a success. The items of a fan-out without `retry` never run elsewhere, so
-`_handlers.quarantine` compares them with their running siblings instead.
+`_handlers.cluster.quarantine` compares them with their running siblings instead.
 
 Each node's failures are stored in one row. Only `State.apply` and `State.load` change them. `_cluster.node_health` has
 the length of a quarantine and the limits on how much of the cluster can be in quarantine.

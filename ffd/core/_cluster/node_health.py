@@ -7,7 +7,7 @@
 
 A single GPU goes through the same quarantine cycle while the rest of its node stays open. Each repeated quarantine
 lasts twice as long as the previous one. `_cluster.failure_history` decides which failures count. Operators cordon nodes
-manually. A drain cordons a node and also stops its tasks (see `core._handlers.drain`).
+manually. A drain cordons a node and also stops its tasks (see `core._handlers.cluster.drain`).
 
 Hardware can also *rest* for a short time, which is independent of this cycle (see `core._handlers.faults.rests`).
 

@@ -6,6 +6,8 @@
 - `json_schema` returns the JSON Schema for editors.
 - `render_graph` and `summary` produce the output of `ffd graph` and `ffd explain`.
 
+Start with `raw`, the file's syntax, and `compile`, which runs the passes. `tasks` then leads to each field's module.
+
 This package does no I/O. The YAML and JSON parsers are in `ffd._source`.
 """
 
@@ -18,7 +20,7 @@ from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.params import Given, resolve_params
 from ffd.core._document.raw import RawDocument
 from ffd.core._document.submit_time_fields import has_no_submit_time_expressions
-from ffd.core._document.subworkflow_library import Library, Place
+from ffd.core._document.subworkflows.library import Library, Place
 from ffd.core._document.summary import Summary, summary
 
 if TYPE_CHECKING:

@@ -48,11 +48,11 @@ from ffd.core._document.scalars import (
 )
 from ffd.core._document.staging import check_staging
 from ffd.core._document.submit_time_fields import SubmitTimeEvaluator
-from ffd.core._document.subworkflow import SubworkflowReader
-from ffd.core._document.subworkflow_counting import count_subworkflows
-from ffd.core._document.subworkflow_inlining import Subworkflow, inline_subworkflows
-from ffd.core._document.subworkflow_library import Document, Library, Place
-from ffd.core._document.subworkflow_results import ResultReader, RunResultReader
+from ffd.core._document.subworkflows.counting import count_subworkflows
+from ffd.core._document.subworkflows.inlining import Subworkflow, inline_subworkflows
+from ffd.core._document.subworkflows.library import Document, Library, Place
+from ffd.core._document.subworkflows.resolution import SubworkflowReader
+from ffd.core._document.subworkflows.results import ResultReader, RunResultReader
 from ffd.core._document.tasks import TaskReader
 from ffd.core._document.volumes import read_storage
 from ffd.core._expr.key_order import KeyOrder

@@ -13,8 +13,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from ffd.core._causes.doubt_kinds import DoubtKind
 from ffd.core._document.scalars import duration_ms, size_bytes, ttl_ms
-from ffd.core._doubt_kinds import DoubtKind
 
 _DURATION = r"^([0-9]+(\.[0-9]+)?(ms|[smhdw]))+$"
 _SIZE = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|K|M|G|T|P)(B|iB)?$"

@@ -4,7 +4,7 @@
       best.bin: ${{ tasks.train.artifacts.model.uri }}    best.bin
       parts: [s3://data/a, s3://data/b]                   parts/0 and parts/1
 
-Inputs are packed into `env` (see `core._packed_env`), and taken out again at launch (see `core._workflow.staging`).
+Inputs are packed into `env` (see `core._packed_env`), and unpacked at launch (see `core._workflow.files.staging`).
 """
 
 from __future__ import annotations

@@ -14,19 +14,19 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
+from ffd.core._causes.program_error import error_line, own_exception, without_preamble
 from ffd.core._event_text import any_of, displacement_purpose
 from ffd.core._explain.queued_answer import BASES, NEEDS_ACTION
 from ffd.core._explain.recovery import hold_of, own_hold_notes, own_hold_text, stall_notes
 from ffd.core._explain.sentences import LINE_COLUMNS, clauses, sentence, shell_ref
 from ffd.core._explain.shortfall import basis_of
-from ffd.core._program_error import error_line, own_exception, without_preamble
 from ffd.core._scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core._scheduler.pending_item import label, time_until_text
 from ffd.core._scheduler.recovery_holds import active_holds
 from ffd.core._state.apply import State
 from ffd.core._text import SHORTLY_BEFORE, counted, short_duration, some, starts_with_task
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core._workflow.requeue_plan import can_requeue
+from ffd.core._workflow.retries.requeue_plan import can_requeue
 from ffd.core.model import RUNTIME_CAUSES, TERMINAL, AttemptId, Cause
 from ffd.core.pages import AnswerPage, Check, Explain
 from ffd.core.spec import Gang

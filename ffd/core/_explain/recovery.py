@@ -18,7 +18,7 @@ from ffd.core._text import counted, some
 from ffd.core._workflow.avoided_nodes import suspect_wait_end_ms
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.progress import progress_at_ms
-from ffd.core._workflow.retry_rules import window_left_ms
+from ffd.core._workflow.retries.retry_rules import window_left_ms
 
 KEPT_TEXT = "kept for a gang that is recovering from a failure"
 

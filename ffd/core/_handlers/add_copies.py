@@ -1,4 +1,4 @@
-"""Add the copies of sub-workflows whose lists have become known. See `_workflow.computed_copies`.
+"""Add the copies of sub-workflows whose lists have become known. See `_workflow.copies.computed_copies`.
 
 A sub-workflow with `foreach` gets one *copy* of its tasks for each element of the list. Its *join* is the task that
 represents the whole sub-workflow and waits for all copies.
@@ -11,7 +11,7 @@ from ffd.core._expr import ExprError
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
-from ffd.core._workflow.computed_lists import ListEvaluator, used_directories
+from ffd.core._workflow.copies.computed_lists import ListEvaluator, used_directories
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import Cause
 

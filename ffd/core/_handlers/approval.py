@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from ffd.core._event_text import any_of
 from ffd.core._handlers.preconditions import no_task
 from ffd.core._text import duration_text
-from ffd.core._workflow.approval_gates import may_approve
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.outcomes import is_rejected
+from ffd.core._workflow.retries.approval_gates import may_approve
 from ffd.core.commands import Approve, Retry
 from ffd.errors import Refusal
 

@@ -29,9 +29,9 @@ from ffd.core._handlers.step_context import StepContext
 from ffd.core._packed_env import artifact_destination, declared_variables
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
-from ffd.core._workflow.artifact_changes import is_reusable
 from ffd.core._workflow.doubts import of_result
-from ffd.core._workflow.input_artifacts import file_artifacts
+from ffd.core._workflow.files.artifact_changes import is_reusable
+from ffd.core._workflow.files.input_artifacts import file_artifacts
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.one_line import SPLIT_DATA_VARIABLE
 from ffd.core._workflow.outputs import stored_elements

@@ -20,9 +20,9 @@ from ffd.core._cache.cache_key import render_task_or_role
 from ffd.core._expr import ExprError
 from ffd.core._packed_env import artifact_locations
 from ffd.core._workflow.expr_context import ExprContext
-from ffd.core._workflow.input_artifacts import file_artifacts
+from ffd.core._workflow.files.input_artifacts import file_artifacts
+from ffd.core._workflow.files.path_claims import SAME_EVERYWHERE, artifact_path
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
-from ffd.core._workflow.path_claims import SAME_EVERYWHERE, artifact_path
 from ffd.core.effects import Artifact, Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import Task

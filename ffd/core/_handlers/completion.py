@@ -36,22 +36,22 @@ from ffd.core._handlers.waits.budget_items import pause_window
 from ffd.core._handlers.work_queue import is_unneeded, postpones_fail_fast, skip_spare_workers, spare_cause
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
-from ffd.core._workflow.approval_gates import skipped_rejection
 from ffd.core._workflow.checkpoints.kept import awaits_checkpoints, checkpoint_of
+from ffd.core._workflow.copies.subworkflows import failing_inner_task, unstarted_subworkflow
 from ffd.core._workflow.dag import is_met
 from ffd.core._workflow.expr_context import evaluate_when, fan_out
-from ffd.core._workflow.input_artifacts import duplicate_path_error
+from ffd.core._workflow.files.input_artifacts import duplicate_path_error
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.outcomes import BLOCKING_OUTCOMES
 from ffd.core._workflow.progress import progress_after
-from ffd.core._workflow.retry_rules import (
+from ffd.core._workflow.retries.approval_gates import skipped_rejection
+from ffd.core._workflow.retries.retry_rules import (
     failures_in_a_row,
     has_made_progress,
     will_retry,
     window_left_ms,
     with_window_note,
 )
-from ffd.core._workflow.subworkflows import failing_inner_task, unstarted_subworkflow
 from ffd.core._workflow.work_queue.failed_values import with_failed_values_note
 from ffd.core._workflow.work_queue.owners import with_counts_note
 from ffd.core.model import (

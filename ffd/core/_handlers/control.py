@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from ffd.core._handlers.approval import check_weakened_gates, refuse, standing_rejections
 from ffd.core._handlers.checkpoints.shared import shared_checkpoint_doubts
+from ffd.core._handlers.cluster.project_limits import cap_priority
 from ffd.core._handlers.doubts import raise_doubt, raise_for_submission
 from ffd.core._handlers.preconditions import (
     key_scope,
@@ -24,7 +25,6 @@ from ffd.core._handlers.preconditions import (
     refuse_other_round,
     refuse_reuse,
 )
-from ffd.core._handlers.project_limits import cap_priority
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.waits import awaited_runs
 from ffd.core._quota.tenant_rules import max_priority
@@ -32,13 +32,13 @@ from ffd.core._scheduler.fit.feasibility import refuse_roles
 from ffd.core._state.apply import State
 from ffd.core._state.reload import load_ended
 from ffd.core._workflow.checkpoints import removed_files
-from ffd.core._workflow.computed_lists import discarded_tasks, kept_expansions
+from ffd.core._workflow.copies.computed_lists import discarded_tasks, kept_expansions
 from ffd.core._workflow.live import RETRYABLE_STATES, LiveWorkflow
-from ffd.core._workflow.requeue_plan import plan_requeue
 from ffd.core._workflow.retention_periods import after_update
-from ffd.core._workflow.retry_code import older_code_error, with_downstream
-from ffd.core._workflow.retry_plan import discarded_results_error, remaining_failure
-from ffd.core._workflow.retry_review import RetryReview, review_retry
+from ffd.core._workflow.retries.requeue_plan import plan_requeue
+from ffd.core._workflow.retries.retry_code import older_code_error, with_downstream
+from ffd.core._workflow.retries.retry_plan import discarded_results_error, remaining_failure
+from ffd.core._workflow.retries.retry_review import RetryReview, review_retry
 from ffd.core._workflow.spec_rows import compact_row
 from ffd.core.commands import AnyCommand, Approve, Cancel, Done, Resume, Retry, SetPriority, Suspend
 from ffd.core.events import (
@@ -155,7 +155,7 @@ def retry(work: StepContext, command: Retry) -> None:
     """Handle `ffd retry`.
 
     A running workflow requeues its failed items. A finished workflow reruns its unsuccessful tasks and their
-    downstream tasks, which `core._workflow.retry_review` selects.
+    downstream tasks, which `core._workflow.retries.retry_review` selects.
     """
     state = work.state
     if answered_before(work, command, command.workflow):
@@ -235,7 +235,7 @@ def _check_retry_allowed(state: State, live: LiveWorkflow, command: Retry, revie
 
 
 def _retry_running(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
-    """Retry the failed items of a running workflow, which `core._workflow.requeue_plan` selects."""
+    """Retry the failed items of a running workflow, which `core._workflow.retries.requeue_plan` selects."""
     row = live.row
     # A running workflow already counts toward its tenant's quota of workflows (`is_counted`).
     error = refuse_other_round(row, command.if_round) or refuse_by_tenant(work.state, row.project, is_counted=True)

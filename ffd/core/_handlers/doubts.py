@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core import reports
-from ffd.core._doubt_kinds import KINDS
+from ffd.core._causes.doubt_kinds import KINDS
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._text import NEEDS_ATTENTION
 from ffd.core._workflow.doubts import MAX_TEXT_CHARS, Doubts, find_like, is_accepted, new_doubt, with_doubt

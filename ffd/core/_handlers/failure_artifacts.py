@@ -18,13 +18,13 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core import reports
-from ffd.core._handlers.role_exits import with_role_name
+from ffd.core._handlers.roles.role_exits import with_role_name
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._row_parts.failure_artifact import FailureArtifact
 from ffd.core._state.apply import State
 from ffd.core._text import exit_status_text
 from ffd.core._workflow.progress import progress_after
-from ffd.core._workflow.retry_rules import will_retry, window_left_ms
+from ffd.core._workflow.retries.retry_rules import will_retry, window_left_ms
 from ffd.core.model import Attempt, AttemptId, Cause
 from ffd.core.spec import STORED_SCHEME
 

@@ -1,7 +1,7 @@
 """Turn events into effects: launch requests, stop requests and timers.
 
-When a task is scheduled, `begin` evaluates the task's expressions to build its launch request. After a restart or
-failover, `recovered` repeats the outstanding effects. The runtime's reports are handled in `report_handlers`.
+When a task is scheduled, `begin` evaluates the task's expressions to build its launch request. The runtime's reports
+are handled in `report_handlers`. After a restart or failover, `daemon_restart` repeats the outstanding effects.
 
 *Staging* is the work that the task wrapper does around the program, such as fetching inputs and storing artifacts. An
 attempt *claims* the shared paths that it uses, so that no other attempt overwrites them (see `path_waits`).
@@ -11,8 +11,6 @@ Throughout, `attempt` is an attempt's ID, `running` is its stored state, and `li
 
 from __future__ import annotations
 
-import contextlib
-
 from msgspec.structs import replace
 
 from ffd.core import effects
@@ -21,41 +19,35 @@ from ffd.core._cache.after_variables import after_variables
 from ffd.core._cache.cache_key import render_task_or_role
 from ffd.core._cache.reads import recording_of
 from ffd.core._cache.work_digest import work_digest
-from ffd.core._cluster.node_health import longest_ms, quarantine_timer
+from ffd.core._causes.reasons import HANGS
 from ffd.core._expr import ExprError
 from ffd.core._handlers.claimed_inputs import with_claimed_paths
 from ffd.core._handlers.faults.driver_problems import is_cuda_failure_overridden
-from ffd.core._handlers.quarantine import set_node_timer
-from ffd.core._handlers.queue_timeouts import check_workflow_feasibility, queue_until_ms, recheck_feasibility, watch_all
-from ffd.core._handlers.role_launch import join_launches
-from ffd.core._handlers.role_start import start_timeout_ms
-from ffd.core._handlers.role_stop import spared_ranks
+from ffd.core._handlers.queue_timeouts import check_workflow_feasibility, queue_until_ms, watch_all
+from ffd.core._handlers.roles.role_launch import join_launches
+from ffd.core._handlers.roles.role_start import start_timeout_ms
+from ffd.core._handlers.roles.role_stop import spared_ranks
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.waits.path_waits import claim_paths, launch_waiting
 from ffd.core._packed_env import with_entries
 from ffd.core._quota.tenant_rules import max_run_ms, run_timeout_ms
-from ffd.core._reasons import HANGS
 from ffd.core._roles import role_tasks
-from ffd.core._scheduler.overtakes import restore_overtakes
-from ffd.core._workflow.artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
 from ffd.core._workflow.checkpoints.kept import checkpoint_of, upstream_directories
+from ffd.core._workflow.copies.subworkflows import run_subdir
 from ffd.core._workflow.dag import has_queue_timer
 from ffd.core._workflow.expr_context import ExprContext
-from ffd.core._workflow.input_artifacts import input_artifacts, upstream_artifact_names
-from ffd.core._workflow.literal_inputs import literal_inputs
+from ffd.core._workflow.files.artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
+from ffd.core._workflow.files.input_artifacts import input_artifacts, upstream_artifact_names
+from ffd.core._workflow.files.literal_inputs import literal_inputs
+from ffd.core._workflow.files.path_claims import secret_path_error
+from ffd.core._workflow.files.staging import needs_staging, stage
+from ffd.core._workflow.files.upstream_run_dirs import upstream_run_dirs
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
-from ffd.core._workflow.path_claims import claims_of, secret_path_error
 from ffd.core._workflow.skipped_attempts import checkpoint_generation
-from ffd.core._workflow.staging import needs_staging, stage
-from ffd.core._workflow.subworkflows import run_subdir
-from ffd.core._workflow.upstream_run_dirs import upstream_run_dirs
-from ffd.core.model import Attempt, AttemptId, Cause, Item, Timer
-from ffd.core.reports import Recovered
-from ffd.core.spec import Retry, Task
+from ffd.core.model import Attempt, AttemptId, Cause, Timer
+from ffd.core.spec import Task
 
 MAX_REWRITTEN_COUNT = 100  # they are passed in one environment variable, whose size is limited
-SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
-SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
 _RECONNECT_MS = 90_000  # the SDK may wait a minute for a leader that hangs, and pauses before it tries the next one
 
 
@@ -109,7 +101,7 @@ def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
     if current is not None:
         _, task, _, running = current
         if task.vertex.is_timed or running.max_run_ms:
-            _set_run_timers(work, event.attempt, task.vertex.spec, running)
+            set_run_timers(work, event.attempt, task.vertex.spec, running)
 
 
 def _task_if_timed(work: StepContext, attempt: AttemptId) -> Task | None:
@@ -173,13 +165,13 @@ def wait_backoff(work: StepContext, event: ev.ItemBackedOff) -> None:
 def watch_workflow(work: StepContext, event: ev.WorkflowStarted | ev.AwaitedRunChanged | ev.WaitChanged) -> None:
     live = work.state.workflows.get(event.workflow)
     if live is not None and not live.row.ended_at_ms:
-        _set_workflow_timer(work, live)
+        set_workflow_timer(work, live)
 
 
 def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
     """Restart the timeouts after a manual retry: the workflow's own, and those that limit its tasks' queue waits."""
     live = work.state.workflows[event.workflow]
-    _set_workflow_timer(work, live)
+    set_workflow_timer(work, live)
     check_workflow_feasibility(work, live)
     watch_all(work, live)
 
@@ -372,7 +364,7 @@ def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.La
     return replace(request, inputs=tuple(inputs), rewritten_artifacts=rewritten, watches_inputs=has_later_tasks)
 
 
-def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
+def status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
     """Build a request that asks the runtime for the status of an attempt's replicas after a daemon restart.
 
     The request is a `Launch` with `report_only` set, so it starts nothing. No expressions are evaluated, because the
@@ -402,160 +394,17 @@ def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
     return join_launches(task, parts) if task.role_programs else parts[0]
 
 
-# ----------------------------------------------------------------------------------------------------- restart
+# ----------------------------------------------------------------------------------------------------- timers
 
 
-def recovered(work: StepContext, report: Recovered) -> None:
-    """Re-send all outstanding launch requests, stop requests and timers after a restart or failover.
-
-    These effects are idempotent, so repeating them is safe. Also bring the store up to date: migrate the nodes of an
-    older storage format, record the store's ID if it has none, and skip the numbers that lost commits may have used.
-    """
-    if not work.state.has_node_rows:
-        work.emit(ev.NodesChanged(work.state.nodes))
-
-    _recover_attempts(work)
-    recheck_feasibility(work, report)
-    for live in work.state.workflows.values():
-        _set_workflow_timer(work, live)
-        _wait_backoffs(work, live)
-        watch_all(work, live)
-    _restore_node_timers(work)
-    _stop_orphaned_replicas(work, report)
-    restore_overtakes(work.state)
-
-    if report.store_id and work.state.store_identity is None:
-        work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
-    if report.is_after_loss:  # The store has lost commits.
-        _skip_lost_numbers(work)
-
-
-def _recover_attempts(work: StepContext) -> None:
-    """Restore the path claims, requests and timers of all active attempts after a daemon restart."""
-    # The attempts that may be waiting for a path come last, so that they find the claims of the others.
-    for attempt, running, live in sorted(work.state.active_attempts(), key=_waiting_last):
-        item = live.tasks[attempt.task].items[attempt.item]
-        _restore_path_claims(work, live, attempt)
-        _resend_effects(work, attempt, item, running, live)
-
-
-def _waiting_last(active: tuple[AttemptId, Attempt, LiveWorkflow]) -> bool:
-    attempt, _, live = active
-    return _may_be_waiting(live, attempt)
-
-
-def _restore_path_claims(work: StepContext, live: LiveWorkflow, attempt: AttemptId) -> None:
-    """Claim an active attempt's shared paths again after a daemon restart, or let it go on waiting for them.
-
-    Claim nothing if the attempt's expressions can no longer be evaluated.
-    """
-    vertex = live.tasks[attempt.task].vertex
-    spec = vertex.spec
-    may_use_paths = bool(vertex.has_expressions or spec.env or spec.files or spec.needs or spec.role_programs)
-    if not may_use_paths:
-        return
-    with contextlib.suppress(ExprError):
-        request = build_launch_request(work, attempt)
-        if _may_be_waiting(live, attempt):
-            conflict = claim_paths(work, request)
-            if not conflict:
-                return  # The attempt now holds its paths, or waits for them.
-        # The program may already be running, so it gets its paths even if there is a conflict.
-        work.state.path_claims.hold(attempt, claims_of(request))
-
-
-def _restore_node_timers(work: StepContext) -> None:
-    """Set the timers for the nodes' quarantines and scheduled drains again after a daemon restart."""
-    for node in work.state.health.quarantined():
-        until_at_ms = work.state.health.mark(node).until_at_ms
-        latest_at_ms = work.now_ms + longest_ms(work.state.policy)  # in case the clock was set back
-        work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))
-
-    # The other timers start a drain, end a GPU's quarantine, or let retries use a suspect node again.
-    for node in {**work.state.health.marks, **work.state.failures.nodes}:
-        set_node_timer(work, node)
-
-
-def _stop_orphaned_replicas(work: StepContext, report: Recovered) -> None:
-    """Stop the replicas that the runtime found running but that belong to no active attempt (invariant S4)."""
-    for attempt, rank in report.living:
-        if not work.state.is_live(attempt):
-            # The gang's size is no longer known, so stop all ranks up to this one.
-            work.effect(effects.Stop(attempt, ranks=rank + 1, grace_ms=0, reason="cancelled"))
-
-
-def _skip_lost_numbers(work: StepContext) -> None:
-    """Skip the workflow IDs and run numbers that lost commits may have used.
-
-    A store loses commits when it is restored from a backup, for example. New workflows must not reuse their numbers.
-    """
-    # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
-    next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
-
-    highest = max(work.state.first_number - 1, *work.state.numbers.values(), 0)
-    first_number = 0  # Skip no run numbers if the store knows of none.
-    if highest:
-        first_number = (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1  # etl.7 -> etl.1001
-    work.emit(ev.NumbersSkipped(next_workflow, first_number))
-
-
-def _may_be_waiting(live: LiveWorkflow, attempt: AttemptId) -> bool:
-    """Return whether the attempt may still be waiting for another attempt to release a path."""
-    return live.tasks[attempt.task].items[attempt.item].state == "launching" and not live.is_aborted(attempt.task)
-
-
-def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
-    """Set the backoff timers of the workflow's items again after a daemon restart."""
-    for name, task in live.tasks.items():
-        for number, item in enumerate(task.items):
-            if item.state == "backoff":
-                attempt = AttemptId(live.row.id, name, number, item.number)
-                # Limit the wait, in case the clock was set back.
-                latest_at_ms = work.now_ms + longest_backoff_ms(live.dag.tasks[name].retry)
-                work.effect(effects.SetTimer(Timer("backoff", attempt), min(item.retry_at_ms, latest_at_ms)))
-
-
-def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
-    """Repeat the requests and timers of one active attempt after a daemon restart."""
-    task = live.dag.tasks[attempt.task]
-    if item.state == "launching":
-        _launch_again(work, attempt, item, running, task)
-        return
-
-    work.effect(_status_request(work, attempt))
-    if item.state == "running":
-        _set_run_timers(work, attempt, task, running, is_recovered=True)
-    elif running.stop_cause is not None:  # The attempt is stopping.
-        cause = running.stop_cause.kind
-        project = live.row.project
-        spared = spared_ranks(live.tasks[attempt.task].vertex_of(attempt.item).spec, running)
-        work.effect(effects.Stop(attempt, len(running.places), running.stop_grace_ms, cause, project, spared=spared))
-
-
-def _launch_again(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, task: Task) -> None:
-    """Re-send a launch request that may not have reached the runtime.
-
-    If the request can no longer be built, e.g. because an upgrade made an expression invalid, stop the attempt instead.
-    One invalid task must not prevent the daemon from starting.
-    """
-    try:
-        if attempt not in work.state.path_claims.waiting:
-            work.effect(build_launch_request(work, attempt))
-    except ExprError as error:
-        work.emit(ev.AttemptStopping(attempt, Cause("input", str(error), lost_input=""), work.stop_grace_ms(task)))
-        return
-    if timeout_ms := start_timeout_ms(task, running):
-        _set_timer(work, Timer("start", attempt), item.since_at_ms, timeout_ms)
-
-
-def _set_workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
+def set_workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
     """Set the timer for the workflow's own timeout, if it has one and does not wait for another run."""
     if live.dag.spec.timeout_ms and live.row._awaited is None:
         timer = Timer("workflow", AttemptId(live.row.id, task="", item=-1, attempt=0))  # names only the workflow
-        _set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
+        set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
 
 
-def _set_run_timers(
+def set_run_timers(
     work: StepContext, attempt: AttemptId, task: Task, running: Attempt, *, is_recovered: bool = False
 ) -> None:
     """Set the timers for `timeout.run` (total time), `timeout.idle` (no activity) and `timeout.step` (no new step).
@@ -566,29 +415,21 @@ def _set_run_timers(
     since_at_ms = running.running_at_ms
     run_ms = run_timeout_ms(task, running)
     if run_ms:
-        _set_timer(work, Timer("run", attempt), since_at_ms, run_ms)
+        set_timer(work, Timer("run", attempt), since_at_ms, run_ms)
     timeouts = task.timeouts
     for timer, after_ms in ((Timer("idle", attempt), timeouts.idle_ms), (Timer("step", attempt), timeouts.step_ms)):
         if after_ms and is_recovered:
-            _set_timer(work, timer, work.now_ms, max(after_ms, _RECONNECT_MS))
+            set_timer(work, timer, work.now_ms, max(after_ms, _RECONNECT_MS))
         elif after_ms:
-            _set_timer(work, timer, since_at_ms, after_ms)
+            set_timer(work, timer, since_at_ms, after_ms)
 
 
-def _set_timer(work: StepContext, timer: Timer, since_at_ms: int, after_ms: int) -> None:
+def set_timer(work: StepContext, timer: Timer, since_at_ms: int, after_ms: int) -> None:
     """Set a timer that fires `after_ms` after `since_at_ms`.
 
     If `since_at_ms` is in the future because the clock was set back, count from now instead.
     """
     work.effect(effects.SetTimer(timer, min(since_at_ms, work.now_ms) + after_ms))
-
-
-def longest_backoff_ms(retry: Retry) -> int:
-    """Return the longest delay that the retry policy can produce, including jitter.
-
-    After a restart, no retry waits longer than this, even if the clock was set back.
-    """
-    return round(retry.max_backoff_ms * (1 + retry.jitter))
 
 
 def _queue_timer_id(attempt: AttemptId) -> AttemptId:

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core._cluster.failure_history import item_key
-from ffd.core._handlers.quarantine import review_node, set_node_timer
+from ffd.core._handlers.cluster.quarantine import review_node, set_node_timer
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._scheduler.retry_placement import fits_now_without, listed_nodes
 from ffd.core._workflow.avoided_nodes import NONE_AVOIDED, avoided_after
 from ffd.core._workflow.progress import nodes_proven_at_ms, progress_after
-from ffd.core._workflow.retry_rules import PROGRESS_MS
+from ffd.core._workflow.retries.retry_rules import PROGRESS_MS
 from ffd.core.model import Attempt, AttemptId, Cause, Item
 from ffd.core.spec import Task
 

@@ -42,7 +42,7 @@ from ffd.core._workflow.avoided_nodes import (
     without_suspicion,
 )
 from ffd.core._workflow.progress import nodes_proven_at_ms
-from ffd.core._workflow.retry_rules import window_left_ms
+from ffd.core._workflow.retries.retry_rules import window_left_ms
 from ffd.core.model import Attempt, AttemptId, Cause, Item, Recovery
 from ffd.core.spec import Resources, Task
 

@@ -21,10 +21,12 @@ from msgspec.structs import replace
 
 from ffd.core import effects, reports
 from ffd.core import events as ev
+from ffd.core._causes.program_error import error_line
 from ffd.core._cluster.gpu_assignment import place_on
 from ffd.core._cluster.node_health import blamed_node, gpu_error_line, proven_nodes
 from ffd.core._handlers.cache_lookup import note_reads
 from ffd.core._handlers.checkpoints.lost_progress import with_lost_progress
+from ffd.core._handlers.cluster.quarantine import review_hardware
 from ffd.core._handlers.doubts import raise_for_item
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
 from ffd.core._handlers.faults.driver_problems import warn_started_replica
@@ -34,21 +36,19 @@ from ffd.core._handlers.faults.peer_errors import new_evidence
 from ffd.core._handlers.faults.root_cause import add_program_error, is_root_cause, keep_program_error
 from ffd.core._handlers.faults.service_failures import with_service_failure
 from ffd.core._handlers.faults.stuck_replicas import record_stuck_replica
-from ffd.core._handlers.quarantine import review_hardware
 from ffd.core._handlers.result_doubts import crash_doubts, discarded_output_doubts, exit_doubts
-from ffd.core._handlers.role_exits import failure_of, has_succeeded, ignored_outputs_warning
-from ffd.core._handlers.role_start import unstarted_cause, with_unready_log
-from ffd.core._handlers.role_stop import stop_spared_services
+from ffd.core._handlers.roles.role_exits import failure_of, has_succeeded, ignored_outputs_warning
+from ffd.core._handlers.roles.role_start import unstarted_cause, with_unready_log
+from ffd.core._handlers.roles.role_stop import stop_spared_services
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.work_queue import worker_outcome
-from ffd.core._program_error import error_line
 from ffd.core._roles import role_task
 from ffd.core._state.indexes import AttemptLookup
 from ffd.core._text import exit_status_text, some
+from ffd.core._workflow.files.staging import needs_staging
 from ffd.core._workflow.metric_outputs import MetricValues, outputs_from_metrics, split_metric_values
 from ffd.core._workflow.outputs import OutputError, missing_output_warnings, read_outputs, size_bytes
 from ffd.core._workflow.same_work import EDITED_FILES_WARNING
-from ffd.core._workflow.staging import needs_staging
 from ffd.core.model import (
     CANCELLATION_CAUSES,
     RUNTIME_CAUSES,

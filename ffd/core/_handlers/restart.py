@@ -46,17 +46,17 @@ from ffd.core._scheduler.retry_placement import can_run_without
 from ffd.core._state.apply import State
 from ffd.core._state.apply_restart import run_time_left_ms
 from ffd.core._text import did_you_mean, duration_text, some
-from ffd.core._workflow.approval_gates import may_approve
 from ffd.core._workflow.avoided_nodes import MAX_AVOIDED_COUNT
 from ffd.core._workflow.doubts import unaccepted
-from ffd.core._workflow.kept_results import mixed_code_doubts
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.one_line import restart_hint
-from ffd.core._workflow.requeue_plan import can_requeue
-from ffd.core._workflow.restart_review import RestartReview, review_restart, review_warnings
 from ffd.core._workflow.retention_periods import after_update, update_warnings
-from ffd.core._workflow.retry_code import has_new_code, with_downstream
-from ffd.core._workflow.retry_plan import correction_hint, is_waiting
+from ffd.core._workflow.retries.approval_gates import may_approve
+from ffd.core._workflow.retries.kept_results import mixed_code_doubts
+from ffd.core._workflow.retries.requeue_plan import can_requeue
+from ffd.core._workflow.retries.restart_review import RestartReview, review_restart, review_warnings
+from ffd.core._workflow.retries.retry_code import has_new_code, with_downstream
+from ffd.core._workflow.retries.retry_plan import correction_hint, is_waiting
 from ffd.core._workflow.spec_rows import compact_row
 from ffd.core._workflow.work_queue.outdated import restart_resets_queue
 from ffd.core.commands import Restart, Restarted

@@ -9,6 +9,7 @@ from collections.abc import Collection, Container
 from itertools import islice
 
 from ffd.core._handlers.checkpoints.shared import shared_checkpoint_doubts
+from ffd.core._handlers.cluster.project_limits import rule_warnings
 from ffd.core._handlers.doubts import raise_for_submission
 from ffd.core._handlers.preconditions import (
     key_scope,
@@ -17,7 +18,6 @@ from ffd.core._handlers.preconditions import (
     refuse_if_too_many_tenants,
     refuse_reuse,
 )
-from ffd.core._handlers.project_limits import rule_warnings
 from ffd.core._handlers.run_numbers import next_number
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.waits import awaited_runs

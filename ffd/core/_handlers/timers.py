@@ -12,16 +12,16 @@ from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core._cluster.node_health import end_at_ms
 from ffd.core._handlers.attention import check_first_step
-from ffd.core._handlers.drain import drain_timer_fired
-from ffd.core._handlers.quarantine import node_timer_fired
-from ffd.core._handlers.role_start import start_timeout_cause
+from ffd.core._handlers.cluster.drain import drain_timer_fired
+from ffd.core._handlers.cluster.quarantine import node_timer_fired
+from ffd.core._handlers.roles.role_start import start_timeout_cause
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.waits.delays import excused_ms
 from ffd.core._queue.groups import NEVER
 from ffd.core._quota.tenant_rules import run_timeout_ms
 from ffd.core._text import duration_text
+from ffd.core._workflow.files.staging import needs_staging
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core._workflow.staging import needs_staging
 from ffd.core.model import IDLE_TIMEOUT, AttemptId, Cause, Timer
 
 

@@ -18,7 +18,7 @@ from itertools import zip_longest
 
 import msgspec
 
-from ffd.core._reasons import HANGS
+from ffd.core._causes.reasons import HANGS
 from ffd.core._resources import add_amounts, amounts
 from ffd.core._role_request import ask_of, groups_of
 from ffd.core.model import REMOVED, Attempt, Cause

@@ -6,7 +6,7 @@
 
 A budget has the same syntax, as in `gpu-hours/month = 20000`, and the fields `.extra = 500` and `.preempt = true`.
 
-Units are defined in `core._resources`, and quotas are validated in `core._handlers.tenants`.
+Units are defined in `core._resources`, and quotas are validated in `core._handlers.cluster.tenants`.
 """
 
 from __future__ import annotations

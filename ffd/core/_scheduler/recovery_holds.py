@@ -43,7 +43,7 @@ from ffd.core._state.apply import State
 from ffd.core._workflow.avoided_nodes import has_failed_on_suspect
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.progress import progress_after
-from ffd.core._workflow.retry_rules import has_made_progress, will_retry, window_left_ms
+from ffd.core._workflow.retries.retry_rules import has_made_progress, will_retry, window_left_ms
 from ffd.core.model import REQUEUED_CAUSES, Attempt, AttemptId, Cause, Item, Place
 from ffd.core.spec import Resources, Task
 

@@ -1,7 +1,7 @@
 """Replace the graph of a workflow, when copies of a sub-workflow are added or in a manual retry.
 
 A sub-workflow that fans out has one *copy* of its tasks for each value in its list. If a task computes that list, the
-copies are added while the workflow runs (see `_workflow.computed_copies`).
+copies are added while the workflow runs (see `_workflow.copies.computed_copies`).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from ffd.core import events as ev
 from ffd.core._row_parts.skip import Skip
 from ffd.core._state.apply_restart import set_flag
 from ffd.core._state.persistence import PersistentState
-from ffd.core._workflow.computed_copies import grown_dag
+from ffd.core._workflow.copies.computed_copies import grown_dag
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow
 from ffd.core.model import Task

@@ -46,7 +46,7 @@ class NodeState(PersistentState):
         """Mark the rows of the changed `nodes` to be written, and the rows of the `removed` nodes to be deleted.
 
         `updated_count` is the number of node changes since the last event that listed all nodes. It tells
-        `_handlers.inventory` when to record the full list again.
+        `_handlers.cluster.inventory` when to record the full list again.
         """
         self.updated_count = updated_count
         self._dirty_meta["nodes"] = _encode(updated_count)

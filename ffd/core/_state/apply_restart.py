@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core._state.persistence import PersistentState
-from ffd.core._workflow.computed_copies import run_dag
+from ffd.core._workflow.copies.computed_copies import run_dag
 from ffd.core._workflow.dag import dag_of
 from ffd.core._workflow.live import WAITING, LiveWorkflow
 from ffd.core.model import Attempt, Task, Workflow

@@ -18,8 +18,8 @@ from ffd.core._state.apply_numbers import skips_of
 from ffd.core._state.apply_restart import set_flag
 from ffd.core._state.apply_work_queue import repeat_values
 from ffd.core._state.persistence import PersistentState
-from ffd.core._workflow.computed_copies import run_dag
-from ffd.core._workflow.computed_lists import used_directories
+from ffd.core._workflow.copies.computed_copies import run_dag
+from ffd.core._workflow.copies.computed_lists import used_directories
 from ffd.core._workflow.dag import Dag, dag_of
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.model import Task, Workflow

@@ -54,11 +54,11 @@ from ffd.core._quota.tenant_rules import capped_duration_ms, max_run_ms
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW, TenantTree
 from ffd.core._role_request import compact_models, resources_of_rank
 from ffd.core._state.allocations import Allocations
-from ffd.core._workflow.computed_copies import run_dag
+from ffd.core._workflow.copies.computed_copies import run_dag
 from ffd.core._workflow.dag import Dag, dag_of, has_queue_timer
 from ffd.core._workflow.duration_estimates import DurationEstimates, estimate_key, estimate_ms
+from ffd.core._workflow.files.path_claims import PathClaims
 from ffd.core._workflow.live import LiveTask, LiveWorkflow, SchedulableItems
-from ffd.core._workflow.path_claims import PathClaims
 from ffd.core._workflow.prebuilt import PrebuiltWorkflow
 from ffd.core.model import TERMINAL, Attempt, AttemptId, Item, Node, Place, Workflow
 from ffd.core.spec import Resources

@@ -8,8 +8,8 @@ from ffd.core._packed_env import artifact_destinations, input_uris
 from ffd.core._state.apply import State
 from ffd.core._views.kept_directories import kept_directories
 from ffd.core._workflow.checkpoints.removed_files import has_lost_files
+from ffd.core._workflow.copies.subworkflows import run_subdir
 from ffd.core._workflow.skipped_attempts import checkpoint_generation
-from ffd.core._workflow.subworkflows import run_subdir
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal

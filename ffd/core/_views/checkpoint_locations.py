@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 from ffd.core._expr import ExprError
 from ffd.core._workflow.checkpoints.owner import checkpoint_owner
 from ffd.core._workflow.checkpoints.retry_continue import has_run_with_checkpoints
+from ffd.core._workflow.copies.subworkflows import run_subdir
 from ffd.core._workflow.expr_context import ExprContext
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.skipped_attempts import checkpoint_generation
-from ffd.core._workflow.subworkflows import run_subdir
 from ffd.core.spec import _RUN_DIR_PREFIX, SCHEME
 
 LISTED_COUNT: Final = 10  # of items, and of tasks

@@ -28,8 +28,8 @@ from ffd.core._cluster.node_problems import health_text, problems_of, withheld_c
 from ffd.core._explain.checks import brief_reason
 from ffd.core._explain.recovery import held_gpu_millis, node_notes
 from ffd.core._explain.shortfall import is_reservation_intact
-from ffd.core._handlers.drain import Victim, victims
-from ffd.core._handlers.nodes import select
+from ffd.core._handlers.cluster.drain import Victim, victims
+from ffd.core._handlers.cluster.nodes import select
 from ffd.core._queue.groups import (
     ENTRY_ITEM,
     ENTRY_TASK,

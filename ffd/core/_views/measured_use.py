@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ffd.core._use_summary import AttemptUse, UseSummary
+from ffd.core._row_parts.use_summary import AttemptUse, UseSummary
 from ffd.core._workflow.live import LiveTask
 from ffd.core.pages import UsePage, UseValues
 from ffd.core.spec import Resources, Task

@@ -19,9 +19,9 @@ import msgspec
 from ffd.core._expr import ExprError, NoValue, Scope, compile_expr, evaluate
 from ffd.core._trials.copies import copy_variables
 from ffd.core._trials.copy_outputs import copy_outputs
+from ffd.core._workflow.copies.subworkflows import failed_inner_task
 from ffd.core._workflow.expr_context import ExprContext, artifact_field
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core._workflow.subworkflows import failed_inner_task
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, _RunResult
 
 MAX_RESULTS_BYTES: Final = 1 << 20  # of all results of a run, as JSON

@@ -25,9 +25,9 @@ from ffd.core._packed_env import artifact_locations, artifact_variable, shell_se
 from ffd.core._roles import lead_task
 from ffd.core._text import some
 from ffd.core._workflow.checkpoints.owner import checkpoint_owner
+from ffd.core._workflow.copies.subworkflows import run_subdir
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.skipped_attempts import checkpoint_generation
-from ffd.core._workflow.subworkflows import run_subdir
 from ffd.core.spec import Checkpoint, Task
 from ffd.errors import Refusal
 

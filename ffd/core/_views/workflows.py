@@ -30,19 +30,19 @@ from ffd.core._views.task_warnings import with_warnings
 from ffd.core._views.work_queue import with_work_queue
 from ffd.core._workflow.checkpoints.kept import MAX_CHECKPOINTS_COUNT, is_released
 from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
+from ffd.core._workflow.copies.subworkflows import failed_inner_task
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.doubts import concerning, doubts_text
 from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core._workflow.fanout import binding
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.one_line import has_no_file
-from ffd.core._workflow.requeue_plan import plan_requeue
 from ffd.core._workflow.retention_periods import update_warnings
-from ffd.core._workflow.retry_plan import RetryPlan
-from ffd.core._workflow.retry_review import review_retry
+from ffd.core._workflow.retries.requeue_plan import plan_requeue
+from ffd.core._workflow.retries.retry_plan import RetryPlan
+from ffd.core._workflow.retries.retry_review import review_retry
 from ffd.core._workflow.same_work import visible_params
 from ffd.core._workflow.skipped_attempts import attempt_numbers
-from ffd.core._workflow.subworkflows import failed_inner_task
 from ffd.core._workflow.work_queue.differing_items import SHARED_QUEUE
 from ffd.core.commands import Retry
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Cause, Item, Summary, Workflow

@@ -29,7 +29,7 @@ from ffd.core._row_parts.item_progress import Attention
 from ffd.core._text import LOST_PROGRESS, duration_text
 from ffd.core._workflow.avoided_nodes import suspected_at_ms
 from ffd.core._workflow.progress import NO_PROGRESS
-from ffd.core._workflow.retry_rules import PROGRESS_MS
+from ffd.core._workflow.retries.retry_rules import PROGRESS_MS
 from ffd.core.model import REQUEUED_CAUSES, Item, Workflow
 from ffd.core.spec import Task
 

@@ -26,7 +26,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ffd.core._row_parts.item_progress import AvoidedNodes
-from ffd.core._workflow.retry_rules import PROGRESS_MS, is_retryable
+from ffd.core._workflow.retries.retry_rules import PROGRESS_MS, is_retryable
 from ffd.core.model import Attempt, Cause, Item
 from ffd.core.spec import Task
 

@@ -28,7 +28,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ffd.core._doubt_kinds import DoubtKind
+from ffd.core._causes.doubt_kinds import DoubtKind
 from ffd.core._text import doubt_text
 from ffd.core.model import AttemptId, _Doubt
 from ffd.core.spec import Spec, Task

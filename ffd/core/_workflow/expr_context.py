@@ -33,11 +33,11 @@ from ffd.core._packed_env import entry_value
 from ffd.core._text import utc_text
 from ffd.core._workflow.checkpoints.kept import available, value_of
 from ffd.core._workflow.checkpoints.ranking import hidden_items
+from ffd.core._workflow.copies.subworkflow_results import required_results, result_sources, results_read
+from ffd.core._workflow.copies.subworkflows import run_state, task_state
 from ffd.core._workflow.fanout import binding, item_count
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.skipped_attempts import attempt_numbers
-from ffd.core._workflow.subworkflow_results import required_results, result_sources, results_read
-from ffd.core._workflow.subworkflows import run_state, task_state
 from ffd.core._workflow.succeeded_items import succeeded_items
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
 

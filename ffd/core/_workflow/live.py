@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 from ffd.core._queue.groups import NOWHERE, Lane
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._text import doubt_text
-from ffd.core._workflow.copy_slots import CopySlots
+from ffd.core._workflow.copies.copy_slots import CopySlots
 from ffd.core._workflow.dag import Dag, Vertex
 from ffd.core._workflow.doubts import concerning
 from ffd.core._workflow.interruptible import interruptible

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from ffd.core._policy import Policy
 from ffd.core._row_parts.item_progress import Progress
-from ffd.core._workflow.retry_rules import PROGRESS_MS, has_worked_long
+from ffd.core._workflow.retries.retry_rules import PROGRESS_MS, has_worked_long
 from ffd.core.model import REQUEUED_CAUSES, Attempt, Cause, Item
 from ffd.core.spec import Task
 

@@ -24,10 +24,10 @@ import msgspec
 from ffd.core._document.cache import input_sources, outputs_read, requires_same_result, template_sources
 from ffd.core._expr import references
 from ffd.core._roles import role_tasks
-from ffd.core._workflow.computed_copies import list_producers
+from ffd.core._workflow.copies.computed_copies import list_producers
+from ffd.core._workflow.copies.subworkflow_results import results_read, sources_behind, variables_behind
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
-from ffd.core._workflow.subworkflow_results import results_read, sources_behind, variables_behind
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template, Text, _GangRole
 
 # Every field of `Task` is in one of these groups, except for `gang`, `checkpoint` and `cache`, which count in part.

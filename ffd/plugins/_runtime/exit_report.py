@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from ffd._host.read_recorder import LOG_BYTES
-from ffd.core._program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
+from ffd.core._causes.program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
 from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId, _ChangedInputs, _Doubt
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.plugins._runtime import recorded_reads

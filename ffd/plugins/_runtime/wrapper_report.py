@@ -11,8 +11,8 @@ import msgspec
 
 from ffd._portable import report_lines
 from ffd.core._packed_env import metric_output_key
-from ffd.core._workflow.artifact_changes import DOUBTED, SHARED, change_warning
 from ffd.core._workflow.doubts import ARTIFACT_IF_INPUTS_READ, new_doubt
+from ffd.core._workflow.files.artifact_changes import DOUBTED, SHARED, change_warning
 from ffd.core.model import _ChangedInputs, _Doubt
 from ffd.plugins._runtime.shell_wrapper.run_dir_check import RUN_DIR_WARNING
 

@@ -20,7 +20,7 @@ from ffd._api.submit.capability_warnings import capability_warnings, required_cl
 from ffd._api.submit.shells import fields_of
 from ffd.core._document import compile_document
 from ffd.core._packed_env import pack_artifact
-from ffd.core._workflow.path_claims import claims_of
+from ffd.core._workflow.files.path_claims import claims_of
 from ffd.core.spec import Resources, Spec
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of

@@ -101,7 +101,7 @@ BUGS = [
     Bug(
         "a retry keeps the results of downstream tasks",
         "S10",
-        "core/_workflow/retry_plan.py",
+        "core/_workflow/retries/retry_plan.py",
         "    dag.add_downstream(rerun)\n    if main:",
         "    if main:",
         golden("rule_7_retry_behind"),
@@ -109,7 +109,7 @@ BUGS = [
     Bug(
         "a retried task does not wait for its dependencies",
         "S21",
-        "core/_workflow/retry_plan.py",
+        "core/_workflow/retries/retry_plan.py",
         "items = () if is_downstream or name in reset else",
         "items = () if name in reset else",
         golden("rule_7_retry_waits"),
@@ -213,7 +213,7 @@ BUGS = [
     Bug(
         "running attempts are launched again after a restart",
         "test_recovery_requests_status_of_running_attempts",
-        "core/_handlers/launch.py",
+        "core/_handlers/daemon_restart.py",
         '    if item.state == "launching":\n        _launch_again(work, attempt, item, running, task)',
         '    if item.state in ("launching", "running"):\n        _launch_again(work, attempt, item, running, task)',
         core("step", "test_recovery_requests_status_of_running_attempts"),
@@ -221,7 +221,7 @@ BUGS = [
     Bug(
         "recovery does not stop orphaned processes",
         "test_recovery_stops_orphaned_replicas",
-        "core/_handlers/launch.py",
+        "core/_handlers/daemon_restart.py",
         "        if not work.state.is_live(attempt):\n",
         "        if work.state.find(attempt) is None:\n",
         core("step", "test_recovery_stops_orphaned_replicas"),
@@ -301,7 +301,7 @@ BUGS = [
     Bug(
         "a quarantine never ends",
         "golden node_quarantine_again",
-        "core/_handlers/nodes.py",
+        "core/_handlers/cluster/nodes.py",
         "    work.effect(effects.SetTimer(quarantine_timer(event.node), event.until_at_ms))\n",
         "    pass\n",
         golden("node_quarantine_again"),

@@ -37,7 +37,7 @@ BUGS = [
     Bug(
         "launch requests are not re-sent after a restart",
         "L6",
-        "core/_handlers/launch.py",
+        "core/_handlers/daemon_restart.py",
         "        work.effect(build_launch_request(work, attempt))\n",
         "        build_launch_request(work, attempt)\n",
         SIM,
@@ -45,7 +45,7 @@ BUGS = [
     Bug(
         "backoff timers are not restored after a restart",
         "L6",
-        "core/_handlers/launch.py",
+        "core/_handlers/daemon_restart.py",
         "        _wait_backoffs(work, live)\n",
         "",
         SIM,
@@ -61,7 +61,7 @@ BUGS = [
     Bug(
         "quarantine timers are not restored after a restart",
         "L6",
-        "core/_handlers/launch.py",
+        "core/_handlers/daemon_restart.py",
         "        work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))\n",
         "        pass\n",
         SIM,

@@ -18,7 +18,7 @@ from ffd._cli.source import PARAM_NAME, PYTHON_SOURCE, STDIN
 from ffd._cli.task_options import given_options, task_fields, task_options
 from ffd._portable.job_quoting import PLACEHOLDER
 from ffd._view import terminal
-from ffd.core._doubt_kinds import KINDS
+from ffd.core._causes.doubt_kinds import KINDS
 from ffd.core._metric_names import output_name
 from ffd.core._text import did_you_mean
 

@@ -17,9 +17,9 @@ from ffd._daemon.backend.diff.report import Report
 from ffd._daemon.backend.diff.run_facts import RunFacts, resolver_of
 from ffd._portable.subworkflow_files import as_utf8
 from ffd.core._packed_env import pack_python_request, python_request, with_entries, without_entries
+from ffd.core._repeats.source_files import SourceFiles
 from ffd.core._roles import map_roles
 from ffd.core._views.readable import readable
-from ffd.core._views.source_files import SourceFiles
 from ffd.core._workflow.one_line import COMMAND_FILENAME, has_no_file
 from ffd.core._workflow.same_work import without_file_versions
 from ffd.core.spec import Task

@@ -15,7 +15,7 @@ from ffd._daemon.backend.diff.report import Report
 from ffd._daemon.backend.diff.run_facts import RunFacts, read_facts
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.project_blobs import MAX_BLOB_BYTES, StoredProjectBlobs
-from ffd.core._views.written_paths import collisions, written_paths
+from ffd.core._repeats.written_paths import collisions, written_paths
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.one_line import is_one_line
 from ffd.errors import FfdError

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core import reports
+from ffd.core._causes.program_error import has_aborted_on_nccl_error, has_crashed, has_lost_peer
+from ffd.core._causes.reasons import HANGS
 from ffd.core._handlers.faults.peer_errors import with_evidence
 from ffd.core._handlers.faults.service_failures import recent_service_failure
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._hangs.dump_rule import judge_dumps
 from ffd.core._hangs.verdicts import judged_replicas, only_verdict
-from ffd.core._program_error import has_aborted_on_nccl_error, has_crashed, has_lost_peer
-from ffd.core._reasons import HANGS
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.model import Attempt, AttemptId, Cause, Hang, Item
 from ffd.core.spec import Gang

@@ -17,8 +17,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ffd.core._program_error import has_only_symptoms, own_exception
-from ffd.core._reasons import HANGS
+from ffd.core._causes.program_error import has_only_symptoms, own_exception
+from ffd.core._causes.reasons import HANGS
 from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core.model import Attempt, Cause
 from ffd.core.spec import Gang

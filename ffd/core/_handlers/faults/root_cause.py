@@ -22,7 +22,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ffd.core._program_error import error_line, explains
+from ffd.core._causes.program_error import error_line, explains
 from ffd.core.model import Attempt, Cause
 
 UNSTARTED: Final = "unstarted"  # stands for an `error` without an exit status, such as a missing image

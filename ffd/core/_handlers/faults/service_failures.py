@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core import reports
-from ffd.core._handlers.role_start import replica_text
+from ffd.core._handlers.roles.role_start import replica_text
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._row_parts.service_restarts import ServiceRestarts
 from ffd.core._text import EARLIER_SERVICE_RESTART, SERVICE_RESTART, SHORTLY_BEFORE, counted, duration_text, utc_text

@@ -1,4 +1,4 @@
-"""Launch an attempt once its paths are free (see `core._workflow.path_claims`).
+"""Launch an attempt once its paths are free (see `core._workflow.files.path_claims`).
 
 An attempt fails if another one uses its paths, unless that one is being cancelled and will not run again. The attempt
 then stays `launching`, and its launch request is held back until the other has ended. This is what happens when a
@@ -10,7 +10,7 @@ from __future__ import annotations
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._workflow.path_claims import claims_of
+from ffd.core._workflow.files.path_claims import claims_of
 from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Cause
 
 

@@ -12,8 +12,8 @@ from __future__ import annotations
 from ffd.core._text import did_you_mean
 from ffd.core._workflow.checkpoints.removed_files import has_lost_files
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
-from ffd.core._workflow.restart_review import moved_checkpoints
-from ffd.core._workflow.retry_plan import RetryPlan
+from ffd.core._workflow.retries.restart_review import moved_checkpoints
+from ffd.core._workflow.retries.retry_plan import RetryPlan
 from ffd.core._workflow.same_work import Inputs, has_same_items
 from ffd.core.commands import Retry
 from ffd.errors import Refusal

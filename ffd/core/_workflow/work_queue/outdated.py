@@ -14,10 +14,10 @@ from collections.abc import Collection, Iterator
 from ffd.core._text import some
 from ffd.core._workflow.doubts import Doubts, new_doubt
 from ffd.core._workflow.live import RETRYABLE_STATES, LiveWorkflow
-from ffd.core._workflow.retry_code import has_new_code
-from ffd.core._workflow.retry_plan import RetryPlan, has_results
+from ffd.core._workflow.retries.retry_code import has_new_code
+from ffd.core._workflow.retries.retry_plan import RetryPlan, has_results
+from ffd.core._workflow.retries.spec_diff import SpecDiff
 from ffd.core._workflow.same_work import Inputs, has_same_files
-from ffd.core._workflow.spec_diff import SpecDiff
 from ffd.core._workflow.work_queue.owners import done_count
 from ffd.core.commands import Restart, Retry
 from ffd.errors import Refusal

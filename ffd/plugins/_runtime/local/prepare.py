@@ -46,19 +46,20 @@ from ffd.plugins import checksums
 from ffd.plugins._runtime.gang_roles import HEAD_LAUNCHERS, port_count, replica_ranks
 from ffd.plugins._runtime.launch import Unstartable, grace_env, with_stop_traps
 from ffd.plugins._runtime.launcher_command import under_launcher
-from ffd.plugins._runtime.local import container, directories, gang_env, mask_secrets, visible_gpus
+from ffd.plugins._runtime.local import container, gang_env, mask_secrets, visible_gpus
 from ffd.plugins._runtime.local.container import IMAGE_VALUE, Container
-from ffd.plugins._runtime.local.directory_pool import DirectoryPool
 from ffd.plugins._runtime.local.environment import install_srun, sbatch_variables, whole_environment
+from ffd.plugins._runtime.local.files import directories
+from ffd.plugins._runtime.local.files.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.files.inline_files import SharedFiles, write_atomically
+from ffd.plugins._runtime.local.files.secret_files import read_secret
+from ffd.plugins._runtime.local.files.unrecorded_files import note_unrecorded_period
+from ffd.plugins._runtime.local.host.machine import Devices
 from ffd.plugins._runtime.local.images import Images
-from ffd.plugins._runtime.local.inline_files import SharedFiles, write_atomically
-from ffd.plugins._runtime.local.machine import Devices
 from ffd.plugins._runtime.local.processes import MARK
 from ffd.plugins._runtime.local.program_lookup import find_task_program
 from ffd.plugins._runtime.local.reserved_ports import ReservedPorts
 from ffd.plugins._runtime.local.sdk_copy import SdkCopy
-from ffd.plugins._runtime.local.secret_files import read_secret
-from ffd.plugins._runtime.local.unrecorded_files import note_unrecorded_period
 from ffd.plugins._runtime.recorded_reads import recorder_settings
 from ffd.plugins._runtime.shell_wrapper.artifact_shell import FINGERPRINT_BY_STAT
 from ffd.plugins._runtime.shell_wrapper.artifacts import (

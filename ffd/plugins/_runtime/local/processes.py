@@ -16,7 +16,7 @@ from collections.abc import Iterator, Set
 from functools import cache
 
 from ffd._portable.process_tree import ProcessStat
-from ffd.plugins._runtime.local import cgroup
+from ffd.plugins._runtime.local.host import cgroup
 
 MARK = "FFD_STOP_FILE"  # This variable has a unique value per replica, so it identifies the replica's processes.
 LISTING_TIMEOUT_S = 10.0

@@ -46,20 +46,22 @@ from ffd.plugins._runtime import exit_report
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local import processes
-from ffd.plugins._runtime.local.artifact_checks import find_stale_in_thread
-from ffd.plugins._runtime.local.cleanup import prune_path_records, remove_large_inputs
 from ffd.plugins._runtime.local.container import ImageMissing, pass_gpus_to_container
-from ffd.plugins._runtime.local.directory_pool import DirectoryPool
 from ffd.plugins._runtime.local.exec_monitor import CONTAINER
 from ffd.plugins._runtime.local.exec_process import run_in_replica
 from ffd.plugins._runtime.local.exits import RETRY_S, Exits, now_ms
-from ffd.plugins._runtime.local.file_copy import LocalFiles
+from ffd.plugins._runtime.local.files.artifact_checks import find_stale_in_thread
+from ffd.plugins._runtime.local.files.cleanup import prune_path_records, remove_large_inputs
+from ffd.plugins._runtime.local.files.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.files.file_copy import LocalFiles
+from ffd.plugins._runtime.local.files.inline_files import FileInUse
+from ffd.plugins._runtime.local.files.secret_files import secret_warning
 from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.positions import GpuGone, GpuPositions
 from ffd.plugins._runtime.local.gpus.watcher import warn_if_filled
-from ffd.plugins._runtime.local.hardware import Hardware
+from ffd.plugins._runtime.local.host.hardware import Hardware
+from ffd.plugins._runtime.local.host.use_sampler import watch_use
 from ffd.plugins._runtime.local.images import Images, Pulls
-from ffd.plugins._runtime.local.inline_files import FileInUse
 from ffd.plugins._runtime.local.mark_file import MarkFile
 from ffd.plugins._runtime.local.missing_path import missing_path_text
 from ffd.plugins._runtime.local.port_forward import connect_to_replica
@@ -73,10 +75,8 @@ from ffd.plugins._runtime.local.prepare import (
 )
 from ffd.plugins._runtime.local.records import Key, Records, name_of
 from ffd.plugins._runtime.local.replica import Replica
-from ffd.plugins._runtime.local.secret_files import secret_warning
 from ffd.plugins._runtime.local.stuck_replicas import StuckReplicas
 from ffd.plugins._runtime.local.supervisor_client import SupervisorClient, SupervisorMessage
-from ffd.plugins._runtime.local.use_sampler import watch_use
 from ffd.plugins._runtime.local.visible_gpus import UUIDS, VARIABLE, GpuVisibility
 from ffd.plugins._runtime.log_truncation import LogTruncator
 from ffd.plugins._support.local_capabilities import local_capabilities

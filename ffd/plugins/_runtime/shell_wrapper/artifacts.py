@@ -22,7 +22,7 @@ import msgspec
 from ffd._portable.report_lines import UNKNOWN
 from ffd._portable.shell_files import load_shell
 from ffd.core._packed_env import artifact_variable
-from ffd.core._workflow.artifact_changes import may_be_directory
+from ffd.core._workflow.files.artifact_changes import may_be_directory
 from ffd.core.effects import Artifact, Launch, split_variables
 from ffd.core.spec import SCHEME
 from ffd.plugins._runtime.gang_roles import replica_ranks

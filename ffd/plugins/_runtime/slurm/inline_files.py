@@ -1,4 +1,4 @@
-"""Write the `files` of tasks that share a working directory, by the rules of `local.inline_files`.
+"""Write the `files` of tasks that share a working directory, by the rules of `local.files.inline_files`.
 
 The daemon does this and not the workers, because replicas on different nodes may have to take turns with one path.
 """
@@ -11,8 +11,8 @@ from collections.abc import Sequence
 import msgspec
 
 from ffd.core.effects import Launch
-from ffd.plugins._runtime.local.directories import files_of_all_roles
-from ffd.plugins._runtime.local.inline_files import FileInUse, SharedFiles
+from ffd.plugins._runtime.local.files.directories import files_of_all_roles
+from ffd.plugins._runtime.local.files.inline_files import FileInUse, SharedFiles
 from ffd.plugins._runtime.local.prepare import replica_path
 from ffd.plugins._runtime.slurm.protocol import Key
 

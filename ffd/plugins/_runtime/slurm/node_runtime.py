@@ -27,14 +27,14 @@ from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.gang_roles import rendezvous_variables, replica_ranks, role_variables
 from ffd.plugins._runtime.local import visible_gpus
-from ffd.plugins._runtime.local.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.files.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.files.inline_files import SharedFiles
 from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.driver import CUDA_TIMEOUT_S, Driver
 from ffd.plugins._runtime.local.gpus.health import GpuHealth
 from ffd.plugins._runtime.local.gpus.positions import GpuPositions
-from ffd.plugins._runtime.local.hardware import Hardware
-from ffd.plugins._runtime.local.inline_files import SharedFiles
-from ffd.plugins._runtime.local.machine import Devices, check_cuda_order, this_machine
+from ffd.plugins._runtime.local.host.hardware import Hardware
+from ffd.plugins._runtime.local.host.machine import Devices, check_cuda_order, this_machine
 from ffd.plugins._runtime.local.prepare import HostContext, inherited, replica_path
 from ffd.plugins._runtime.local.records import name_of
 from ffd.plugins._runtime.local.runtime import GPU_RETRY_INTERVAL_S, LocalRuntime

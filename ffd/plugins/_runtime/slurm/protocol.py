@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd._portable import tcp
-from ffd.core import _old_messages
+from ffd.core._causes import old_messages as _old_messages
 from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.effects import Launch

@@ -23,7 +23,7 @@ from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited, ReplicaStar
 from ffd.errors import FfdError
 from ffd.plugins._runtime.gang_roles import port_count
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._runtime.local.inline_files import FileInUse
+from ffd.plugins._runtime.local.files.inline_files import FileInUse
 from ffd.plugins._runtime.local.prepare import replica_path
 from ffd.plugins._runtime.local.reserved_ports import ReservedPorts
 from ffd.plugins._runtime.lost_output import UNREAD, mark_incomplete, with_lost_output

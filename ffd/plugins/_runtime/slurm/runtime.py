@@ -32,12 +32,12 @@ from ffd.plugins import checksums
 from ffd.plugins._interfaces.degradation import Degradation, summarize
 from ffd.plugins._interfaces.task_files import FileRequest, Sender
 from ffd.plugins._interfaces.use_samples import ReplicaSample
-from ffd.plugins._runtime.local.file_copy import LocalFiles
+from ffd.plugins._runtime.local.files.file_copy import LocalFiles
+from ffd.plugins._runtime.local.files.secret_files import secret_warning
 from ffd.plugins._runtime.local.images import Images
 from ffd.plugins._runtime.local.mark_file import MarkFile
 from ffd.plugins._runtime.local.prepare import CHECKSUMS_DIR
 from ffd.plugins._runtime.local.runtime import FULL_ERRNOS, LocalRuntime
-from ffd.plugins._runtime.local.secret_files import secret_warning
 from ffd.plugins._runtime.log_receiver import OffsetLogs
 from ffd.plugins._runtime.slurm import commands, layout, login_node, protocol
 from ffd.plugins._runtime.slurm.allocations import Allocations

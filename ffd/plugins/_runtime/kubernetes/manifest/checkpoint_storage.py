@@ -22,7 +22,7 @@ from __future__ import annotations
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.process_tree import POD_STOP_FILE
 from ffd._portable.shell_files import load_shell
-from ffd.core._workflow.path_claims import is_in_scratch
+from ffd.core._workflow.files.path_claims import is_in_scratch
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     CHECKPOINT_PARENT,

@@ -22,7 +22,7 @@ from __future__ import annotations
 import hashlib
 import re
 
-from ffd.core._workflow.path_claims import volume_of
+from ffd.core._workflow.files.path_claims import volume_of
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import SCHEME

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 
 from ffd._runner.sampling.nvml import LOST
 from ffd.plugins._runtime.local.gpus.driver import GpuStatus
-from ffd.plugins._runtime.local.machine import Devices
+from ffd.plugins._runtime.local.host.machine import Devices
 
 
 class GpuHealth:

@@ -26,7 +26,7 @@ from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.driver import GpuStatus
 from ffd.plugins._runtime.local.gpus.health import GpuHealth
-from ffd.plugins._runtime.local.machine import Devices, unless_consecutive
+from ffd.plugins._runtime.local.host.machine import Devices, unless_consecutive
 from ffd.plugins._runtime.local.prepare import HostContext, replica_path
 from ffd.plugins._runtime.local.replica import Replica
 

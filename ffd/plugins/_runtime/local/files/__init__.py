@@ -1,0 +1,1 @@
+"""Create, read and delete the files of local replicas. Start with `directories`."""
