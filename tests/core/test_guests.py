@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 from support import effort
+from support.core.busy_cluster import Busy
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, Quotas, Reference, SharedCluster, ancestry, pool
 
 from ffd._cli.viewing.why import text
@@ -16,7 +17,9 @@ from ffd.core._policy import Policy
 from ffd.core._views.why import explain
 from ffd.core._views.workflows import event_page
 from ffd.core.commands import Cancel, Restart, SetPriority, SetQuota
-from ffd.core.spec import Retry
+from ffd.core.spec import Gang, Retry, Timeouts
+from ffd.testing._builders import gpus, spec, submit, task
+from ffd.testing._cluster import Behaviour
 
 RETRY = {"retry": Retry(max_count=1)}
 GUEST_STOP = "stopped to give reserved nodes back to the gang that waited for them"
@@ -123,6 +126,36 @@ def test_other_tasks_are_guests_only_if_very_short_and_are_never_stopped(
     assert short.starts == [BEGIN] and not short.stops
     assert gang.starts[0] == short.ended_ms
     assert long.starts[0] >= gang.starts[0] and not long.stops
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("starvation_ms", [0, 6 * HOUR], ids=["reservation", "hold"])
+@pytest.mark.parametrize("inherits", [False, True], ids=["own", "of a cancelled gang"])
+@pytest.mark.parametrize("limit", ["timeout.queue", "timeout"])
+def test_gang_with_a_time_limit_gets_only_guests_that_it_may_stop(
+    limit: str, inherits: bool, starvation_ms: int
+) -> None:
+    cluster = Busy(4, starvation_ms=starvation_ms)
+    cluster.start(1, "apps", BEGIN + 10 * MINUTE, gpu_count=1)
+    first = cluster.start(4, "llm") if inherits else None
+    gang = cluster.state.next_workflow
+    cluster.by_workflow[gang] = Behaviour(run_ms=MINUTE)
+    limit_ms = BEGIN + 20 * MINUTE
+    timeouts = Timeouts(queue_ms=limit_ms if limit == "timeout.queue" else 0)
+    train = task("t", resources=gpus(8), gang=Gang(4), timeouts=timeouts)
+    cluster.send(submit(spec(train, timeout_ms=limit_ms if limit == "timeout" else 0), project="llm"))
+    cluster.fill(Policy().overtakes_count + 1, run_ms=1, gpu_count=1)
+    cluster.run(BEGIN)
+    if first is not None:
+        cluster.send(Cancel(workflow=first))
+
+    half_hour = {"run_ms": 30 * MINUTE, "gpu_count": 4, "timeouts": Timeouts(run_ms=31 * MINUTE)}
+    plain = cluster.start(retry=Retry(), **half_hour)
+    stoppable = cluster.start(**half_hour)
+    assert cluster.running([plain, stoppable]) == [stoppable]
+    assert "add `retry` or `checkpoint` if it is safe to run twice" in str(cluster.why(plain).answer.actions)
+    cluster.run(HOUR)
+    assert cluster.final_states[gang][""] == "succeeded"
 
 
 @pytest.mark.safety

@@ -6,7 +6,7 @@ import pytest
 from support.core.busy_cluster import FOREVER, HOUR, MINUTE, SECOND, Busy
 
 from ffd.core import events as ev
-from ffd.core.spec import Retry
+from ffd.core.spec import Retry, Timeouts
 from ffd.testing._cluster import Behaviour
 
 NO_IMAGE = Behaviour(start_ms=2 * MINUTE, refuse="image-pull")
@@ -18,6 +18,41 @@ def test_a_gang_that_has_never_run_frees_its_nodes_after_the_first_pull():
     other = cluster.start(2)
     cluster.run(2 * MINUTE + SECOND)
     assert cluster.running([other]) and not cluster.of(ev.RecoveryStarted)
+
+
+@pytest.mark.safety
+def test_a_gang_with_a_time_limit_keeps_its_nodes_after_a_failed_pull():
+    cluster = Busy(2)
+    gang = cluster.train(2, behavior=NO_IMAGE, timeouts=Timeouts(queue_ms=HOUR))
+    cluster.start(2)
+    cluster.by_workflow[gang] = Behaviour(run_ms=HOUR)
+    cluster.run(2 * HOUR)
+    assert cluster.final_states[gang][""] == "succeeded"
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize(
+    ("nodes_count", "has_quota", "is_held"), [(2, False, True), (4, True, True), (4, False, False)]
+)
+def test_a_failed_pull_keeps_the_order_of_a_users_runs_if_only_one_fits_at_a_time(nodes_count, has_quota, is_held):
+    cluster = Busy(nodes_count)
+    if has_quota:
+        cluster.quota("llm", 2, borrow_max=0)
+    else:
+        cluster.fill(nodes_count - 2)
+    gang = cluster.train(2, behavior=NO_IMAGE)
+    report = cluster.start(2, "llm")
+    cluster.by_workflow[gang] = Behaviour(run_ms=HOUR)
+    cluster.run(10 * MINUTE)
+    assert cluster.running([gang, report]) == [gang if is_held else report]
+
+
+def test_a_gang_with_a_time_limit_frees_its_nodes_after_three_holds():
+    cluster = Busy(2)
+    cluster.train(2, behavior=NO_IMAGE, timeouts=Timeouts(queue_ms=10 * HOUR))
+    other = cluster.start(2)
+    cluster.run(HOUR)
+    assert cluster.running([other]) and len(cluster.of(ev.RecoveryStarted)) == 3
 
 
 @pytest.mark.parametrize("fields", [{}, {"checkpoint": None}], ids=["checkpoint", "none"])

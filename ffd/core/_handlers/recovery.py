@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ffd.core import events as ev
+from ffd.core._cluster.failure_history import item_key
 from ffd.core._cluster.substitute_gpus import MODEL_CAUSES, is_other_model, is_substitute, leaves_model_open
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._queue.groups import NEVER
@@ -18,6 +19,7 @@ from ffd.core._resources import amounts
 from ffd.core._role_request import ask_of
 from ffd.core._scheduler.end_times import FOREVER_MS
 from ffd.core._scheduler.node_expiry import is_eligible_for_substitutes, node_needs
+from ffd.core._scheduler.probes import excludes_later_run
 from ffd.core._scheduler.proposal import Proposal
 from ffd.core._scheduler.recovery_holds import (
     MAX_BACKOFF_MS,
@@ -66,7 +68,7 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
     is_full_period = has_full_period(state, live, live.spec_of(attempt_id.task, attempt_id.item), item, ended=attempt)
     retry_at_ms = state.now_ms + delay_ms
     is_held = first_pull_hold(state, attempt_id, item, attempt, cause)
-    if is_held is None:
+    if is_held is None or _must_keep_its_turn(state, attempt_id):
         holds_count = item.recoveries_count
         is_held = has_holds_left(state, item.last_progress, holds_count, retry_at_ms, is_full_period=is_full_period)
     if not is_held or _unusable_reason(state, attempt_id):
@@ -81,6 +83,18 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
         guest=attempt.guest,
     )
     work.emit(ev.RecoveryStarted(attempt_id, recovery))
+
+
+def _must_keep_its_turn(state: State, attempt_id: AttemptId) -> bool:
+    """Return whether a gang that has never run gets the usual holds after a failed image pull.
+
+    Without them, its run could miss a time limit, or be overtaken by a later run of its user that relies on its files.
+    A gang that has preempted gets more than the usual holds anyway.
+    """
+    if item_key(attempt_id) in state.ready_queue.preemptors:
+        return False
+    live = state.workflows[attempt_id.workflow]
+    return live.dag.has_wait_limit or excludes_later_run(state, live, live.spec_of(attempt_id.task, attempt_id.item))
 
 
 def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause: Cause) -> bool:

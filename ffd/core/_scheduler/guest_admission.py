@@ -12,7 +12,8 @@ is expected to run for four more hours. These gangs fit on the idle nodes:
     no estimate                is held back.
 
 An estimate is only a mean, so the limit for a guest that cannot be stopped is much lower. With 1/16 instead of 1/32,
-a gang behind a five-day job waited a quarter longer.
+a gang behind a five-day job waited a quarter longer. A gang whose run has a `timeout` or `timeout.queue` gets no such
+guests, because waiting for one could fail that run.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from ffd.core._quota.admission import check_quota
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import amounts_on
 from ffd.core._scheduler.backfill import Reservation, allows_backfill
-from ffd.core._scheduler.blockers import Blockers, blockers_of
+from ffd.core._scheduler.blockers import blockers_of
 from ffd.core._scheduler.end_times import FOREVER_MS, MIN_OVERDUE_MS, OVERDUE_DIVISOR
 from ffd.core._scheduler.guests import why_not_stoppable
 from ffd.core._scheduler.reservation_owner import reserved_for
@@ -58,7 +59,7 @@ class GuestRules:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self._blockers: dict[object, tuple[Blockers, Blockers]] = {}
+        self._windows: dict[object, Window] = {}
 
     def hosts(self, conflicting: Sequence[Reservation], lane: Lane) -> list[Reservation]:
         """Return the `conflicting` reservations that a gang of `lane` cannot simply backfill."""
@@ -73,17 +74,26 @@ class GuestRules:
         for host in hosts:
             if host.victims:
                 return CLOSED  # What a preemption frees belongs to the gang that preempted.
-            key = host.shape, host.counts_on, host.blocked_since_ms
-            if key not in self._blockers:
-                self._blockers[key] = blockers_of(self._state, host)
-            every, original = self._blockers[key]
-            # A guest that cannot be stopped is measured against the original blockers, to keep the starvation bound.
-            window = Window(
-                stoppable_ms=min(window.stoppable_ms, every.left_ms),
-                unstoppable_ms=min(window.unstoppable_ms, original.left_ms, original.age_ms // AGE_DIVISOR),
-                age_ms=min(window.age_ms, every.age_ms),
-            )
+            key = host.shape, host.entry, host.counts_on, host.blocked_since_ms
+            if key not in self._windows:
+                self._windows[key] = self._window_of(host)
+            window = Window(*map(min, window, self._windows[key]))
         return window
+
+    def _window_of(self, host: Reservation) -> Window:
+        every, original = blockers_of(self._state, host)
+        # A guest that cannot be stopped is measured against the original blockers, to keep the starvation bound.
+        unstoppable_ms = min(original.left_ms, original.age_ms // AGE_DIVISOR)
+        if self._has_time_limit(host):
+            unstoppable_ms = 0
+        return Window(every.left_ms, unstoppable_ms, every.age_ms)
+
+    def _has_time_limit(self, host: Reservation) -> bool:
+        """Return whether waiting can fail the run for which a reservation was made, or the run that will use it."""
+        state = self._state
+        entries = [host.entry, host.shape and reserved_for(state, host, host.shape)]
+        runs = [state.workflows.get(entry[ENTRY_WORKFLOW]) for entry in entries if entry is not None]
+        return any(run is not None and run.dag.has_wait_limit for run in runs)
 
     def why_not_stoppable(self, shape: Shape, rerun: Rerun, tenant: Tenant) -> str:
         """Return why a host could not stop a pending gang of `tenant` once it had started, or "" if it could."""

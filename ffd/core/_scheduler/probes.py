@@ -35,6 +35,8 @@ from ffd.core._scheduler.resting import WaitingRun, waiting_runs
 from ffd.core._scheduler.retry_placement import idle_cluster, move_retry
 from ffd.core._scheduler.victim_rules import best_claims
 from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.spec import Task
 
 _Owner = str | int  # a user, or the ID of a workflow
 _Group = tuple[str, Tenant, Lane]  # the similar gangs of one user
@@ -106,6 +108,19 @@ def _first_exclusive_runs(state: State) -> dict[_Group, Entry]:
             if not _fit_in_quota(state, shared, *pair) or not fit_on_nodes(*pair):
                 found.setdefault((user, tenant, lane), entries[other_tenant, other_lane])
     return found
+
+
+def excludes_later_run(state: State, live: LiveWorkflow, task: Task) -> bool:
+    """Return whether the user of `live` has a later run in the queue that can never run beside the gang of `task`."""
+    user = user_of(live.row)
+    waiting = waiting_runs(state, state.ready_queue.lanes.values())
+    later = [(run, lane) for run, lane, _ in waiting if run.row.id > live.row.id and user_of(run.row) == user]
+    shape = Shape(task.resources, task.gang, follows=0, is_small=False)
+    for tenant, other in dict.fromkeys((run.tenant, lane.kind.shape) for run, lane in later):
+        shared = next(level for level in live.tenant.chain() if level in tenant.chain())
+        if not _fit_in_quota(state, shared, shape, other) or not _fit_on_nodes(state, shape, other):
+            return True
+    return False
 
 
 def _fit_in_quota(state: State, tenant: Tenant, shape: Shape, other: Shape) -> bool:

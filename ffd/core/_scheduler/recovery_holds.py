@@ -16,7 +16,8 @@ So that a crash loop frees its nodes, a gang gets only three holds in a row with
 A gang within its nominal quota gets the whole `recovery_ms` after any progress (`has_full_period`).
 
 A gang that has never run and cannot pull its image keeps its nodes only if it preempted for them, and then for all its
-retries, because it would otherwise preempt again each time (`first_pull_hold`).
+retries, because it would otherwise preempt again each time (`first_pull_hold`). It also gets the usual holds if losing
+its turn could fail its run or change a result (`_handlers.recovery`).
 
 `ffd restart` uses a hold as a failure does. It can also *pause* the gang, by suspending its workflow.
 
