@@ -3,6 +3,9 @@
 `compile_source` parses and compiles, while `parse_source` only parses. Neither does any I/O. A large YAML file can take
 several seconds, so async code should call them in a thread. `source_lines` provides the lines that
 `ffd.core._document.render` needs to display an error.
+
+Start with those functions, which are in this file. Then read `yaml_text` and `json_text`, which both build their result
+with `tree`.
 """
 
 from __future__ import annotations

@@ -1,1 +1,4 @@
-"""Listeners, and the limits on connections and request rates."""
+"""Listeners, and the limits on connections and request rates.
+
+Start with `listen`, which binds the sockets. `rate_limits` and `inflight` then limit the requests.
+"""

@@ -3,6 +3,8 @@
 `compile_expr` returns a `Program`, and `evaluate` computes its JSON value at a bounded cost. Both raise `ExprError`.
 Expressions can read `params`, `tasks`, `item`, `matrix` and `run`, but not the environment, the clock or files.
 
+Start with `program`, which compiles an expression, and then read `evaluate`. `text` handles the templates.
+
 ffd implements these functions itself:
 
 - `range(n)` returns [0, 1, ..., n - 1], for n from 0 to `limits.range_items`. `range(a, n)` starts at a.

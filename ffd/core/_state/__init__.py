@@ -1,1 +1,9 @@
-"""The core's state: applying events, maintaining indexes, and loading and saving rows."""
+"""The core's state: applying events, maintaining indexes, and loading and saving rows.
+
+Start with `indexes`, which holds the rows in memory, and `persistence`, which loads and saves them. Then read `apply`,
+which defines `State` and applies each event, with the help of the `apply_*` modules.
+
+    resources in use   `allocations`, `node_capacities`, `gpu_time`, `gpu_numbers`
+    the ready queue    `avoiding_gangs`, `estimate_changes`
+    temporary states   `dry_run`, `reload`
+"""

@@ -1,1 +1,12 @@
-"""Read-only views that build API responses (the types in `core.pages`) from the daemon's in-memory state."""
+"""Read-only views that build API responses (the types in `core.pages`) from the daemon's in-memory state.
+
+Start with `workflows`, for workflows, tasks and items, and `cluster`, for nodes and the queue. Then read by subject:
+
+    a run's details       `attempts`, `results`, `measured_use`, `task_warnings`, `readable`
+    lists of runs         `listed_outputs`, `listed_metrics`
+    waiting work          `why`, `pending`, `queue_counts`
+    dashboards and GPUs   `overview`, `gpu_map`, `gpu_phases`, `reserved_gpus`, `unallocated_gpus`
+    tenants and usage     `tenants`, `quota_warnings`, `usage`
+    a run's files         `attempt_directories`, `checkpoint_locations`, `kept_directories`
+    events                `public_events`
+"""

@@ -1,4 +1,8 @@
-"""The backends of the blob store (`ffd.plugins._interfaces.blob_store`)."""
+"""The backends of the blob store (`ffd.plugins._interfaces.blob_store`).
+
+Start with `directory`, which keeps objects in files. Then read `s3`, for buckets, and `direct`, the interface for
+transfers that bypass the daemon.
+"""
 
 from __future__ import annotations
 

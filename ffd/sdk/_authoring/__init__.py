@@ -1,1 +1,9 @@
-"""Build workflows from Python functions."""
+"""Build workflows from Python functions.
+
+Start with `builder` (`@ffd.task`), `placeholders` and `workflows` (`@ffd.workflow`). The command line runs `main`.
+
+    placeholders in user code   `operator_hooks`, `operand`, `partial_text`, `assumptions`
+    arguments and results       `typed_calls`, `conversion`, `result_forms`, `workflow_results`
+    files and pickles           `local_paths`, `returned_files`, `pickled`
+    the user's modules          `call_targets`, `project_imports`, `imported_text`
+"""

@@ -1,1 +1,4 @@
-"""Dashboard widgets: a virtualized list (`lines`) and its subclasses, status bars, and a confirmation dialog."""
+"""Dashboard widgets: a virtualized list (`lines`) and its subclasses, status bars, and a confirmation dialog.
+
+Start with `lines`, and then read `table`, which `graph` and `timeline` extend.
+"""

@@ -1,1 +1,4 @@
-"""The SQLite store."""
+"""The SQLite store.
+
+Start with `store` and `schema`, and then read `writer`, which performs all writes.
+"""
