@@ -60,6 +60,11 @@ def _label_kinds(label: str) -> tuple[str, ...]:
     return tuple(kind for kind in NOTICE_KINDS if kind in words)
 
 
+def _is_wish(label: str) -> bool:
+    """Return whether a value of the label `ffd-notify` asks for some notices or for none, unlike `team-channel`."""
+    return bool(_label_kinds(label)) or label.strip() == "none"
+
+
 def _label_warnings(labels: Mapping[str, str]) -> tuple[str, ...]:
     """Return a warning if the label `ffd-notify` has a word that would be ignored."""
     words = {word.strip() for word in labels.get(_NOTIFY_LABEL, "none").split(",")}

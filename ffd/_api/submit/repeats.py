@@ -33,7 +33,7 @@ from ffd.core.commands import Submit
 from ffd.core.spec import STORED_SCHEME, Spec
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
-from ffd.protocol.notice_shapes import _NOTIFY_LABEL
+from ffd.protocol.notice_shapes import _NOTIFY_LABEL, _is_wish
 from ffd.protocol.shapes import _FROM_LABEL, _SCHEDULE_LABEL, _SHELL_LABEL, Submission
 
 COMMAND_CHARS = 200_000
@@ -162,7 +162,8 @@ class Repeat:
         labels = {name: value for name, value in row.labels.items() if self.original.spec.labels.get(name) != value}
         if row.scheduled_at:
             labels.pop(_SCHEDULE_LABEL, None)
-        labels.pop(_NOTIFY_LABEL, None)  # That was the wish of the original's submitter.
+        if _is_wish(labels.get(_NOTIFY_LABEL, "")):  # That was the wish of the original's submitter.
+            del labels[_NOTIFY_LABEL]
         labels |= request.labels | {_FROM_LABEL: row.handle}
         submission = replace(submission, params=params, labels=labels)
 
