@@ -91,7 +91,7 @@ class GuestRules:
     def _has_time_limit(self, host: Reservation) -> bool:
         """Return whether waiting can fail the run for which a reservation was made, or the run that will use it."""
         state = self._state
-        entries = [host.entry, host.shape and reserved_for(state, host, host.shape)]
+        entries = [host.entry, reserved_for(state, host, host.shape) if host.shape is not None else None]
         runs = [state.workflows.get(entry[ENTRY_WORKFLOW]) for entry in entries if entry is not None]
         return any(run is not None and run.dag.has_wait_limit for run in runs)
 
