@@ -143,7 +143,7 @@ class LoadedTerm:
     @property
     def outage(self) -> str:
         """The reason why the store does not confirm commits, so that reads must wait, or ""."""
-        if self.commits.stepped == self.commits.durable:
+        if self.commits.stepped == self.commits.durable:  # All commits are durable, so no read has to wait.
             return ""
         return self.store_problem
 
@@ -192,7 +192,7 @@ class LoadedTerm:
         """Count the queue's entries, including stale ones. This is cheap enough for each commit."""
         return sum(lane.count for lane in tuple(self.state.ready_queue.lanes.values()))
 
-    # -------------------------------------------------------------- released methods; new code uses `runtime_calls`
+    # -------------------------------------------------------- kept for compatibility; new code uses `runtime_calls`
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         return await self.runtime_calls.secret_warnings(names)

@@ -1,6 +1,6 @@
 """The storage format version, and the procedure for schema migrations from earlier versions.
 
-Format versions:
+The rules for changing the format follow the list of versions:
 
 1. All nodes are stored in one row, `nodes`.
 2. Each node has a row, `inventory/NAME`, and the `nodes` row counts the node changes since the last full list. The
@@ -34,7 +34,7 @@ Format versions:
    `AttemptHung`, `AttemptAssessed`). Items record their last progress and the nodes that they avoid. A restore no
    longer lists the items that keep their checkpoints, because all do. Tasks can have `retry.window`, `timeout.step` and
    `inherit_env`. Rows in format 7 need no migration.
-9. Workflows expire only by a period that someone wrote (`~retention/policy` records its source), so an older release
+9. Workflows expire only if a period is set explicitly (`~retention/policy` records its source), so an older release
    would delete workflows that must stay. Adds the events `TtlChanged` and `RemovalRequested`, which can follow the end
    of a workflow, `AttentionNeeded`, `AttentionCleared`, `FirstStepSeen` and `ItemsRequeued`. Items record their first
    step and why they need attention, and nodes the GPUs that other programs fill. A retry can continue a successful

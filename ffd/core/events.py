@@ -105,7 +105,7 @@ class WorkflowStarted(Event, frozen=True, gc=False):
     """A workflow started, so its tasks without dependencies can become ready."""
 
     workflow: int
-    notes_first_attempt: bool = False  # the rows record `first_attempt_at_ms`; False in events from older releases
+    notes_first_attempt: bool = False  # whether to record `first_attempt_at_ms`; False in events of older releases
 
 
 class AwaitedRunChanged(Event, frozen=True, gc=False):
@@ -286,7 +286,7 @@ class DoubtRaised(Event, frozen=True, gc=False):
 
 
 class DoubtExtended(Event, frozen=True, gc=False):
-    """A doubt that `DoubtRaised` announced also concerns other items of its task."""
+    """More items of a task were added to an existing doubt (see `DoubtRaised`)."""
 
     workflow: int
     doubt: _Doubt
@@ -432,7 +432,7 @@ class TaskRestarted(Event, frozen=True, gc=False):
     task: str
     item: int
     by: str
-    without: tuple[str, ...] = ()
+    without: tuple[str, ...] = ()  # the nodes to avoid from now on
     is_paused: bool = False
 
 
@@ -614,7 +614,7 @@ class WorkerJoined(Event, frozen=True, gc=False):
 
 
 class ValueTaken(Event, frozen=True, gc=False):
-    """A worker has done its current value, if it had one, and took the one at `position`, or -1 if none is left."""
+    """A worker finished any previous value, and took the value at `position`. The position is -1 if none is left."""
 
     attempt: AttemptId
     position: int
@@ -695,7 +695,7 @@ class AttemptHung(Event, frozen=True, gc=False):
 
 
 class AttemptAssessed(Event, frozen=True, gc=False):
-    """An attempt's end or a wait for a budget changed an item's progress or avoided nodes (see `Item`)."""
+    """An item's `last_progress` or `avoided` changed, because an attempt ended or the item waited for a budget."""
 
     attempt: AttemptId
     last_progress: Progress | None
@@ -804,7 +804,7 @@ class ItemEnded(Event, frozen=True, gc=False):
 
 
 class _Unkeyed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The versions of a cached result's known inputs that its key leaves out (see `_cache.hit_doubts`)."""
+    """Digests of the inputs that a cached result's key omits, to detect changes (see `_cache.hit_doubts`)."""
 
     arguments: dict[str, str]
     files: dict[str, str]
@@ -1053,7 +1053,7 @@ class BudgetReset(Event, frozen=True, gc=False):
 
 
 class BudgetWarningShared(Event, frozen=True, gc=False):
-    """An item gets the warning about a budget that another item of its workflow has announced."""
+    """An item got a budget warning. Another item of its workflow has already announced the same warning."""
 
     attempt: AttemptId
 
@@ -1080,7 +1080,7 @@ class NumbersSkipped(Event, frozen=True, gc=False):
 
     Attributes:
         attempt_floor: The new attempts of earlier workflows get higher numbers than this.
-        survivors: None, because all items keep their checkpoint directory. Up to format 7, only the listed ones did.
+        survivors: Up to format 7, the items that kept their checkpoint directory. Now always None: all items keep it.
         lost: A description of what was lost.
     """
 

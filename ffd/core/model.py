@@ -110,9 +110,9 @@ class Hang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The verdict on a gang that hung: which rank the others waited for.
 
     Attributes:
-        kind: `awaited` if the others waited for one replica, and `follows-rank` if they did so on another node in the
-            previous attempt too. `lead-rank` if they waited only for rank 0. `mismatch` if ranks called different
-            collectives, and `all-joined` if no rank was missing. `unknown` if there is no evidence.
+        kind: `awaited` if the others waited for one replica. `follows-rank` if that replica also hung the previous
+            attempt, on another node. `lead-rank` if the others waited only for rank 0. `mismatch` if ranks called
+            different collectives, and `all-joined` if no rank was missing. `unknown` if there is no evidence.
         text: A human-readable explanation. It may change in any release.
         rank: The lowest rank that the verdict names, as the program numbers it ($RANK), or -1.
         replica: The replica that the verdict names, or -1.
@@ -139,8 +139,8 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
             the workflow or on another task.
         lost_input: For the kind `input`, the path or URI of the input that was missing or had changed, or "" if no
             task's artifact can be at fault. It is None for other kinds, and if the runtime did not report it.
-        tail_rank: The replica whose log `tail` is from, or None if that is `rank`. It is set if this replica's program
-            failed while `rank` had not started, or if its exception explains a lost peer or a hang.
+        tail_rank: The replica whose log `tail` is from, or None if that is `rank`. It is set if another replica failed
+            before `rank` had started, or if another replica's exception explains a lost peer or a hang.
         hang: The verdict, if the gang hung. `rank` and `node` may then be those of a replica that only waited.
         streak: A description of the early errors in a row that this one continued, if there were several.
         hint: The runtime's advice on the failure, which `ffd why` shows. It has no text from the log.
@@ -394,7 +394,7 @@ class _Doubt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     text: str
     task: str = ""  # empty if it concerns the whole run
     items: tuple[int, ...] = ()  # empty if it concerns the whole task
-    is_about_submission: bool = False  # running the task again does not end it, unless the submission changes
+    is_about_submission: bool = False  # only a changed submission clears the doubt, not a rerun of the task
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -441,7 +441,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     max_run_ms: int = 0  # the project's maximum run time when the attempt was admitted, or 0
     queued_ms: int = 0  # how much of `timeout.queue` was used before the attempt was admitted
     failed_at_ms: int = 0  # when the replica in `stop_cause` failed, by the runtime's clock; 0 if unknown
-    # For each output, the lowest exited rank that read its metric, and the last value (`_workflow.metric_outputs`).
+    # Output name -> (rank, metric value). The lowest rank that reported the metric wins (`_workflow.metric_outputs`).
     metric_values: dict[str, tuple[int, str]] | None = None
     request: Request | None = None  # what the attempt holds, if a restart has since replaced its task's definition
     saves: Saves | None = None  # None until ffd has seen a checkpoint of this attempt or an earlier one
@@ -546,7 +546,7 @@ class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     saved_at_ms: int
     path: str = ""  # where tasks read it; empty if it was not kept
     digest: str = ""  # of its files' names, sizes and times
-    size_bytes: int = 0  # 0 if it has no links
+    size_bytes: int = 0  # 0 if ffd has made no links to its files
     skip_reason: str = ""  # set if it was superseded or not kept
     is_released: bool = False  # its links may be deleted
     doubt_kind: str = ""  # the doubt that skipping it has raised, if any
@@ -622,7 +622,7 @@ class _Periods(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     success_ms: int
     failure_ms: int
-    minimum_ms: int = 0  # the longest `ffd set RUN ttl=` of a user who may not shorten the periods
+    minimum_ms: int = 0  # the longest `ttl` that a teammate has set; no updated file can make a period shorter
 
 
 class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
@@ -678,8 +678,8 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     expansions: _Expansions = {}  # the computed lists of sub-workflows
     removed_copies: dict[str, tuple[str, int]] = {}  # prefix -> (label, generation), for copies that a retry removed
     doubts: tuple[_Doubt, ...] = ()  # at most one for each kind and task
-    periods: _Periods | None = None  # overrides `ttl_ms` and the file, once another user has changed either
-    after: AwaitedRun | None = None  # the last run in `after`, which gives the files
+    periods: _Periods | None = None  # set once a teammate changes the `ttl`; overrides `ttl_ms` and the file
+    after: AwaitedRun | None = None  # the last run in `after`; the workflow can use that run's files
     removed_files: dict[str, dict[int, int]] = {}  # task -> item -> its last attempt before `ffd rm --files`
     # When the first replica of this round started, or 0 if none has. None if submitted before format 12.
     first_attempt_at_ms: int | None = None
@@ -703,7 +703,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
         if self.after is None:
             return None
         pending = [run for run in self._after_runs if run.is_pending]
-        return min(pending, key=lambda run: run.state == "running", default=None)
+        return min(pending, key=lambda run: run.state == "running", default=None)  # Running runs sort last.
 
 
 # ------------------------------------------------------------------------------------------------------------ timers

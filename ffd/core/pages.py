@@ -53,8 +53,8 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
         omitted_outputs_count: The number of outputs that were too large or too many to include.
         retried_by: The user who started the current round with a manual retry, or "".
         by_display_name, retried_by_display_name: The display names of those users, or "".
-        warning: Names an item that needs attention and the first doubt or else, in lists, a running item whose latest
-            metric is NaN or whose service has restarted.
+        warning: An item that needs attention, and the first doubt. Without either, lists name a running item with a NaN
+            metric or a restarted service.
         expires_at_ms: When a finished workflow is deleted with its files, or 0 if no period applies.
         will_be_archived: Whether its history and logs then move to the archive.
         doubts: The reasons why a result may be wrong, even if the workflow has succeeded.
@@ -62,7 +62,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
             still awaited, or else the last.
         after_state: `running`, `failed` or `cancelled` during the wait. Then `succeeded`, or `released` by `ffd set`.
         after_runs: The handles of all the runs in `after`.
-        after_files: A sentence that says where the files of the last of them are, or why it has no directory.
+        after_files: A sentence that locates the files of the last run in `after`, or says why it has no directory.
         result_count: The number of results that the workflow declares with `return` or its top-level `outputs`.
         results: Their values by name, once the workflow has succeeded. Lists omit this field and the next.
         missing_results: For a finished workflow, the reason for each result that has no value.
@@ -262,7 +262,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
     """The status of a task.
 
     Attributes:
-        state: The task's state. If its items differ, this is their state that comes first in `model.STATE_PRECEDENCE`.
+        state: The task's state. If its items have different states, the first in `model.STATE_PRECEDENCE` wins.
         reason: A one-line explanation of why the task is not running.
         outputs: The outputs, if the task succeeded. For a fan-out, each value is a list.
         started_at_ms: When the latest attempt started or, for a fan-out, when its items were created.
@@ -646,7 +646,7 @@ class RetryPage(Page, frozen=True, kw_only=True):
         older_code: Tasks that would keep results or checkpoints that an older code snapshot made.
         continued: Tasks that would continue from their checkpoints because the retry names them.
         is_unfinished: Whether the workflow has not ended, so that the retry would only requeue failed items.
-        work_queues: The tasks in `resumable` whose work queues would start over although their definition is the same.
+        work_queues: The tasks in `resumable` that are unchanged, but whose work queues would start over.
     """
 
     workflow: str

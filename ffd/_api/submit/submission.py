@@ -146,6 +146,7 @@ class Submitter:
         )
         if not submission.dry_run:
             return result, command
+        # A repeat that sends no new code reuses the original run's snapshot, so the client has nothing to upload.
         keeps_snapshot = repeat is not None and bool(submission.code) and not repeat.request.code
         if review.uses_snapshot and not keeps_snapshot:
             result = msgspec.structs.replace(
@@ -306,7 +307,7 @@ class Submitter:
             if command is not None:  # A dry run has no command.
                 commands_by_index[index] = command
 
-        order = asyncio.Lock()
+        order = asyncio.Lock()  # The daemon takes this lock to keep the entries in order (see `batch_order`).
         # An entry with `after` may name an earlier entry, so it is sent alone, once the earlier ones are stored.
         # For example, if only entry 2 has `after`, the groups are [0, 1], [2] and [3, 4].
         for _, entries in groupby(commands_by_index.items(), key=lambda entry: entry[0] if entry[1].after else -1):
@@ -348,7 +349,7 @@ async def _with_existing_values(access: Access, submission: Submission, run: Wor
 
 async def _build_change(review: Review, run: WorkflowPage, new_params: dict[str, Any]) -> Change:
     spec = review.spec
-    if resolvers(spec):  # A repeat keeps its pinned locks, or else each task that uses one would run again.
+    if resolvers(spec):  # If `run` is a repeat, keep its pinned locks. Otherwise, their tasks would run again.
         stored = await review.access.engine.stored_run(run.id)
         spec = with_locks_of(stored, spec, review.params, review.digests, is_update=True)
     return Change(

@@ -157,7 +157,8 @@ def _runtime_problems_of(term: LoadedTerm, workflow: int) -> str:
     problems = term.runtime_problems()
     if live is None or not problems:
         return ""
-    lacks_nodes = any(problem.kind in CAPACITY_KINDS for problem in problems)  # Counting a large fan-out takes time.
+    lacks_nodes = any(problem.kind in CAPACITY_KINDS for problem in problems)
+    # Count the ready items only if nodes are lacking, because counting a large fan-out takes time.
     is_pending = lacks_nodes and any("ready" in task.counts() for task in live.tasks.values())
     return summarize(problem for problem in problems if problem.affects(workflow, is_pending))
 
@@ -223,6 +224,7 @@ async def _with_unset_outputs(term: LoadedTerm, answer: AnswerPage, workflow: in
     """Name the outputs that the dependencies of the task `reader` did not set, and the metrics that they reported."""
 
     def find(state: State) -> list[tuple[UnsetOutput, list[ItemPage]]]:
+        """Pair each unset output with the page of its first item. `item_pages` starts after the given index."""
         found = unset_outputs(state.workflows[workflow], reader)
         return [(unset, item_pages(state, workflow, unset.task, unset.items[0] - 1, 1)) for unset in found]
 
@@ -249,6 +251,9 @@ async def _with_activity(
 
     An answer about a running item changes its subject to the item that has been silent longest, if there is one. Any
     other answer, such as one about an item that waits for `max_parallel`, keeps its subject.
+
+    When the subject changes, the details about the old subject (`subject_details`) are dropped. They are computed
+    before the scan, because the state can change while the scan waits for the log store.
     """
     subject = next((each for each in running if (each.task, each.item) == (answer.task, answer.item)), None)
     is_running = subject is not None and answer.state == "running"
@@ -342,7 +347,10 @@ async def _logged_at_ms(term: LoadedTerm, logs: LogStore, attempt: AttemptId) ->
 
 
 def _activity(term: LoadedTerm, attempt: AttemptId, logged_at_ms: int) -> ActivityPage | None:
-    """Combine the time of an attempt's last log line with what the leader knows. Return None if it is not running."""
+    """Combine the time of an attempt's last log line with what the leader knows. Return None if it is not running.
+
+    Pass 0 as `logged_at_ms` to get only what the leader knows, without asking the log store first.
+    """
     current = term.state.current(attempt)
     if current is None:
         return None

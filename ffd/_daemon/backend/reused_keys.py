@@ -83,7 +83,11 @@ async def _compare_stored(reads: Reads, first: int, command: Submit) -> tuple[st
 
 
 def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, str]:
-    """Return the handle of `first`, and a phrase that lists the differences from `command`, or ""."""
+    """Return the handle of `first`, and a phrase that lists the differences from `command`, or "".
+
+    `submitted` is the first workflow's original definition. `definition` is its current one, which a retry may have
+    replaced.
+    """
     row = first.row
     spec = without_source(command.spec)
     definition = without_source(first.dag.definition)
@@ -93,7 +97,7 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
     submitted = without_source(state.dags[row.spec].definition)
     is_same_definition = row.spec == command.spec_digest or msgpack.encode(submitted) == msgpack.encode(spec)
     is_same_code = row.code == command.code or bool(row.mended)  # A retry may have replaced the first snapshot.
-    # A snapshot contains the workflow file too, so compare only its tree if the client has built that file.
+    # A snapshot's digest also covers the workflow file. If the client generated that file, compare only the tree.
     is_same_tree = row.file_digests.get(WHOLE_SNAPSHOT) == command.file_digests.get(WHOLE_SNAPSHOT)
     if definition.is_python != spec.is_python:
         is_same_definition = _without_python_mark(definition) == _without_python_mark(spec)
@@ -118,7 +122,11 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
 
 
 def _awaits_other(row: Workflow, after: str) -> bool:
-    """Return whether `after`, such as `prepare.3,train`, names other runs than the workflow `row` waits for."""
+    """Return whether `after`, such as `prepare.3,train`, names other runs than the workflow `row` waits for.
+
+    The lists match if each reference can mean an awaited run, and each awaited run has a reference. The order matters
+    only for the last run, whose files the workflow can use.
+    """
     if row.after is None or not after:
         return row.after is not None or bool(after)
     refs = [ref.strip() for ref in after.split(",")]
@@ -181,4 +189,5 @@ def _command_words(task: Task) -> list[str]:
 
 
 def _in_braces(template: Template) -> str:
+    """Write `lr=${{ params.lr }}` as `lr={params.lr}`. The parts with an odd index are the expressions."""
     return "".join(f"{{{part.strip()}}}" if index % 2 else part for index, part in enumerate(template.parts))

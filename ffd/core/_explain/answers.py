@@ -73,7 +73,11 @@ def _answer(ref: str, predicates: Iterable[str], when: str, actions: Iterable[st
 def _with_cause(
     live: LiveWorkflow, task: str, item: int, verb: str, cause: Cause, when: str, actions: Iterable[str]
 ) -> AnswerPage:
-    """Answer with a sentence such as `llm.42 failed: train: exit code 3`. `task` is "" for the whole workflow."""
+    """Answer with a sentence such as `llm.42 failed: train: exit code 3`. `task` is "" for the whole workflow.
+
+    The sentence has the first of these that fits: the verdict on a hang, the whole message, the program's error alone,
+    or a short text for the kind of cause. If the sentence lacks the whole message, the details have it.
+    """
     message = cause.message or CAUSE_TEXTS[cause.kind]
     source = ""  # the task that failed, if that is not the subject and the message does not name it
     if cause.task not in ("", task) and not starts_with_task(message, cause.task, cause.rank):
@@ -122,10 +126,18 @@ def _hang_details(cause: Cause) -> list[str]:
 
 
 def _error_texts(cause: Cause) -> list[str]:
-    """Return the program's error without the exit code, and then its truncated forms, longest first.
+    """Return the main error in a cause, and then its truncated forms, which end with `...`, longest first.
 
-    For the message `exit code 1: ValueError: the batch size is too large`, the first text starts at `ValueError`. The
-    others are ever shorter, and end with `...`. Return no texts if the cause has no such error.
+    The first row that matches gives the main error. Return no texts if no row matches.
+
+        cause                                               main error
+        another rank's log explains a timeout or an exit    rank 4 reported ValueError: bad shape
+        another rank failed before this rank had started    rank 7 was late; rank 4: ValueError: bad shape
+        a service had failed shortly before                 gang role db failed, then trainer: exit code 1
+        a service stopped answering (`service-lost`)        the message up to its first parenthesis
+        the message starts with `gang role`                 the message up to its first semicolon
+        an `error` whose message has no exit status         the message up to its first semicolon
+        `exit code 1: ValueError: bad shape`                ValueError: bad shape
     """
     prefix, _, error = cause.message.partition(": ")
     has_run = cause.kind == "timeout" or cause.exit_code > 0 or cause.signal > 0
@@ -153,7 +165,11 @@ def _ref(live: LiveWorkflow, task: str, item: int) -> str:
 
 
 def _cause_details(cause: Cause) -> Iterator[str]:
-    """Yield the facts about a failure that its message does not state."""
+    """Yield the facts about a failure that its message does not state.
+
+    In a hang, the rank that reported the failure may only have waited for another rank. The text therefore says that
+    the failure "was first noticed" there, if the hang has a known verdict or ended with the program's own error.
+    """
     where = [f"in attempt {cause.attempt}"] if cause.attempt > 1 else []
     where += [f"in rank {cause.rank}"] if cause.rank > 0 else []
     where += [f"on {cause.node}"] if cause.node else []
@@ -239,7 +255,10 @@ def _outlived_replicas(gang: Gang) -> list[str]:
 
 
 def _ended_job_id(live: LiveWorkflow, task: str, item: int, cause: Cause | None) -> str:
-    """Return the Slurm job that an answer is about: that of its subject, of the failed item, or of the only item."""
+    """Return the Slurm job of the item that an answer is about, or "".
+
+    An answer about a whole workflow uses the item that failed, or else the workflow's only item.
+    """
     if not task and cause is not None and cause.task in live.tasks:
         task = cause.task
         item = cause.item

@@ -73,6 +73,9 @@ def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
 
     If the attempt has already ended, stop the replica, because its resources may now belong to another attempt
     (invariant S3). This can happen when a lost node comes back.
+
+    Budgets count an attempt's GPUs from its first process. `FirstReplicaStarted` records that time if the attempt is
+    not running yet.
     """
     current = work.state.current(report.attempt)
     if current is None:
@@ -114,7 +117,7 @@ def replica_set_up(work: StepContext, report: reports.ReplicaSetUp) -> None:
 
 
 def _count_start(work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int) -> None:
-    """Record a replica's start. The last replica to start marks the whole attempt as running."""
+    """Record a replica's start. If all the other replicas have started, mark the whole attempt as running instead."""
     if item.state != "launching" or rank in attempt.started:
         return
     if work.state.capacity.faulty:
@@ -335,7 +338,7 @@ def _replica_ended(
         if outputs or warnings or metric_values:
             changes = _changed_inputs(report) if cause is None else None
             work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None, changes))
-            # The attempt now holds these, so its last event need not repeat them.
+            # The attempt now holds the outputs and warnings, so `AttemptEnded` need not repeat them.
             outputs = {}
             warnings = {}
         failed_at_ms = _failure_time_ms(spec, attempt, cause, root_cause, report.at_ms)
@@ -382,10 +385,16 @@ def _new_root_cause(spec: Task, attempt: Attempt, cause: Cause | None, exited_at
 def _failure_time_ms(
     spec: Task, attempt: Attempt, cause: Cause | None, root_cause: Cause | None, exited_at_ms: int
 ) -> int:
-    """Return `exited_at_ms` if this replica's exit marks the time at which the gang failed, or else 0.
+    """Return the time of the gang's failure for a replica's `ReplicaEnded` event, or 0 for none.
 
-    `cause` is the replica's failure, if any. It counts if it is the first to be reported, or if it replaces the earlier
-    explanation (`root_cause` is set). Later reports are compared with this time to see which replica failed first.
+    Later reports are compared with this time to see which replica failed first. `cause` is the replica's own failure,
+    if any. `root_cause` is the attempt's new cause, if this exit changes the cause.
+
+    The result is `exited_at_ms` if the replica's failure is the first to be reported, or replaces the attempt's cause.
+
+    An exit can also just add its log to the known cause. For example, the cause is that rank 7 did not start, and rank
+    4 then reports an exception (`tail_rank` is 4). The result is then the attempt's stored time, because an event with
+    a `root_cause` always overwrites that time.
     """
     if spec.stored_on_failure and completed_cause(attempt, cause) is not None:
         return 0  # The replica uploaded artifacts between its failure and its exit, so the exit time would be too late.

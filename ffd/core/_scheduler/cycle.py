@@ -251,7 +251,7 @@ class Cycle:
         return None
 
     def _before_admission(self, proposal: Proposal) -> None:
-        """Release what was reserved for a gang that is about to start, and have the gangs that it affects retried."""
+        """Release the reservation of a gang that is about to start, and wake up the pending gangs that it affects."""
         state = self._state
         lane = proposal.lane
         shape = lane.kind.shape
@@ -525,6 +525,9 @@ class Cycle:
 
         A retry may be moved to other hardware (see `retry_placement`). A gang that cannot start may preempt or reserve
         nodes instead (see `_handle_blocked`).
+
+        A blocked gang that must avoid some nodes first moves to a separate lane, for the gangs that avoid those nodes.
+        The cycle then tries the gang again from that lane, and only then lets it preempt or reserve.
         """
         state = self._state
         has_run_before = candidate.entry[ENTRY_ATTEMPT] > 0
@@ -539,7 +542,7 @@ class Cycle:
             if not isinstance(result, Proposal):
                 if self._admitter.avoided:
                     lane = separate_avoiding(state, candidate.entry, candidate.lane, self._admitter.avoided)
-                    self._candidates.add(lane.kind)  # It reserves or preempts from there, at the same queue position.
+                    self._candidates.add(lane.kind)  # The gang keeps its queue position in the new lane.
                     return None
                 return self._handle_blocked(candidate, result)
             if is_retry:
@@ -578,7 +581,7 @@ class Cycle:
         if lane.kind.shape.blocked_at == state.capacity.version:  # No gang with this request fits.
             self._skipped_shapes.add(lane.kind.shape)
             return
-        # An earlier cycle's mark does not count, because the queue would offer the same gang again without end.
+        # The lane must have been blocked in this cycle. Otherwise, `head_of` could return the same gang forever.
         if lane.blocked_at == state.capacity.version and lane.blocked_in_cycle == state.ready_queue.cycle_count:
             return  # Only this lane's gangs are known not to fit, and the queue already skips a blocked lane.
 
@@ -658,6 +661,13 @@ class Cycle:
 
         `block` is the quota that blocks the gang, if any. A gang cannot preempt again while its victims are stopping
         (invariant L7), so a later gang of its lane may then preempt instead (see `parallel_preemption`).
+
+        The gang may wait for an expected start instead (see `Patience`). `wait_until_ms` decides this before the search
+        for victims, and `spare_until_ms` decides again once the victims' loss is known. Their result, `until_ms`, is:
+
+        * 0 if the gang goes ahead now.
+        * A time if the gang waits. It is checked again at that time.
+        * None if no start can be forecast. The gang does not preempt, and no time is recorded.
         """
         state = self._state
         lane = candidate.lane

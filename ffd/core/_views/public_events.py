@@ -165,6 +165,7 @@ def _form(type: str, meaning: str, *same: str, **others: str | Read) -> Form:
 
 _CAUSE: Read = lambda event: _cause(event.cause)  # noqa: E731
 
+# Every internal event type has an entry. None means that the type is not published.
 FORMS: Mapping[type, Form | None] = {
     ev.WorkflowAccepted: _form(
         "workflow.accepted", "The workflow was stored and will run.", "by", "priority", "params", "labels"

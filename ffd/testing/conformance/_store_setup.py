@@ -141,6 +141,7 @@ def added(digest: str, size_bytes: int = 0) -> Part:
 
 
 def listing(workflow: int, state: str = "running", ended_at_ms: int = 0, keep_ms: int = 0) -> Listing:
+    """Build a workflow's listing. The name, user and project vary with the ID, so that filters select different IDs."""
     name, by = f"name-{workflow % 3}", f"user-{workflow % 5 // 3}"
     project = f"project-{workflow % 2}{'' if workflow % 7 else '/below'}"
     return Listing(workflow, project, name, workflow // 3, state, by, not ended_at_ms, AT_MS, ended_at_ms, keep_ms)
@@ -199,6 +200,7 @@ def nodes_removed(*names: str) -> Part:
 
 _ATTEMPT = AttemptId(7, "train", 3, 2)
 _CAUSE = Cause("error", "exit code 3", rank=1, exit_code=3, tail="\x1b[31mraw\x00", task="train", item=3, attempt=2)
+# At least one event of every type. The suite checks that a store returns these events unchanged.
 SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.SpecAdded("b", document("b")),
     ev.KeyRemembered("project/Submit/key", "payload", 7),

@@ -9,6 +9,9 @@ one job. Terms:
 
 * A *job* is one Slurm allocation, identified by a random *token*. It runs one *worker* on each of its hosts.
 * The *demand* is the pending gangs, grouped by request. A plan *claims* the jobs and idle nodes that the demand needs.
+  `Job.waiting` is the group for which a job was submitted.
+* `Worker.hello` is a worker's description of its node, such as the GPUs that Slurm has granted.
+* A job that *takes any model* lets Slurm choose the GPU model. Only gangs that *accept substitutes* can rely on it.
 * A *successor* is queued shortly before a job's time limit. It *follows* that job, and takes over its checkpointing
   tasks. `Worker.replicas` maps each replica to whether it has `checkpoint`.
 * A job is *judged* once it has counted as a success or a failure of its pool (`pool_health`), or never will.
@@ -186,7 +189,7 @@ class Allocations:
                 job.waiting = elastic  # Its gangs now accept fewer nodes.
                 job.is_optimistic = True
                 self.poll_soon()
-            if job.waiting:
+            if job.waiting:  # If Slurm granted more GPUs than the job asked for, adjust the pool's later requests.
                 for worker in job.workers.values():
                     if worker.hello and worker.hello.node.gpu_count > job.request.size.node.gpu_count:
                         self.health.require_gpus(job, worker.hello.node.gpu_count)
@@ -199,7 +202,7 @@ class Allocations:
                 checkpointing_nodes_count = sum(any(each.replicas.values()) for each in job.workers.values())
                 time_ms = min(job.request.size.time_ms, pools[job.request.size.node.name].offer.max_time_ms)
                 size = replace(job.granted_size, nodes_count=checkpointing_nodes_count, time_ms=time_ms)
-                if not pools[size.node.name].any_model.groups:
+                if not pools[size.node.name].any_model.groups:  # The pool's jobs must name their GPU model.
                     size = replace(size, takes_any_model=False)
                 job.is_followed = await self._submit(size, job.token, None)
                 return
@@ -330,7 +333,11 @@ class Allocations:
             self.health.limit_time(job, most_ms // planner.MINUTE_MS * planner.MINUTE_MS)
 
     async def _judge(self, job: Job) -> None:
-        """Record a failure of the job's pool if the job ends without having run a task, while its gangs still wait."""
+        """Record a failure of the job's pool if the job ends without having run a task, while its gangs still wait.
+
+        A job that got a resting host is no failure, unless the job could not have excluded that host. For a job that
+        takes any GPU model, only the waiting gangs that accept substitutes count.
+        """
         if job.is_judged:
             return
         job.is_judged = True
@@ -401,7 +408,11 @@ class Allocations:
     # ------------------------------------------------------------------------------------------------------- releasing
 
     async def _release(self, job: Job, plan: planner.Plan) -> None:
-        """Cancel a job that is not needed, or release those of its nodes that are not."""
+        """Release a job's unneeded nodes (see `_is_needed`), and cancel the job if it has no other nodes.
+
+        A job that still waits for workers is kept or cancelled as a whole, unless a worker has a replica or has ended.
+        The job is cancelled if no plan has claimed it for `UNCLAIMED_S`, and none of its workers has become ready.
+        """
         now_s = time.monotonic()
         if job.token in plan.claimed:
             job.claimed_at_s = now_s
@@ -421,7 +432,19 @@ class Allocations:
             await self._shrink(job, job.status, unneeded)
 
     def _is_needed(self, worker: Worker, plan: planner.Plan, may_block: bool, awaits_cuda: bool = False) -> bool:
-        """Return whether to keep a node. `may_block` says whether it may keep Slurm from granting another job."""
+        """Return whether to keep a node. The first rule that applies decides:
+
+        1. Release a node whose worker has ended, or whose lease was revoked.
+        2. Keep a node that has replicas, or that has not become ready yet.
+        3. Keep a node with a stuck replica, unless Slurm itself keeps other jobs off that node.
+        4. Release a node that is closing or draining.
+        5. Keep an idle node for `idle_ms`. The limit is `HOLD_FACTOR` times as long if the plan claims the node, or if
+           tasks wait for CUDA to recover in its job (`awaits_cuda`). Otherwise, the limit is at most `BLOCKING_IDLE_S`
+           if the node may keep Slurm from granting another job (`may_block`), unless CUDA fails on the node.
+
+        This method also restarts the idle time of a node that is held for a gang (`_held_nodes`). If CUDA fails on that
+        node, it does so only with `awaits_cuda`.
+        """
         if not worker.is_alive or worker.is_revoked:
             return False
         if worker.replicas or not worker.ready_at_s:
@@ -549,6 +572,10 @@ def _is_stuck(status: JobStatus | None) -> bool:
 
 
 def _dismiss(worker: Worker) -> None:
+    """Tell a worker to quit, and mark it as released. A worker that has already ended or was revoked is not marked.
+
+    The mark makes the end of its replicas count as a preemption, so it would hide the failure of such a worker.
+    """
     worker.is_released = worker.is_released or not (worker.has_ended or worker.is_revoked)
     worker.send(protocol.Quit())
 

@@ -113,6 +113,16 @@ def pod_of(
     `node_labels` are the labels of the replica's node, which determine the resource name of a GPU slice.
     `service` is the gang's own Service, or "" for the shared one.
 
+    A relative `checkpoint.path`, such as `ckpt`, can become a `link` to the managed checkpoint directory. The task's
+    inline `files` below that path are then written after the link exists (see `checkpoint_link`). If the task has a
+    task wrapper (`order.staging`), the wrapper creates the link and the files. Otherwise, a shell script does.
+
+    A pod with a sidecar but no task wrapper runs its program under a log relay. If the checkpoint directory would be
+    deleted with the pod, `WATCHING_RANK` makes the lead rank's relay warn about that.
+
+    Without a sidecar, the task wrapper runs with the image's Python. `NEEDS_PYTHON` records this, so that ffd can
+    explain a failure to start.
+
     Raises Unstartable if the task cannot run on Kubernetes as defined in its workflow file.
     """
     image = order.image or settings.image
@@ -321,7 +331,7 @@ def container_resources(
         limits[settings.rdma_resource] = str(max(1, int(settings.rdma_per_gpu_count * resources.gpu_count)))
     limits |= {name: str(amount) for name, amount in template.resources.items()}
     cpu = {"cpu": f"{resources.cpu_millis}m"} if resources.cpu_millis else {}
-    requests = {**cpu, **memory, **limits}
+    requests = {**cpu, **memory, **limits}  # Only the CPU limit, which is added below, may differ from its request.
     if cpu and settings.cpu_limit_percent:
         limits["cpu"] = f"{resources.cpu_millis * settings.cpu_limit_percent // 100}m"
     return {"requests": requests, "limits": limits}
