@@ -48,6 +48,7 @@ PRECOMPILED = re.compile(
 def sdk_files() -> dict[str, bytes]:
     """Return the contents of the SDK's files in a stable order, keyed by path relative to the `ffd` package."""
     package_dir = Path(__file__).parents[1]
+    # A part is a package or a single file. For a file, `rglob` finds nothing.
     paths = [path for name in PARTS for path in sorted((package_dir / name).rglob("*.py")) or [package_dir / name]]
     paths += sorted((package_dir / "_runner").rglob("*.sh"))
     paths = [path for path in paths if path.name not in LEFT_OUT and path.parent.name not in LEFT_OUT]

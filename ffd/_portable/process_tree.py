@@ -21,8 +21,8 @@ POLL_S = 0.05
 PAUSE_WAIT_S = 1.0
 PID_WRAP_GAP = 16384  # PIDs from one clock tick are this far apart only after a wraparound, at 32768 or above.
 POD_STOP_FILE = "/ffd/home/.stopping"  # A pod has no $FFD_STOP_FILE, so its preStop hook creates this file.
-# A stop adds this to the task's log when it ends a script, because the script may have a trap that ffd has not seen.
-# The script's own stderr would be the wrong place: it may be redirected to a result file.
+# A stop adds this to the task's log when it ends a script during a `$(...)`. If the script has a TERM trap that ffd has
+# not detected, this explains why the trap did not run. The script's own stderr may be redirected to a result file.
 SCRIPT_ENDED = (
     "ffd: a stop during a command substitution skips the rest of this script; "
     "if it relies on a TERM trap, write that trap directly in `run`"
@@ -268,7 +268,7 @@ class ProgramProcesses:
         children: dict[int, list[ProcessStat]] = {}
         for process in read_processes(all_pids()):
             if process.started_before(main):
-                continue  # ffd's own helpers are older than the program, unless they are marked (`is_spared`).
+                continue  # This skips ffd's older helpers. Those that start later have a mark instead (`is_spared`).
             if process.session in sessions or process.parent == main.parent:
                 tree.append(process)
             else:

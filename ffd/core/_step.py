@@ -231,7 +231,7 @@ def step(
     if _may_schedule:
         is_scheduling_done = _schedule(work)
     if state.streaks.probes and _may_schedule:
-        state.streaks.probes = []
+        state.streaks.probes = []  # A probe may start out of turn only in the first step that runs the scheduler.
     _set_schedule_timer(work)
     if _on_scheduling is not None:
         _on_scheduling()
@@ -332,7 +332,7 @@ def _schedule(work: StepContext) -> bool:
         all_valid = _apply_valid_proposals(work, cycle)
         _finish_cycle(work, cycle)
         if cycle.needed_rests:
-            continue  # The gang that ended these rests goes first in the next cycle.
+            continue  # A gang needs resting hardware. Those rests have just ended, so it goes first in the next cycle.
         if not cycle.is_done:
             queue.is_dirty = True  # The next step continues where this cycle stopped.
             return False

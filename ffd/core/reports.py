@@ -102,7 +102,7 @@ class _NvlinkUnavailable(Report, frozen=True, gc=False):
 
 
 class _StacksJudged(Report, frozen=True, gc=False):
-    """The daemon has found the awaited rank in the stacks of an attempt that a timeout is stopping."""
+    """A timeout is stopping an attempt, and its stacks have shown the daemon which rank the others wait for."""
 
     attempt: AttemptId
     verdict: Hang
@@ -160,7 +160,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
         changed_inputs: The new size and checksum, by path, of each changed input in `artifact_warnings`.
         reads: The files that the replica read, if it had a `Launch.recording`.
         named_reads: The inputs that a cached task's command names. The daemon fills in this field.
-        writes: For each path that a recorded replica wrote, whether it appended or read the file first. A SQLite
+        writes: The paths that a recorded replica wrote. True means appended to, or read before writing. A SQLite
             database that it opened counts as appended. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
@@ -283,7 +283,10 @@ class _DoubtFound(Report, frozen=True, gc=False):
 
 
 class _WarningFound(Report, frozen=True, gc=False):
-    """A live attempt gets a warning, but no doubt. It keeps the first `text` for each `name`, which has a space."""
+    """A live attempt gets a warning, but no doubt. The attempt keeps only the first `text` for each `name`.
+
+    `name` must contain a space, as in "grown paths", so that it differs from the key of any warning about an output.
+    """
 
     attempt: AttemptId
     name: str
@@ -387,7 +390,8 @@ class _ChangedReads(msgspec.Struct, frozen=True, gc=False):
     unchecked: tuple[str, ...] = ()
     gone: tuple[str, ...] = ()  # those of `changed` that were deleted, or are directories that have lost files
     overwritten: tuple[str, ...] = ()  # the files that it wrote, and that a later run of the task has replaced
-    updated: tuple[str, ...] = ()  # with `overwritten`, the files to which a rerun may add rows, such as databases
+    # The files to which a rerun may add rows, such as databases. This is empty if `overwritten` is empty.
+    updated: tuple[str, ...] = ()
 
 
 class ArtifactsChecked(Report, frozen=True, gc=False):
@@ -448,7 +452,11 @@ class _TooManyNames(Report, frozen=True, gc=False):
 
 
 class _NamesFound(Report, frozen=True, gc=False):
-    """The highest run numbers of `project/name` labels, in the archive or in records as of `unload_count`."""
+    """The daemon has read the highest run number of each `project/name` from the archive and the stored records.
+
+    `unload_count` is the value of `State.unload_count` before that read. If it has changed since, the numbers may be
+    outdated, and the core refuses the report (see `_handlers.run_numbers`).
+    """
 
     numbers: dict[str, int]
     unload_count: int

@@ -1,4 +1,4 @@
-"""Keep the runs that a lasting daemon left unfinished on its settings and GPUs.
+"""Make sure that a lasting daemon's unfinished runs continue only with that daemon's settings and GPUs.
 
 A *lasting* daemon runs until it is stopped, as after `ffd daemon start`. A command such as `ffd run` starts a
 *temporary* daemon. Both use one state directory, so a temporary daemon can find runs that need other settings:
@@ -64,7 +64,8 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         basic_variables: The variables that its tasks inherited, such as PATH.
         other_variables: The checksums of those that only `inherit_env` passes on. Their values may be secret.
         obstacle: Why no temporary daemon can continue its runs, or "".
-        workflows: The IDs of its runs, or None while all unfinished runs have had its settings.
+        workflows: The IDs of its runs. None means all unfinished runs. A temporary daemon with conflicting settings
+            lists the IDs, to tell these runs from its own.
         suspended: The length of `Workflow.suspensions` for each run that a temporary daemon has suspended. The length
             tells that suspension from a later one by the user.
     """
@@ -109,10 +110,11 @@ class Handover:
         self.suspended: tuple[str, ...] = ()
         self._path = Path(own.daemon.state_dir, RECORD_FILE)
         self._record = Record()
-        self._runs: dict[int, str] = {}  # their handles by ID
-        self._obstacle = ""  # why this daemon can continue none of them
+        self._runs: dict[int, str] = {}  # the handles of the lasting daemon's unfinished runs, by ID
+        self._obstacle = ""  # why this daemon can continue none of those runs
         self._options: list[str] = []  # the command's conflicting options, which suspend only the runs that they affect
-        self._visible_gpus: dict[str, str] = {}  # the variables for their tasks that omit `gpus`, if not this daemon's
+        # The GPU variables for those runs' tasks that omit `gpus`. Empty unless the two daemons' GPUs conflict.
+        self._visible_gpus: dict[str, str] = {}
         self._has_lasting_gpus = False
 
     async def prepare(self) -> None:
@@ -187,8 +189,11 @@ class Handover:
             return
 
         if can_adopt_gpus:
-            conflict = GPU_LIST  # The command keeps all GPUs, as if it had selected them.
+            # The runs need no GPUs, so the command keeps all GPUs. That is more than the lasting daemon had selected.
+            conflict = GPU_LIST
         if conflict:
+            # In the lasting daemon's runs, a task that omits `gpus` must see the same GPUs as before. The setting
+            # `hide_unrequested_gpus` would affect the command's tasks too, so an empty `GPU_LIST` replaces it.
             self._options.append(conflict)
             local = self.settings.local
             hidden = {GPU_LIST: ""} if local.hide_unrequested_gpus else {}
@@ -221,19 +226,19 @@ class Handover:
             return resumes
 
         rows = [state.workflows[each].row for each, conflict in conflicts.items() if conflict]
-        active = [row for row in rows if row.state != "suspended"]
-        suspended |= {row.id: len(row.suspensions) + 1 for row in active}
+        to_suspend = [row for row in rows if row.state != "suspended"]
+        suspended |= {row.id: len(row.suspensions) + 1 for row in to_suspend}  # `Suspend` will append one entry.
         _write(self._path, replace(self._record, workflows=list(self._runs), suspended=suspended))
-        if waiting := [row for row in rows if row.id in suspended]:
-            self.suspended = tuple(row.handle for row in waiting)
-            conflict = conflicts[waiting[0].id]
+        if suspended_by_ffd := [row for row in rows if row.id in suspended]:
+            self.suspended = tuple(row.handle for row in suspended_by_ffd)
+            conflict = conflicts[suspended_by_ffd[0].id]
             listed = some(self.suspended, RUNS_SHOWN)
             warning = (
                 f"warning: suspended {listed}, which your last daemon left unfinished, because {conflict}; "
                 "to continue, start that daemon again"
             )
             self.notice = f"{warning}; {self.notice}" if self.notice else warning
-        return [*resumes, *(Suspend(by=ACTOR, workflow=row.id) for row in active)]
+        return [*resumes, *(Suspend(by=ACTOR, workflow=row.id) for row in to_suspend)]
 
     def _conflict_of(self, live: LiveWorkflow) -> str:
         """Return why this daemon must not continue a run, or ""."""
@@ -257,7 +262,14 @@ def _asks_for_gpus(task: Task) -> bool:
 
 
 def _conflicting_variable(saved: Settings, gpu_variables: dict[str, str]) -> str:
-    """Name the variable with which the command selects GPUs that the lasting daemon's runs must not get, if any."""
+    """Return the variable in which the command's choice of GPUs conflicts with the lasting daemon's, or "".
+
+    `GPU_LIST` conflicts if the command sets it to another value, unless that is a non-empty subset. If the lasting
+    daemon had `0,1`, then `1` is fine, but `2` and "" are not. With `hide_unrequested_gpus`, a subset conflicts too.
+
+    `GPU_ORDER` conflicts if its values differ, the lasting daemon had selected GPUs, and the command sets either of the
+    two variables.
+    """
     wanted = os.environ.get(GPU_LIST)
     allowed = gpu_variables.get(GPU_LIST)
     if wanted is not None and wanted != allowed:

@@ -89,6 +89,7 @@ class ReadChecker:
         verdicts: Verdicts = {}
 
         def compare_all() -> None:
+            # The reader calls this again after a file has stalled. The verdicts of earlier calls are kept.
             for read in reads:
                 with suppress(OSError, ValueError):
                     verdicts[read] = verdicts.get(read) or compare(Disk(base_dir), *read)
@@ -119,6 +120,7 @@ def _matching_roots(other_dir: str, base_dir: str) -> dict[str, list[str]]:
 
     For /a/flows and /b/flows, each of /a/flows/ and /a/ maps to both /b/flows/ and /b/. The same level comes first.
     """
+    # List each directory and its parents, except `/`. The dummy name "_" makes `parents` start at the directory.
     theirs, ours = (
         [f"{parent}/" for parent in PurePath(directory, "_").parents[:-1][:PARENTS_COUNT]]
         for directory in (other_dir, base_dir)

@@ -104,8 +104,10 @@ class Writes(NamedTuple):
 def _path_words(script: str, directory: str, env: Mapping[str, str]) -> list[str]:
     """Return all that may be a path in a script that starts in `directory`.
 
-    `parse_command` follows `cd` and finds paths in quoted code, but splits `data/*.csv` and "test set". So each word of
-    the shell counts as a whole too, in the directory of its first piece.
+    `parse_command` follows `cd` and finds paths in quoted code, but it splits a shell word into *pieces*. Each whole
+    shell word therefore counts too, and is resolved in the directory that `parse_command` gives for its first piece:
+
+        cd sub; cat data/*.csv      pieces: `data/` and `.csv`      whole word: sub/data/*.csv
     """
     script = Template(COMMENT.sub("", script[:COMMAND_CHARS])).safe_substitute(env)[:COMMAND_CHARS]
     parsed = parse_command(script, directory, all_words=True)[:WORDS_COUNT]
@@ -123,6 +125,7 @@ def _path_words(script: str, directory: str, env: Mapping[str, str]) -> list[str
             paths += [join_path(each, path) for each in directories.get(first[0], ())]
             first_pieces.add(first[0])
     for piece in pieces:
+        # Skip the piece `data/` of `data/*.csv`, because it would stand for all files in that directory.
         if may_be_path(piece.text) and not (piece.text.endswith("/") and piece.text in first_pieces):
             paths.append(piece.path)
     redirected = {piece.path for piece in pieces if piece.role == "redirection"}
@@ -179,7 +182,13 @@ class Search:
         return found
 
     def created_paths(self, command: Command, disk: Disk, name: str, recorded: TreeVersion) -> list[str]:
-        """Return the paths that were added to a tree while a command ran, and whose names are in it or its scripts."""
+        """Return the paths that a command has added to the tree `name` since the version `recorded`.
+
+        A path counts only if it changed while the command ran, and the command or its scripts mention its name. If they
+        mention only a parent directory, such as `plots` for plots/1.png, the nearest such directory counts instead.
+
+        Return nothing unless the tree equals `recorded` without these directories and the changed paths.
+        """
         times = Tree(disk, name, recorded).change_times()
         written = [path for path, time in times.items() if time >= command.started_ns and not _UNSTORABLE.search(path)]
         if not written:
@@ -213,7 +222,8 @@ class Search:
 
         `logged` has the paths that the command was seen to write, each with whether it appended or read the file first.
         """
-        # Collect possible paths from the command, its scripts and its settings. A word's sign is `>`, `>>` or a quote.
+        # Collect possible paths from the command, its scripts and its settings, as (sign, word) pairs. The sign is what
+        # precedes the word: `>`, `>>`, a quote, or "" in settings. For example, `>> all.csv` gives (">>", "all.csv").
         text = Template(self.text_of(command)[:COMMAND_CHARS]).safe_substitute(command.env)[:COMMAND_CHARS]
         redirecting = _TEE_APPEND.sub(">>", text)
         words = _LITERAL.findall(redirecting)
@@ -236,6 +246,7 @@ class Search:
             if word.role == "redirection"
         ]
         named = dict.fromkeys(self._names(command))
+        # An output file counts even if `record` ignores it as code or as `excluded`, unless it is in `declared`.
         any_output = command._replace(excluded=command.declared, ignores_code=False)
         disk = Disk(self._prefix or "/")
         for name in dict.fromkeys((*targets, *named, *logged, *(path for _, path in literals[:WORDS_COUNT]))):
@@ -308,7 +319,16 @@ class Search:
         return self._tree(Disk("/") if os.path.isabs(name) else self._project, name, rules)
 
     def _add(self, found: Found, command: Command, source: Source, name: str, changed_ns: int | None) -> None:
-        """Record a path unless the run has written it. `changed_ns` is None for a tree."""
+        """Add a path to `found` as an input or as written. `changed_ns` is its change time, or None for a tree.
+
+        The last change decides:
+
+            since this command started    written
+            earlier in this run           written if another task's command names it, and otherwise an optional input
+            before this run               an input
+
+        Code that changed earlier in this run is an ordinary input. The absence of an optional input is no change.
+        """
         tree = None
         if changed_ns is None:
             tree = self._tree(source, name, self._tree_rules(name, command))
@@ -380,8 +400,8 @@ class Search:
         if isinstance(self._project, Snapshot) and not os.path.isabs(path):
             return self._project.read(path)
         path = join_path(self._prefix, path)
-        is_wanted = bool(self._prefix) and path.startswith(self._prefix)
-        if is_wanted or (os.path.isabs(path) and not is_system_path(path)):
+        is_in_project = bool(self._prefix) and path.startswith(self._prefix)
+        if is_in_project or (os.path.isabs(path) and not is_system_path(path)):
             return read_file("/", visit(path))
         return None
 

@@ -49,7 +49,9 @@ class Writer(NamedTuple):
         created_s: When it was created, in Unix seconds, or -inf for the log.
         prefix: What precedes each of its tags in the metric's name.
         origin: "" if it belongs to this replica. If it may belong to another task, what identifies its process.
-        full_prefix: The prefix with numbered directories. If it differs, each metric has a *copy* under this name.
+        full_prefix: Like `prefix`, but it keeps directories with a digit in their name (see `event_directory`). If the
+            two differ, each point also goes to a second metric, the *copy*. For example, an event file in fold_1/ has
+            the prefix "" and the full prefix `fold_1/`. Its tag `acc` gives the metric `acc` and the copy `fold_1/acc`.
     """
 
     label: str
@@ -103,7 +105,10 @@ class LastValues:
         self._incomplete = ""  # why no value can be trusted any more
 
     def add(self, writer: Writer, tag: str, step: int, value: float, at_s: float, is_counted: bool = False) -> None:
-        """Add a point. `is_counted` says that the step only counts this attempt's points."""
+        """Add a point to its metric, and to the metric's copy if there is one.
+
+        `is_counted` means that the program gives no steps, so `step` is just the point's number in this attempt.
+        """
         for prefix in dict.fromkeys((writer.prefix, writer.full_prefix or writer.prefix)):
             metric = self._metrics.get(prefix + tag) or self._create(writer, tag, prefix != writer.prefix)
             if metric is None or (metric.writer is not writer and not self._take_over(metric, writer, step)):
@@ -138,6 +143,7 @@ class LastValues:
             return False
         if step <= metric.step:
             self._points.restart()
+            # If fold_2/ replaces the points of fold_1/ in `acc`, tell the user that `fold_1/acc` still has them.
             if metric.writer and metric.writer.full_prefix not in (writer.full_prefix, writer.prefix):
                 kept = f"the earlier ones are in the curves that start with {metric.writer.full_prefix}"
                 self.warn(f"{writer.label} replaces points of {metric.name}; {kept}", kind="replaced")
@@ -189,7 +195,7 @@ class LastValues:
         self._points.restart()
         for metric in self._metrics.values():
             if metric.is_copy and metric.writer and metric.writer.full_prefix != writer.full_prefix:
-                continue
+                continue  # A purge in fold_2/ does not affect the copy `fold_1/acc`.
             if metric.writer and metric.writer.prefix == writer.prefix and metric.step >= step:
                 metric.doubt = f"{writer.label} discards the points from step {step} on"
 

@@ -9,13 +9,14 @@
     torchrun: failed (exitcode: 1) local_rank: 5            kept: this is one of the last lines
     torchrun's traceback and its table of failures
 
-Runtimes report the `excerpt`. The core takes the `error_line` and any GPU fault from it, so other messages have no
-effect.
+Runtimes report the `excerpt`. The core takes the `error_line` and any GPU fault from the excerpt alone, so the rest of
+the log has no effect on them.
 
 A *symptom* is an exception that only says that another process has failed, or that this one was told to stop. A line's
 *distance* is the number of lines after it, without blank lines, tracebacks and launchers' reports. An exception can
 explain the failure if its distance is less than its *reach*: 100 if its traceback starts at the program's top level,
-and otherwise 20, because the program may have handled it. An excerpt may lack that frame, so it always gets 100.
+and otherwise 20, because the program may have handled it. When ffd parses an excerpt instead of a log, every exception
+gets a reach of 100, because the excerpt may have left out the top-level frame.
 """
 
 from __future__ import annotations
@@ -121,12 +122,13 @@ def excerpt(log: bytes, limit_bytes: int) -> str:
     found = _exceptions(lines, "error") or _exceptions(lines, "symptom")
     last = lines[-LAST_LINES_COUNT:]
     ending = "\n".join([line.raw for line in last]).encode()
-    # The last lines are enough if they fit, and have the error with its innermost frames above it.
-    with_frames = last[INNERMOST_LINES_COUNT:] if len(lines) > len(last) else last
-    printed = _printed_before_symptom(lines, found)
-    if not found or ((printed or found)[0] in with_frames and len(ending) <= limit_bytes):
+    # `ending` is enough if it fits, and shows the first exception with the innermost frames above it. That exception
+    # must therefore not be among the first few lines of `ending`, unless `ending` is the whole log.
+    lines_with_context = last[INNERMOST_LINES_COUNT:] if len(lines) > len(last) else last
+    handled = _printed_before_symptom(lines, found)  # If there is such an exception, it counts as the first.
+    if not found or ((handled or found)[0] in lines_with_context and len(ending) <= limit_bytes):
         return ending[max(0, len(ending) - limit_bytes) :].decode(errors="ignore")
-    return _render(lines, [*_by_importance(lines, found), *printed], limit_bytes)
+    return _render(lines, [*_by_importance(lines, found), *handled], limit_bytes)
 
 
 def error_line(tail: str) -> str:
@@ -305,7 +307,8 @@ def _measure_distances(lines: list[_Line]) -> None:
     PyTorch puts `[rankN]:` only before uncaught exceptions. So a Python exception without that prefix was handled if
     an exception with the prefix follows it.
 
-    The watchdog's reports extend the reach of a rank's uncaught exception, however many ranks have waited for it.
+    When one rank crashes, PyTorch's watchdog prints a long report for each rank that waits for it. These reports could
+    push the crash out of reach. Each of their lines therefore adds 1 to the reach of a rank's earlier uncaught error.
     """
     distance = 0
     watchdog_lines_count = 0
@@ -326,7 +329,12 @@ def _measure_distances(lines: list[_Line]) -> None:
 
 
 def _exceptions(lines: list[_Line], kind: str) -> list[_Line]:
-    """Return the last group of nearby exceptions of this kind, in log order. The group must be near the log's end."""
+    """Return the last group of nearby exceptions of this kind, in log order.
+
+    The search goes backward from the log's end. The first match must be within its own reach. An earlier exception
+    joins the group if it is less than `RELATED_DISTANCE` before the previous match. Its reach then counts as at least
+    `UNCAUGHT_DISTANCE`. For example, with a reach of 20, errors at the distances 15, 22 and 40 give the first two.
+    """
     found: list[_Line] = []
     for line in reversed(lines):
         reach = line.reach

@@ -292,12 +292,14 @@ def queued_answer(
     summary, name_details = _summary(it, blocker)  # The details have the full name if the summary omits it.
     details = [*name_details, *results.findings.hold_notes, *blocker.details]
     details += stall_notes(state, it.live, it.name, it.number, now_ms)
+    # The cause for a single replica names its request. If the summary has a shorter cause, give the request here.
     if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
         details.insert(0, f"it needs {request_text(it.ask)}")
     if results.reason == "space" and results.findings.shrinks_at_ms:
         fewest = f"as few as {counted(it.task.gang.min_replicas, 'replica')}"
         time = time_until_text(results.findings.shrinks_at_ms, now_ms)
         details.append(f"it accepts {fewest}" if _fits_smaller(it, results) else f"{time} it will accept {fewest}")
+    # If the blocking check has failed outright, the queue position and further obstacles do not matter.
     if not any(check.verdict == "fail" and check.name == results.reason for check in results.checks):
         details += _other_checks(state, it, results)
 
@@ -404,6 +406,10 @@ def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Itera
 
 
 def _suggestion(page: WhatIfPage) -> str:
+    """Describe a what-if change that would let the item start now.
+
+    The key of the first change selects the text: `quota` for `quota.gpus=+8`, and `gpus` for `roles.actor.gpus=2`.
+    """
     words = page.changes[0].partition("=")[0].split(".")
     key = words[-1] if words[0] == "roles" else words[0]
     return f"{CHANGE_TEXTS[key]} ({' and '.join(page.changes)}): it would start now{nodes_text(page)}"

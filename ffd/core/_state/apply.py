@@ -139,7 +139,7 @@ class State(TenantState):
         row = self._transition_workflow(e.workflow, "WorkflowStarted").row
         row.started_at_ms = at_ms
         if e.notes_first_attempt:
-            row.first_attempt_at_ms = 0
+            row.first_attempt_at_ms = 0  # No replica has started yet. Events of older releases leave it None.
 
     def _workflow_suspended(self, e: ev.WorkflowSuspended, at_ms: TimestampMs) -> None:
         """Suspend a workflow, and pause its `timeout.queue` and `gang.wait` timers.
@@ -200,7 +200,7 @@ class State(TenantState):
     def _ttl_changed(self, e: ev.TtlChanged, at_ms: TimestampMs) -> None:
         row = self._touch(e.workflow).row
         row.periods = e.periods
-        if e.periods is None:
+        if e.periods is None:  # Otherwise, `periods` overrides `ttl_ms`.
             row.ttl_ms = e.ttl_ms
         row.removed_at_ms = 0  # A new retention period cancels an earlier `ffd rm`.
 

@@ -222,7 +222,7 @@ def _idle_quarantined_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
 
 
 def _idle_resting_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
-    """Count the single GPUs that run nothing, and would be free but for a rest."""
+    """Count the idle GPUs that are unavailable only because they rest. A rest of the whole node does not count."""
     free = node_capacity.gpu_millis
     unusable = gpus_out_of_service(mark, node_capacity.node)
     return sum(0 <= index < len(free) and not free[index] and index not in unusable for index in mark.rests)
@@ -430,6 +430,7 @@ def drain_page(
             occupy(state, hold)
         for name in names:
             trial.close(name, "drained")
+        # Each evicted gang stops as a whole. Free its quota, and its resources on the nodes that stay open.
         for victim in evicted:
             places = victim.running.places
             remaining = {place.node for place in places} - closed  # membership tests only

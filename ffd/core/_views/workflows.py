@@ -171,6 +171,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         name=name,
         state=task_state,
         finally_=live.is_finally(name),
+        # A task without items counts as one item, unless it has succeeded, as an empty fan-out does.
         item_count=len(task.items) if task.items else int(task.row.state != "succeeded"),
         copy_count=len(mapped_copies(live, name)),
         fanout=spec.is_fanout,
@@ -198,6 +199,8 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         fewest_replicas=min(sizes) if spec.is_fanout and len(sizes) > 1 else 0,
         kept_checkpoints_bytes=sum([each.size_bytes for each in task.row.checkpoints if not each.is_released]),
     )
+    # `page.warning` has the warnings of one item at most. An ended task also gets a list for all items, in `warnings`.
+    # If it has not succeeded, that list has only the restarts of services, which need gang roles.
     if task.row.state == "succeeded" and page.warning:
         own_warnings = [_checkpoint_warning(task), *stuck_warnings(live, name)]
         page = with_warnings(page, live, own_warnings)
@@ -222,6 +225,12 @@ def _first_warning(task: LiveTask) -> str:
     """Return the warnings of a task, or "" if it has none.
 
     For a fan-out, return the warnings of the first item that has any, followed by e.g. `(and 2 more items)`.
+
+    A task that has succeeded shows its items' stored warnings. Any other task shows only those of `_early_warning`.
+    Finding them visits every item, so it happens only in these cases:
+
+    * The task has at most `_MAX_WARNED_ITEMS` items, and is open, has failed, or has gang roles and was cancelled.
+    * One of its items has ever needed attention, for example because of a NaN.
     """
     has_succeeded = task.row.state == "succeeded"
     states = ("open", "failed", "cancelled") if task.vertex.spec.gang.roles else ("open", "failed")
@@ -278,6 +287,10 @@ def _with_doubts(warning: str, live: LiveWorkflow, name: str, number: int = -1) 
 
 
 def _item_warning(item: Item) -> str:
+    """Return an item's stored warnings, or its early warnings if it has no stored ones.
+
+    Until the item succeeds, the early warnings win if it needs attention, or is active and has restarted a service.
+    """
     if item.state != "succeeded" and (item.attention or (item.live is not None and item_restarts(item))):
         return _early_warning(item)
     return warning_text(item.warnings) or _early_warning(item)
@@ -314,6 +327,7 @@ def _short_reason(state: State, live: LiveWorkflow, name: str, task_state: str) 
             return f"{copy.task} is at its max_parallel limit of {copy.max_parallel}"
         items = enumerate(live.tasks[name].items if live.tasks[name].row.requests else ())
         number = next((number for number, item in items if item.state == "ready"), 0)
+        # The scheduler has found that this request does not fit, and that result is still current.
         if state.lane_of(live, name, False, number).kind.shape.blocked_at == state.capacity.version:
             return f"waiting for resources: {gang_text(live.spec_of(name, number))}"
         return "in the queue"

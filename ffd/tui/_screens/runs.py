@@ -186,7 +186,9 @@ class RunTable(Table):
                 else each
                 for each in self.columns
             ]
-            reason = sized[-1]  # It takes up to a third of the width from other columns, and all that they leave.
+            # Once a run has a reason, the last column may displace others to get up to a third of the table's width.
+            # With `most=0`, it grows further only by the space that the other columns leave.
+            reason = sized[-1]
             least = max(reason.least, min(widths.get(reason.title, 0), self.size.width // 3))
             sized[-1] = reason._replace(least=least if self._has_reasons else reason.least, most=0)
             self._arranged = (self.size.width, arrange(sized, self.size.width, widths))
@@ -325,6 +327,7 @@ class RunRows(WorkflowRows):
         async with aclosing(_recent_runs(self.frame, **query)) as updates:
             async for rows in updates:
                 yield rows
+        # `_recent_runs` ends if the daemon is too old for it. Use the plain list of workflows instead.
         async with aclosing(super()._pages(**query)) as fallback:
             async for rows in fallback:
                 yield [RunPage(**asdict(row)) for row in rows]
@@ -362,7 +365,7 @@ class RunHistory(WorkflowRows):
         async with aclosing(_recent_runs(self.frame, by=by, limit=self._limit)) as updates:
             async for rows in updates:
                 yield rows
-        yield ()
+        yield ()  # The daemon is too old to list the recent runs, so the history is shown alone.
 
     def _merge(self, lists: list[Sequence[Any]]) -> Sequence[RunPage]:
         """Combine a page of the history with the recent runs, which are the last of `lists` and have the progress.

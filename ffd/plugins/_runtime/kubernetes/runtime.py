@@ -266,7 +266,7 @@ class KubernetesRuntime(PodStreams):
             return
         replica = self._replica(key)
         uid = pod.metadata.uid
-        if uid in self._creator.withdrawn:
+        if uid in self._creator.withdrawn:  # ffd has deleted this pod in order to create it again.
             if not exists:
                 self._creator.withdrawn.remove(uid)
             return
@@ -274,7 +274,7 @@ class KubernetesRuntime(PodStreams):
             self._ownership.track_foreign(pod, exists and not is_forgotten(pod), self._retries.health)
             return
         if replica is None:
-            if not exists or is_forgotten(pod):
+            if not exists or is_forgotten(pod):  # The pod is gone, or ffd has already removed its finalizer.
                 return
             replica = Replica(key, pod)
             attempt, rank = key
@@ -285,7 +285,7 @@ class KubernetesRuntime(PodStreams):
         replica.is_removed = not exists
         if replica.is_held:
             self._held.on_pod(replica, pod)
-        if replica.is_over:
+        if replica.is_over:  # Its outcome is final. Only the cleanup needs the pod's latest version.
             replica.last_pod = pod if uid == replica.pod.metadata.uid else None
             return
         replica.pod = pod
@@ -428,7 +428,7 @@ class KubernetesRuntime(PodStreams):
         replica.has_secret = True
 
     async def _assemble(self, launch: Launch) -> None:
-        """Let Kubernetes schedule a gang once all of its pods exist and none has failed.
+        """Let Kubernetes schedule a gang once all of its pods exist, and none has failed except in its own program.
 
         This method creates the shared Service and removes the pods' scheduling gates. If an earlier call removed only
         some gates, a program may have exited since. The remaining gates are still removed, even if that program
@@ -559,8 +559,9 @@ class KubernetesRuntime(PodStreams):
             for replica in sorted(gang, key=lambda each: bool(each.outcome.kind)):  # An error outranks a slow start.
                 if replica.outcome.stage == "waiting" and (reason := self._pending_reason(replica)):
                     role = replica.pod.metadata.labels.get(ROLE)
-                    is_own = role and not self._gangs.obstacle(replica.pod, replica.node)  # A queue holds all roles.
-                    reasons[attempt] = f"gang role {role}: {reason}" if is_own else reason
+                    # Name no gang role if the gang backend holds the pod, because its queue holds all roles alike.
+                    names_role = role and not self._gangs.obstacle(replica.pod, replica.node)
+                    reasons[attempt] = f"gang role {role}: {reason}" if names_role else reason
         return reasons
 
     def _pending_reason(self, replica: Replica) -> str:

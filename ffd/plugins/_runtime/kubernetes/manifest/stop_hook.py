@@ -53,7 +53,8 @@ _SIGNAL_SCRIPT = load_shell(
 )
 _PAUSE_SIGNAL_SCRIPT_AND_WAIT = load_shell(__file__, "stop_hook_wait.sh", SIGNAL=_SIGNAL_SCRIPT.strip())
 SIGNAL_TASK = f"{_FIND}{_SIGNAL}exit 0"
-# The hook's long variants, by their file name in the SDK's ConfigMap.
+# The hook's long variants, by their file name in the SDK's ConfigMap. `stop_hook` returns a script inline, and
+# `sdk_volume` replaces it with the path of its file if the pod is sure to have that ConfigMap.
 HOOK_FILES = {
     "stop-command.sh": _CREATE_STOP_FILE + _FIND + _EXIT_IF_HANDLED + _PAUSE_SIGNAL_AND_WAIT,
     "stop-script.sh": _CREATE_STOP_FILE + _FIND + _PAUSE_SIGNAL_AND_WAIT,
