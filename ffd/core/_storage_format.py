@@ -38,8 +38,8 @@ The rules for changing the format follow the list of versions:
    would delete workflows that must stay. Adds the events `TtlChanged` and `RemovalRequested`, which can follow the end
    of a workflow, `AttentionNeeded`, `AttentionCleared`, `FirstStepSeen` and `ItemsRequeued`. Items record their first
    step and why they need attention, and nodes the GPUs that other programs fill. A retry can continue a successful
-   task, and a backoff can use no retry. Tasks can have `metrics.pause_on_nan`, `optional_checkpoint`, `written_needs`
-   and a checkpoint in the run directory. Rows in format 8 need no migration.
+   task, and a failed attempt can be exempt from the retry limits. Tasks can have `metrics.pause_on_nan`,
+   `optional_checkpoint`, `written_needs` and a checkpoint in the run directory. Rows in format 8 need no migration.
 10. Rows in format 9 need no migration. It adds:
     * Tasks that need their usual GPU model on Slurm, and the backoff that records this.
     * `checkpoint.each`: the events `CheckpointListed`, `CheckpointsReleased` and `ItemsAdded`, and skipped items.

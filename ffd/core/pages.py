@@ -53,8 +53,8 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
         omitted_outputs_count: The number of outputs that were too large or too many to include.
         retried_by: The user who started the current round with a manual retry, or "".
         by_display_name, retried_by_display_name: The display names of those users, or "".
-        warning: An item that needs attention, and the first doubt. Without either, lists name a running item with a NaN
-            metric or a restarted service.
+        warning: An item that needs attention, and the first doubt. If there is neither, in a list of workflows this
+            field names a running item with a NaN metric or a restarted service.
         expires_at_ms: When a finished workflow is deleted with its files, or 0 if no period applies.
         will_be_archived: Whether its history and logs then move to the archive.
         doubts: The reasons why a result may be wrong, even if the workflow has succeeded.
@@ -267,7 +267,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
         outputs: The outputs, if the task succeeded. For a fan-out, each value is a list.
         started_at_ms: When the latest attempt started or, for a fan-out, when its items were created.
         first_attempt_at_ms: For a fan-out, when its first attempt started, or 0 if none has. Otherwise None.
-        warning: Problems with the outputs of a successful task.
+        warning: The task's warnings and doubts, in any state. Of a fan-out's items, it quotes the first with a warning.
         reused_from: The source of the task's cached result. For a fan-out, this describes the first cache hit.
         reused_count: The number of items that used a cached result.
         time: The sum of the items' times. None if there are no items, or if they ended before ffd recorded this.
@@ -394,7 +394,7 @@ class ItemPage(Page, frozen=True, kw_only=True):
         ran_ms: The run time of the last finished attempt.
         values: The item's fan-out values in the SDK's format: `{"item": ..., "matrix": {...}}`.
         attempts: All attempts, oldest first. Set only if the history was requested.
-        warning: Problems with the outputs of a successful item.
+        warning: The item's warnings and doubts, in any state.
         reused_from: The source of the item's cached result.
         activity: The latest activity of a running item. Set only if the history was requested.
         time: How the item has spent its time. None if it ended before ffd recorded this.

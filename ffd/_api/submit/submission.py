@@ -367,11 +367,11 @@ async def _build_change(review: Review, run: WorkflowPage, new_params: dict[str,
 async def _build_command(review: Review, compiled: CompiledFile) -> Submit:
     """Build the command that starts a workflow. A large workflow's graph is built here, off the event loop."""
     submission = review.submission
-    if review.spec is not compiled.spec:
+    if review.spec is not compiled.spec:  # The review has added to the spec, for example image IDs or pinned locks.
         compiled = await anyio.to_thread.run_sync(_with_spec, compiled, review.spec)
     payload_digest = _payload_digest(submission, compiled.source_digest, review.project)
     prebuilt = None
-    encoded_spec = compiled.row  # If this is empty, the workflow is small and the core builds its graph.
+    encoded_spec = compiled.row  # A small workflow has no encoded spec here, and the core builds its graph.
     if encoded_spec and not submission.dry_run:
         prebuilt = await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, encoded_spec)
 

@@ -86,7 +86,7 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
     """Return the handle of `first`, and a phrase that lists the differences from `command`, or "".
 
     `submitted` is the first workflow's original definition. `definition` is its current one, which a retry may have
-    replaced.
+    replaced. Such a retry sets `row.mended` and may also have changed the code and the params.
     """
     row = first.row
     spec = without_source(command.spec)
@@ -105,12 +105,12 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
     elif command.is_one_line:
         is_same_definition = is_same_definition or _typed_parts(definition) == _typed_parts(spec)
         is_same_code = is_same_tree
-        if row.labels.keys().isdisjoint(_OBJECTIVE_LABELS):  # Version 0.4.0 did not add these.
+        if row.labels.keys().isdisjoint(_OBJECTIVE_LABELS):  # Version 0.4.0 did not add the objective's labels.
             labels = {name: value for name, value in labels.items() if name not in _OBJECTIVE_LABELS}
     differs = {
         "the workflow definition": not is_same_definition,
         "the directory that it is submitted from": row.base_dir != command.base_dir,
-        # A retry with an updated file (`mended`) can change the stored params.
+        # A retry with an updated file can change the stored params.
         f"the value of {', '.join(changed_params[:10])}": bool(changed_params) and not row.mended,
         "the code snapshot": not is_same_code,
         "the priority": row.priority != priority,
@@ -125,7 +125,8 @@ def _awaits_other(row: Workflow, after: str) -> bool:
     """Return whether `after`, such as `prepare.3,train`, names other runs than the workflow `row` waits for.
 
     The lists match if each reference can mean an awaited run, and each awaited run has a reference. The order matters
-    only for the last run, whose files the workflow can use.
+    only for the last run, whose files the workflow can use. `row.after` is that last run, `row.also_after` has the
+    others, and `row._after_runs` has all of them.
     """
     if row.after is None or not after:
         return row.after is not None or bool(after)

@@ -8,7 +8,10 @@
     logs                                          left out, because a file in it changed while the task ran
 
 Any word may be a path. The search runs when the task has ended, and the change times tell its inputs from its outputs.
-`Search.record` returns the inputs, and `Search.writes` returns the outputs. A *tree* is a directory or a glob pattern.
+A *tree* is a directory or a glob pattern. There are two separate searches:
+
+* `Search.record` returns the versions of the inputs. It lists a changed path, such as `logs`, only as a whole.
+* `Search.writes` returns the individual output files. It also looks at the paths in the command's scripts and settings.
 """
 
 from __future__ import annotations
@@ -64,7 +67,14 @@ NamedVersions = dict[str, FileVersion | TreeVersion]
 
 
 class Command(NamedTuple):
-    """What one attempt ran, with its expressions evaluated. Paths are absolute, or relative to the project."""
+    """What one attempt ran, with its expressions evaluated. Paths are absolute, or relative to the project.
+
+    Three fields list paths to leave out:
+
+    * `excluded` paths are never recorded as inputs.
+    * `outputs` are left out of a named directory, so that writing data/out.csv does not change the input `data`.
+    * `declared` paths are never returned by `Search.writes`. The other files in `excluded` can be.
+    """
 
     script: str  # or the joined arguments
     values: tuple[str, ...]  # arguments, each of which may be a path as a whole
@@ -187,7 +197,7 @@ class Search:
         A path counts only if it changed while the command ran, and the command or its scripts mention its name. If they
         mention only a parent directory, such as `plots` for plots/1.png, the nearest such directory counts instead.
 
-        Return nothing unless the tree equals `recorded` without these directories and the changed paths.
+        Return nothing if the tree has any other difference from `recorded` than these directories and changed paths.
         """
         times = Tree(disk, name, recorded).change_times()
         written = [path for path, time in times.items() if time >= command.started_ns and not _UNSTORABLE.search(path)]
@@ -220,6 +230,15 @@ class Search:
     def writes(self, command: Command, logged: Mapping[str, bool]) -> Writes:
         """Find what a command wrote on this machine's disk.
 
+        A file counts if it has changed since the command started, and is found in one of these places:
+
+        1. The command, its scripts or its settings name the file, or the file is in `logged`.
+        2. It is in a directory that the command names, such as `out` in `train.py --dir out`.
+        3. It is in a directory that its scripts or settings mention (see `_quoted_directories`).
+
+        A file from 1 goes to `Writes.named`. So does a file from 2 or 3 if those texts have its name. The others are
+        only `presumed`, because another task may have written them.
+
         `logged` has the paths that the command was seen to write, each with whether it appended or read the file first.
         """
         # Collect possible paths from the command, its scripts and its settings, as (sign, word) pairs. The sign is what
@@ -239,14 +258,14 @@ class Search:
         appended -= {path for sign, path in literals if sign == ">"}
         writes = Writes(named=[], presumed=[], appended=appended, directories={}, truncated=[], unresolved=unresolved)
 
-        # Keep the files and directories that have changed since the command started.
+        # Places 1 and 2: keep the files and the named directories that have changed since the command started.
         targets = [
             join_path(command.workdir, word.path)
             for word in parse_command(command.script[:COMMAND_CHARS])
             if word.role == "redirection"
         ]
         named = dict.fromkeys(self._names(command))
-        # An output file counts even if `record` ignores it as code or as `excluded`, unless it is in `declared`.
+        # `record` skips code and all `excluded` paths. A written file is skipped only if it is in `declared`.
         any_output = command._replace(excluded=command.declared, ignores_code=False)
         disk = Disk(self._prefix or "/")
         for name in dict.fromkeys((*targets, *named, *logged, *(path for _, path in literals[:WORDS_COUNT]))):
@@ -259,7 +278,7 @@ class Search:
                 elif name in named and len(writes.directories) < TREES_COUNT and not self._is_excluded(name, command):
                     self._add_written_directory(writes, command, name)
 
-        # A changed file in one of the directories counts as named if the text has its name, and otherwise as presumed.
+        # Add place 3, and sort the changed files of all the directories into named and presumed.
         quoted = self._quoted_directories(any_output, text, [word for _, word in words[:WORDS_COUNT]])
         for directory, times in (quoted | writes.directories).items():
             changed = [path for path, time in times.items() if time >= command.started_ns]
@@ -268,12 +287,14 @@ class Search:
                 if has_name(text, path.removeprefix(f"{directory}/")):
                     writes.named.append(path)
                 elif os.path.splitext(path)[1] not in logged_types:
-                    # If the command was seen to write a.csv, a write to b.csv would have been seen too.
+                    # Skip b.csv if a.csv is in `logged`: had the command written b.csv, it would be logged too.
                     writes.presumed.append(path)
         return writes
 
     def _quoted_directories(self, command: Command, text: str, words: list[str]) -> dict[str, dict[str, int]]:
-        """Find the writes of native code to a path such as f"models/lr{lr}.pt" or `Path("out") / "model.pt"`.
+        """Search the directories of paths that a script builds, such as f"models/lr{lr}.pt" or `Path("out") / name`.
+
+        This finds the files that native code writes, which the read recorder does not see.
 
         Return the change times, by directory, of the files that changed and whose suffix is in the `text`.
         """

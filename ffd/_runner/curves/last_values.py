@@ -14,7 +14,7 @@ while one of these fields holds a reason for doubt:
     _Metric.doubt            a later point may have been missed, or   its next point   its last value and extremes
                              the last one is void (`skip`, `release`,
                              `purge`)
-    _Metric.conflict         a second writer may not take it over     nothing          its last value and extremes
+    _Metric.conflict         a second writer's point was rejected     nothing          its last value and extremes
     _Metric.gap              `skip` lists its tag, and the skipped    nothing          its extremes
                              value may be an extreme
     LastValues._skipped      `skip` lists no tags                     nothing          all extremes, and the outputs
@@ -48,7 +48,8 @@ class Writer(NamedTuple):
         label: Its name in messages.
         created_s: When it was created, in Unix seconds, or -inf for the log.
         prefix: What precedes each of its tags in the metric's name.
-        origin: "" if it belongs to this replica. If it may belong to another task, what identifies its process.
+        origin: "" if the writer belongs to this replica. If it may belong to another task, text that identifies its
+            process, such as the PID. A writer can continue only the curves of a writer with the same origin.
         full_prefix: Like `prefix`, but it keeps directories with a digit in their name (see `event_directory`). If the
             two differ, each point also goes to a second metric, the *copy*. For example, an event file in fold_1/ has
             the prefix "" and the full prefix `fold_1/`. Its tag `acc` gives the metric `acc` and the copy `fold_1/acc`.
@@ -173,7 +174,8 @@ class LastValues:
         self.warn(message)
         if tags is None:
             self._skipped = message
-            for metric in self._metrics.values():  # The writer may have been about to continue an older file's curve.
+            # The skipped data may have continued a metric of this file or of an older file, so doubt all of those.
+            for metric in self._metrics.values():
                 if metric.writer and -math.inf < metric.writer.created_s <= writer.created_s:
                     metric.doubt = message
         for tag in tags or ():

@@ -59,7 +59,8 @@ class Blocker(NamedTuple):
     """A description of the check that blocks a queued item.
 
     Attributes:
-        causes: Alternative wordings of the cause. The last is short and contains no names.
+        causes: Wordings of the cause, from the most specific to the shortest, which contains no names. The summary uses
+            the first that fits on one line.
         when: What to say about the start if there is no forecast.
         action: What the user can do if no what-if change helps.
         details: The facts that the cause leaves out.
@@ -292,7 +293,7 @@ def queued_answer(
     summary, name_details = _summary(it, blocker)  # The details have the full name if the summary omits it.
     details = [*name_details, *results.findings.hold_notes, *blocker.details]
     details += stall_notes(state, it.live, it.name, it.number, now_ms)
-    # The cause for a single replica names its request. If the summary has a shorter cause, give the request here.
+    # For a single replica, only the first cause names the request. If the summary does not use it, add the request.
     if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
         details.insert(0, f"it needs {request_text(it.ask)}")
     if results.reason == "space" and results.findings.shrinks_at_ms:
@@ -389,7 +390,11 @@ def _ahead_count_text(ahead: QueuePosition) -> str:
 
 
 def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Iterator[str]:
-    """Yield the queue position, and one line for each further obstacle."""
+    """Yield the queue position, and one line for each further obstacle.
+
+    The `order` check gives the position. The `reservation` and `preemption` checks give their notes if they pass. Any
+    other check that does not pass is a further obstacle, unless the blocking check is `preemption` or `cluster`.
+    """
     findings = results.findings
     for check in results.checks:
         if check.name == "order" and findings.hold_notes:

@@ -147,7 +147,7 @@ class Cycle:
 
     @property
     def needed_rests(self) -> list[Device]:
-        """The rests for which the cycle stopped. The caller must end them and run another cycle."""
+        """The resting hardware that a gang needs. The cycle stops, and the caller must end those rests and rerun it."""
         return self._admitter.needed_rests
 
     def _should_visit(self, kind: Kind) -> bool:
@@ -162,7 +162,7 @@ class Cycle:
 
         is_still_held_back = kind.held_at == (state.capacity.version, state.ready_queue.stamp)
         if is_still_held_back:
-            self._has_held_back = True  # Any proposal may change that, and will then ask for another cycle.
+            self._has_held_back = True  # If this cycle proposes anything, `next` then sets `needs_rerun`.
             return False
 
         might_fit = shape.blocked_at != state.capacity.version
@@ -348,8 +348,8 @@ class Cycle:
     def _admit_ahead_of_borrowers(self, candidate: Candidate) -> Proposal | None:
         """Try to start a gang while ignoring the reservations and holds of gangs that would borrow quota.
 
-        They are ignored while `is_insisting` is set. After a success, `next` still needs that flag to tell which holds
-        the gang has taken, so `next` clears it.
+        They are ignored while `is_insisting` is set. After a success the flag stays set, because `_before_admission`
+        needs it to tell which holds the gang has taken. `next` then clears the flag.
         """
         self._obligations.is_insisting = True
         proposal = self._admitter.try_admit(candidate)
@@ -558,7 +558,7 @@ class Cycle:
         does not preempt. A gang that lacks capacity and does not preempt may reserve nodes instead.
         """
         if isinstance(reason, QuotaBlock):
-            are_similar_gangs_skipped = close(self._state, candidate.lane, reason)  # those under the same quota
+            are_similar_gangs_skipped = close(self._state, candidate.lane, reason)  # skips all under this quota
             if not are_similar_gangs_skipped:
                 self._candidates.drop()  # The queue policy mixes all projects in one lane, so skip the whole kind.
             return self._try_preempt(candidate, reason)
@@ -575,13 +575,17 @@ class Cycle:
         return proposal
 
     def _skip_similar_gangs(self, candidate: Candidate) -> None:
-        """Make the cycle skip the gangs that, like this one, do not fit or would delay a reservation."""
+        """Make the cycle skip the gangs that, like this one, do not fit or would delay a reservation.
+
+        The failed admission has marked what does not fit: the whole shape, or only this lane. If it has marked neither,
+        the gang fits but is held back, and its kind is skipped.
+        """
         state = self._state
         lane = candidate.lane
         if lane.kind.shape.blocked_at == state.capacity.version:  # No gang with this request fits.
             self._skipped_shapes.add(lane.kind.shape)
             return
-        # The lane must have been blocked in this cycle. Otherwise, `head_of` could return the same gang forever.
+        # Trust only a mark from this cycle. With an older mark, `head_of` could return the same gang forever.
         if lane.blocked_at == state.capacity.version and lane.blocked_in_cycle == state.ready_queue.cycle_count:
             return  # Only this lane's gangs are known not to fit, and the queue already skips a blocked lane.
 
@@ -667,7 +671,8 @@ class Cycle:
 
         * 0 if the gang goes ahead now.
         * A time if the gang waits. It is checked again at that time.
-        * None if no start can be forecast. The gang does not preempt, and no time is recorded.
+        * None (only from `wait_until_ms`) if no start can be forecast. The gang does not preempt, and no time is
+          recorded.
         """
         state = self._state
         lane = candidate.lane

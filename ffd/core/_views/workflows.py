@@ -199,8 +199,8 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         fewest_replicas=min(sizes) if spec.is_fanout and len(sizes) > 1 else 0,
         kept_checkpoints_bytes=sum([each.size_bytes for each in task.row.checkpoints if not each.is_released]),
     )
-    # `page.warning` has the warnings of one item at most. An ended task also gets a list for all items, in `warnings`.
-    # If it has not succeeded, that list has only the restarts of services, which need gang roles.
+    # `page.warning` covers one item at most. `with_warnings` fills the list `page.warnings`, which covers all items.
+    # A task that ended without success lists only restarted services, and only a task with gang roles has services.
     if task.row.state == "succeeded" and page.warning:
         own_warnings = [_checkpoint_warning(task), *stuck_warnings(live, name)]
         page = with_warnings(page, live, own_warnings)
@@ -523,7 +523,8 @@ def _subworkflow_prefixes(live: LiveWorkflow, name: str) -> list[str]:
     """Return the name prefix of each sub-workflow that contains the task, outermost first.
 
     For example, the task `train__fit` in the sub-workflow `train` has the prefix `train__`. The task's program refers
-    to parameters and other tasks without these prefixes.
+    to parameters and other tasks without these prefixes. Each prefix is relative to the one before it: with two nested
+    sub-workflows, `a__b__fit` gives `a__` and `b__`.
     """
     prefixes = []
     start = ""  # the part of `name` before `part`
@@ -561,6 +562,9 @@ def _within(prefix: str, values: dict[str, Any]) -> dict[str, Any]:
 
 def task_inputs(state: State, attempt: AttemptId) -> dict[str, Any]:
     """Return the inputs that an attempt may read, as the fields of the API's `TaskInputs` message.
+
+    A task reads the outputs of the tasks that it needs, and a `finally` task also those of all main tasks. In the
+    sub-workflow `train`, it reads `train__prepare` also as `prepare`, and sees only that sub-workflow's params.
 
     Raise `KeyError` if the attempt is not the item's current attempt.
     """

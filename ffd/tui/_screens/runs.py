@@ -1,4 +1,8 @@
-"""The table of runs, which shows each workflow's user, GPUs, progress and measured use, and why it waits or failed."""
+"""The table of runs, which shows each workflow's user, GPUs, progress and measured use, and why it waits or failed.
+
+`RunTable` draws, sorts and filters the rows. The other classes each contain a table and fetch its rows (see `Rows`):
+`RunRows` for the overview, and `RunHistory` for the list of all runs. Their base `WorkflowRows` polls why runs wait.
+"""
 
 from __future__ import annotations
 
@@ -86,6 +90,7 @@ def _use_column(resource: Resource, worth: int) -> Column:
 
 
 def _optional(column: Column) -> Column:
+    """Return a copy of `column` that is hidden while no visible row has a value in it."""
     return column._replace(is_optional=True, most=max(column.least, column.most))
 
 
@@ -186,8 +191,8 @@ class RunTable(Table):
                 else each
                 for each in self.columns
             ]
-            # Once a run has a reason, the last column may displace others to get up to a third of the table's width.
-            # With `most=0`, it grows further only by the space that the other columns leave.
+            # The last column shows the reason. Once any run has one, the column's minimum width is that of its content,
+            # up to a third of the table. With `most=0`, it grows further only by the space that the others leave.
             reason = sized[-1]
             least = max(reason.least, min(widths.get(reason.title, 0), self.size.width // 3))
             sized[-1] = reason._replace(least=least if self._has_reasons else reason.least, most=0)

@@ -16,6 +16,10 @@ one job. Terms:
   tasks. `Worker.replicas` maps each replica to whether it has `checkpoint`.
 * A job is *judged* once it has counted as a success or a failure of its pool (`pool_health`), or never will.
 * An *optimistic* job is replaced by a smaller one if Slurm does not start it at once.
+* A job is *active* until ffd cancels it or it is *over*, which means that Slurm no longer has it. It is *queued* if
+  Slurm has considered it and not started it, *starting* while more workers are expected, and *coming* until the demand
+  reflects its nodes.
+* A *stuck* job can never start (`_is_stuck`). That is unrelated to `Worker.stuck`, which is about stuck replicas.
 """
 
 from __future__ import annotations
@@ -67,7 +71,15 @@ _log.setLevel(logging.INFO)  # `telemetry.log_level` still applies
 
 
 class Allocations:
-    """The jobs in `directory`. `on_change` is called when nodes, pools or notes may have changed."""
+    """The jobs in `directory`. `on_change` is called when nodes, pools or notes may have changed.
+
+    The runtime sets these callbacks:
+
+    * `current_demand` returns the demand at this moment, whereas `demand` is the last one that the core sent.
+    * `resting_nodes` returns the nodes that rest after early errors.
+    * `is_prepared` returns whether the preparation of some images has ended. Until then, their gangs get no new job.
+    * `promised_nodes` returns the nodes of the launches that wait for an image.
+    """
 
     def __init__(
         self, settings: SlurmSettings, pools: Sequence[Pool], directory: str, prefix: str, on_change: Callable[[], None]
@@ -174,7 +186,7 @@ class Allocations:
         if self.demand is None or self.problem:
             return
         self.health.expire_refusals()
-        # This comes before the release of a resting host, which Slurm would give to the next queued job.
+        # Exclude resting hosts from the queued jobs first. Otherwise, Slurm could give them one that is released below.
         resting, closed = self._resting_and_closed_hosts(self.demand)
         await resting_hosts.update_queued(self._active_jobs(), self._pools, self._prefix, resting, closed)
         plan = self._plan(self.demand)
@@ -492,7 +504,7 @@ class Allocations:
         self.poll_soon()
 
     async def _cancel(self, token: str) -> None:
-        if token in self.jobs and self.jobs[token].is_on_login_node:  # its worker is told to quit
+        if token in self.jobs and self.jobs[token].is_on_login_node:  # It has no Slurm job; `_end` sends Quit.
             return
         self._count_call()
         await commands.run("scancel", f"--user={os.getuid()}", f"--name={self._prefix}{token}")
@@ -574,7 +586,7 @@ def _is_stuck(status: JobStatus | None) -> bool:
 def _dismiss(worker: Worker) -> None:
     """Tell a worker to quit, and mark it as released. A worker that has already ended or was revoked is not marked.
 
-    The mark makes the end of its replicas count as a preemption, so it would hide the failure of such a worker.
+    The replicas of a released worker count as preempted. Marking a worker that has failed would hide that failure.
     """
     worker.is_released = worker.is_released or not (worker.has_ended or worker.is_revoked)
     worker.send(protocol.Quit())

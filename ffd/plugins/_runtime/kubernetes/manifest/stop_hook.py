@@ -11,6 +11,9 @@ container's main process, signals the task's process groups, and resumes the mai
     `command`     the program                  pauses, signals and waits, unless the program handles SIGTERM
     `command`     task wrapper or relay        only creates the stop file; the main process signals and waits
 
+The *relay* copies the program's output for the sidecar (`ffd._runner.sidecar.relay`). The *stop file* shows the pod's
+processes that a stop was requested. Every variant of the hook creates it.
+
 The hook needs no program besides the shell. In an image without one it fails, and the kubelet sends its own signal.
 """
 
@@ -72,7 +75,8 @@ def stop_hook(*, is_script: bool, is_wrapped: bool, uses_entrypoint: bool, has_s
         is_wrapped: Whether it runs under the task wrapper or the relay.
         uses_entrypoint: Whether the image's entrypoint starts the program. The main process may then be an init such
             as tini, so the hook cannot tell whether the program itself handles SIGTERM.
-        has_substitution: Whether the script has a `$(...)`. Protecting it adds about 2 KB to the hook.
+        has_substitution: Whether the script has a `$(...)`. The hook must then keep the script from continuing with a
+            cut-off result, as in `rm -r out/$(slow)`. That adds about 2 KB to the hook.
     """
     if has_substitution and is_wrapped:
         script = HOOK_FILES["stop-wrapped-substitution.sh"]
