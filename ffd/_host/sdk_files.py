@@ -31,7 +31,8 @@ LEFT_OUT = (
 )
 # The private files that define public names. They keep their docstrings in the archive, for `help(ffd.task)`.
 DOCUMENTED = re.compile(r"sdk/(_execute|_authoring/(builder|pickled|workflows))\.py")
-# A string literal, which is group 1, or a comment. On Python 3.9, an f-string cannot contain its own quotes.
+# A string literal, which is group 1, or a comment. A regular expression is enough, because the SDK is Python 3.9 code,
+# in which an f-string cannot contain its own quotes.
 STRING_OR_COMMENT = re.compile(rb"""(("{3}|'{3}|"|')(?:\\.|[^\\])*?\2)|[ ]*+#[^\n]*""", re.DOTALL)
 UNCHECKED_HASH = b"\x01\0\0\0"  # the flags of a .pyc file that is valid without a look at its source (PEP 552)
 # The files that a task's processes commonly import as they start. The bytecode of all files would fill a ConfigMap.
@@ -85,7 +86,7 @@ def sdk_archive(files: Mapping[str, bytes]) -> bytes:
         for name, source in files.items():
             if name.endswith(".py") and _is_private(name) and not DOCUMENTED.fullmatch(name):
                 source = _without_docstrings(source)
-            if name.endswith(".py") and not name.startswith("_tomli/"):  # Its comments name its license.
+            if name.endswith(".py") and not name.startswith("_tomli/"):  # tomli's comments state its license.
                 source = STRING_OR_COMMENT.sub(rb"\1", source)
             archive.writestr(zipfile.ZipInfo(f"ffd/{name}"), source, zipfile.ZIP_DEFLATED, 9)
             if PRECOMPILED.fullmatch(name.removesuffix(".py")):

@@ -69,7 +69,8 @@ class SpecAdded(Event, frozen=True, gc=False):
 class KeyRemembered(Event, frozen=True, gc=False):
     """An idempotency key was recorded. `scope` has the form "project/CommandName/key".
 
-    The key replaces the one in the row `slot`. Events without a slot (-1) use the rows in rotation.
+    Keys are stored in a limited number of rows. `slot` is the number of this key's row, whose old key is evicted.
+    If `slot` is -1, the rows are used in rotation.
     """
 
     scope: str
@@ -301,7 +302,7 @@ class TtlChanged(Event, frozen=True, gc=False):
     workflow: int
     ttl_ms: int
     by: str
-    periods: _Periods | None = None  # the new `Workflow.periods`, if the user may not shorten a retention period
+    periods: _Periods | None = None  # overrides `ttl_ms`; set if the user may only extend the retention periods
 
 
 class RemovalRequested(Event, frozen=True, gc=False):
@@ -695,7 +696,10 @@ class AttemptHung(Event, frozen=True, gc=False):
 
 
 class AttemptAssessed(Event, frozen=True, gc=False):
-    """An item's `last_progress` or `avoided` changed, because an attempt ended or the item waited for a budget."""
+    """An item's record of its progress, or of the nodes that its retries avoid, changed.
+
+    This happens when an attempt ends, and when a spent budget pauses `retry.window` or that pause ends.
+    """
 
     attempt: AttemptId
     last_progress: Progress | None
@@ -912,7 +916,7 @@ class NodeFailed(Event, frozen=True, gc=False):
 
 
 class NodeAwaited(Event, frozen=True, gc=False):
-    """The verdict on the hung attempt `evidence` named this node. The event is only history, and outlasts the run."""
+    """The hung attempt `evidence` waited for this node. The event changes no state, and is kept beyond the run."""
 
     node: str
     evidence: AttemptId
@@ -1066,7 +1070,7 @@ class UsageNoted(Event, frozen=True, gc=False):
 
 
 class StoreIdentified(Event, frozen=True, gc=False):
-    """The database got the ID with which the runtime marks the replicas of workflow `first_workflow` and later ones."""
+    """The database got an ID. The runtime marks replicas with it, starting with the workflow `first_workflow`."""
 
     store_id: str
     first_workflow: int
@@ -1092,13 +1096,16 @@ class NumbersSkipped(Event, frozen=True, gc=False):
 
 
 class RunNumbersFound(Event, frozen=True, gc=False):
-    """The last run numbers of these `project/name` labels rose, because lost workflows were found in the archive."""
+    """Lost workflows were found in the archive. `numbers` has the new last run number of each `project/name`."""
 
     numbers: dict[str, int]
 
 
 class NamesUnloaded(Event, frozen=True, gc=False):
-    """The last run numbers of these `project/name` labels moved from memory to records, in the `count`th such move."""
+    """The last run numbers of some workflow names moved from memory to records.
+
+    `labels` has the names, as `project/name`. `count` is the number of such moves so far, including this one.
+    """
 
     labels: tuple[str, ...]
     count: int

@@ -2,6 +2,8 @@
 
 A report may be stale, late, duplicated or out of order. `core._handlers.report_handlers` deals with all these cases,
 and a report never causes an error that stops its sender. `at_ms` is the time of the observation.
+
+A report whose name starts with an underscore is not part of the public API.
 """
 
 from __future__ import annotations
@@ -160,8 +162,8 @@ class ReplicaExited(Report, frozen=True, gc=False):
         changed_inputs: The new size and checksum, by path, of each changed input in `artifact_warnings`.
         reads: The files that the replica read, if it had a `Launch.recording`.
         named_reads: The inputs that a cached task's command names. The daemon fills in this field.
-        writes: The paths that a recorded replica wrote. True means appended to, or read before writing. A SQLite
-            database that it opened counts as appended. Only the daemon uses this field.
+        writes: The paths that a recorded replica wrote. A path's value is True if the replica appended to the file,
+            read it before writing, or opened it as a SQLite database. Only the daemon uses this field.
         uncaught: The main file and the message of an uncaught exception that ends the log despite exit code 0.
         is_stuck: Whether the runtime has given the replica up although a process of it is left.
         hint: See `Cause.hint`. It counts only if the replica failed.
@@ -285,7 +287,8 @@ class _DoubtFound(Report, frozen=True, gc=False):
 class _WarningFound(Report, frozen=True, gc=False):
     """A live attempt gets a warning, but no doubt. The attempt keeps only the first `text` for each `name`.
 
-    `name` must contain a space, as in "grown paths", so that it differs from the key of any warning about an output.
+    Put a space in `name`, as in "grown paths", because a declared output's name has none. Warnings about outputs are
+    kept in the same dictionary, by output name, and setting an output clears the warning of that name.
     """
 
     attempt: AttemptId
@@ -442,7 +445,7 @@ class Poke(Report, frozen=True, gc=False):
 
 
 class RecordsQueued(Report, frozen=True, gc=False):
-    """An empty input that only gets a response. It lets the daemon write records (`plugins._interfaces.records`)."""
+    """An empty input. The daemon sends it to get a commit for its records (`plugins._interfaces.records`)."""
 
 
 class _TooManyNames(Report, frozen=True, gc=False):

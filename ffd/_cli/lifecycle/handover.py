@@ -5,7 +5,7 @@ A *lasting* daemon runs until it is stopped, as after `ffd daemon start`. A comm
 
     CUDA_VISIBLE_DEVICES=3 ffd daemon start    records its settings, and is stopped while a.2 is queued
     CUDA_VISIBLE_DEVICES=1 ffd run b.yaml      runs b.1 on GPU 1, so it suspends a.2 if that requests GPUs
-    ffd submit c.yaml                          resumes a.2, and runs it and c.1 on GPU 3
+    ffd submit c.yaml                          selects no GPU, so it adopts GPU 3 for all runs and resumes a.2
     ffd run d.yaml                             finds no unfinished run, and deletes the record
 
 The record has only what decides how tasks run. It has no listener, export, backup or retention period. Slurm has a
@@ -112,7 +112,7 @@ class Handover:
         self._record = Record()
         self._runs: dict[int, str] = {}  # the handles of the lasting daemon's unfinished runs, by ID
         self._obstacle = ""  # why this daemon can continue none of those runs
-        self._options: list[str] = []  # the command's conflicting options, which suspend only the runs that they affect
+        self._options: list[str] = []  # `--containers` or a GPU variable that conflicts; suspends affected runs only
         # The GPU variables for those runs' tasks that omit `gpus`. Empty unless the two daemons' GPUs conflict.
         self._visible_gpus: dict[str, str] = {}
         self._has_lasting_gpus = False
@@ -189,11 +189,13 @@ class Handover:
             return
 
         if can_adopt_gpus:
-            # The runs need no GPUs, so the command keeps all GPUs. That is more than the lasting daemon had selected.
+            # The runs request no GPUs, so the command keeps all GPUs. That counts as a conflict, because the runs'
+            # tasks would otherwise see GPUs that the lasting daemon had not selected.
             conflict = GPU_LIST
         if conflict:
-            # In the lasting daemon's runs, a task that omits `gpus` must see the same GPUs as before. The setting
-            # `hide_unrequested_gpus` would affect the command's tasks too, so an empty `GPU_LIST` replaces it.
+            # In the lasting daemon's runs, a task that omits `gpus` must see the same GPUs as before. With the
+            # setting `hide_unrequested_gpus`, it saw none. That setting would affect the command's tasks too, so turn
+            # it off, and give only the lasting daemon's runs an empty `GPU_LIST`.
             self._options.append(conflict)
             local = self.settings.local
             hidden = {GPU_LIST: ""} if local.hide_unrequested_gpus else {}
@@ -303,7 +305,7 @@ def _record_of(deps: Dependencies) -> Record:
 
     tables = {name: _changed_values(getattr(settings, name)) for name in TASK_TABLES}
     tables["python"] = _changed_values(settings.of_plugin("python"))
-    tables["blobs"] = _changed_values(replace(blobs, cached_bytes=0))  # That limit deletes cached results.
+    tables["blobs"] = _changed_values(replace(blobs, cached_bytes=0))  # `cached_bytes` would evict cached results.
     tables["daemon"] = {name: os.path.abspath(path) for name in KEY_FILES if (path := getattr(daemon, name))}
     tables["daemon"]["pretend"] = daemon.pretend
     if settings.local.secrets_dir:

@@ -49,6 +49,7 @@ class ReadChecker:
             item: {name: version for name, text in texts.items() if (version := decode(name, text))}
             for item, texts in check.items.items()
         }
+        # If a result was submitted from another directory, also check the matching files of this run's checkout.
         for item, other_dir in check.other_dirs.items():
             items[item] = _counterparts(items[item], other_dir, check.base_dir) | items[item]
         reads = list({read: None for versions in items.values() for read in versions.items()})
@@ -116,9 +117,10 @@ def _counterparts(reads: dict[str, Version], other_dir: str, base_dir: str) -> d
 
 @lru_cache(maxsize=16)
 def _matching_roots(other_dir: str, base_dir: str) -> dict[str, list[str]]:
-    """Map `other_dir` and its parents, nearest first, to the directories that may have their role for `base_dir`.
+    """Map `other_dir` and its parents, nearest first, to the corresponding directories around `base_dir`.
 
     For /a/flows and /b/flows, each of /a/flows/ and /a/ maps to both /b/flows/ and /b/. The same level comes first.
+    A parent that `other_dir` and `base_dir` share maps only to the directory at the same level.
     """
     # List each directory and its parents, except `/`. The dummy name "_" makes `parents` start at the directory.
     theirs, ours = (

@@ -6,7 +6,8 @@ state transitions and updates the indexes. These methods also run during a repla
 `ffd.core.events` describes each event. Putting a row into one of the `_dirty_*` dictionaries marks it to be written in
 the next commit. `live` is a workflow in memory, and `item.live` is an item's active attempt, or None. A `vertex`
 is a task in the workflow's graph: `spec` is its definition, `ask` is its resource request, and `held` returns what a
-gang of a given size and GPU models counts against quotas.
+gang of a given size and GPU models counts against quotas. A *lane* is a group of similar items in the ready queue.
+`keeps_rows` is False if the caller stores nothing, so that frequent changes need not be marked.
 """
 
 from __future__ import annotations
@@ -303,7 +304,7 @@ class State(TenantState):
         """Take an item out of the queue, create its next attempt, and allocate the attempt's resources."""
         attempt_id = e.attempt
         live, task, item = self._transition_item(attempt_id, "ItemAdmitted", at_ms)
-        # Attempt numbers jump in a workflow that was restored from a backup.
+        # Attempt numbers jump in a workflow that was restored from a backup. Its ID is below `restored_below`.
         if attempt_id.attempt > item.number + 1 and attempt_id.workflow < self.restored_below:
             attempts_skipped(self, attempt_id, task, item)
         item.number = attempt_id.attempt
@@ -418,8 +419,8 @@ class State(TenantState):
     def _replica_ended(self, e: ev.ReplicaEnded, at_ms: TimestampMs) -> None:
         """Record the exit code of one replica of a gang, and keep track of which failure ended the attempt.
 
-        The gang's first failure sets just the time here, because `AttemptStopping` records its cause. A failure that is
-        reported later but is the better explanation (`e.root_cause`) replaces both the cause and the time.
+        For the gang's first failure, record only `failed_at_ms`, because `AttemptStopping` records the cause. If a
+        later report explains the failure better (`e.root_cause`), replace both the cause and the time.
         """
         running = self._live_attempt(e.attempt)
         assert running.exited is not NO_EXITS, e.attempt.label()

@@ -215,7 +215,10 @@ def _problem_pages(node: Node) -> tuple[NodeProblemPage, ...]:
 
 
 def _idle_quarantined_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
-    """Count the quarantined or lost GPUs that run nothing. One that is still in use has a negative free capacity."""
+    """Count the quarantined or lost GPUs that run nothing.
+
+    A quarantine subtracts a whole GPU from the GPU's free capacity. That leaves 0 if it is idle, and less if it is not.
+    """
     free = node_capacity.gpu_millis
     gpus = gpus_out_of_service(mark, node_capacity.node)
     return sum(index < len(free) and not free[index] for index in gpus) if gpus else 0
@@ -240,7 +243,7 @@ def node_state(mark: NodeMark, is_used: bool, node: Node) -> str:
     if node.conditions:
         return "lost" if "lost" in map(condition_state, node.conditions.values()) else "cordoned"
     if mark.quarantine:
-        return "quarantined" if mark.quarantine == "closed" else "probation"
+        return "quarantined" if mark.quarantine == "closed" else "probation"  # "closed": it accepts no work
     return "ready"
 
 
@@ -289,11 +292,12 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity], pha
             cordoned += whole + resting_gpus
         elif mark.is_out_of_service:
             quarantined += whole + resting_gpus
-        elif mark.is_closed:
+        elif mark.is_closed:  # The whole node rests.
             resting += whole + resting_gpus
         else:
             resting += resting_gpus
             free += whole
+            # `filled` counts the GPUs whose memory other programs fill. Nodes of one variant have equal GPUs.
             filled += sum(index in node_capacity.gpus for index in node_capacity.node.filled_gpus)
             held_count += min(whole, held.get(node_capacity.node.name, 0) // GPU_MILLIS)
             fragmented += whole if whole < count else 0
@@ -354,7 +358,7 @@ def queue_pages(state: State, project: str = "") -> list[QueuePage]:
         # Skip the lanes of other projects, but count their positions. With fifo and sjf, shared lanes have project "".
         if project and project_of(lanes[0].project) not in ("", project):
             position += len(lanes)
-            for lane in lanes:
+            for lane in lanes:  # A skipped lane takes its reservation, so that no later lane shows it.
                 if lane.kind.shape in reserved and is_usable_by(reserved[lane.kind.shape], lane):
                     del reserved[lane.kind.shape]
             continue

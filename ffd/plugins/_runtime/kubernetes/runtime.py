@@ -9,8 +9,8 @@ its pod exists, the runtime creates a tombstone pod that has the same name and n
 The runtime modifies only pods that have its labels and annotation. It receives all updates through watches, and polls
 only for the objects that it may not watch (see `object_repair`).
 
-Only the first call can raise PluginError. After that, errors from the cluster are handled as `error_policy` prescribes:
-they fail one task, or are retried and reported through `degraded`.
+Only the first call to the runtime, which connects to the cluster, can raise PluginError. After that, `error_policy`
+decides about each error from the cluster: it fails one task, or is retried and reported through `degraded`.
 """
 
 from __future__ import annotations
@@ -283,7 +283,7 @@ class KubernetesRuntime(PodStreams):
             self._drop(replica)
             return
         replica.is_removed = not exists
-        if replica.is_held:
+        if replica.is_held:  # It counts as ended but may still run. This is unrelated to `_gangs.is_held`.
             self._held.on_pod(replica, pod)
         if replica.is_over:  # Its outcome is final. Only the cleanup needs the pod's latest version.
             replica.last_pod = pod if uid == replica.pod.metadata.uid else None
@@ -406,7 +406,7 @@ class KubernetesRuntime(PodStreams):
         missing = [rank for rank in range(len(order.places)) if rank not in ranks]
         for replica in list(ranks.values()):
             self._resend_status(replica)
-        if order.report_only:
+        if order.report_only:  # Start nothing. A tombstone reports each missing replica as lost.
             await gather_all(
                 [self._creator.create_tombstone((order.attempt, rank), "lost", order.project) for rank in missing]
             )
@@ -428,11 +428,11 @@ class KubernetesRuntime(PodStreams):
         replica.has_secret = True
 
     async def _assemble(self, launch: Launch) -> None:
-        """Let Kubernetes schedule a gang once all of its pods exist, and none has failed except in its own program.
+        """Let Kubernetes schedule a gang, by creating the shared Service and removing the pods' scheduling gates.
 
-        This method creates the shared Service and removes the pods' scheduling gates. If an earlier call removed only
-        some gates, a program may have exited since. The remaining gates are still removed, even if that program
-        crashed. Otherwise, `late_starts` would blame the nodes of the gated pods for not starting them.
+        Do nothing if a pod is missing or has failed, unless the failure is a crash of its own program. A program can
+        crash this early if an earlier call removed only some gates. The remaining gates must then still be removed.
+        Otherwise, `late_starts` would blame the nodes of the gated pods for not starting them.
         """
         ranks = self._attempts.get(launch.attempt, {})
         failed = (member for member in ranks.values() if member.is_over and member.outcome.exit_code != 0)
