@@ -37,7 +37,8 @@ class CommandEntry(NamedTuple):
     text: str
 
 
-# A command's imports create up to 200,000 objects and almost no garbage. Python's default of 700 scans them repeatedly.
+# A command's imports create up to 200,000 objects and almost no garbage. With Python's default threshold of 700 new
+# objects, the garbage collector would scan them repeatedly.
 _GC_THRESHOLD = 200_000
 
 # The sections of `ffd --help`. Each is named after the package that holds its commands.
@@ -194,7 +195,7 @@ class LazyGroup(click.Group):
         return command
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Offer the commands and the options. click would import every command for its summary."""
+        """Complete commands and options. Unlike click's own method, this imports no command to read its summary."""
         from click.shell_completion import CompletionItem
 
         names = [name for name in COMMANDS if name.startswith(incomplete)]

@@ -120,7 +120,7 @@ class LoadedTerm:
 
     @cached_property
     def checks(self) -> RunChecks:
-        from ffd._daemon.checks.run_checks import RunChecks  # see slow_imports
+        from ffd._daemon.checks.run_checks import RunChecks  # imported late (see `_daemon.slow_imports`)
 
         return RunChecks(self._deps, self)
 
@@ -174,11 +174,11 @@ class LoadedTerm:
 
     @property
     def stalled_since_ms(self) -> int:
-        """Since when the cluster has been stalled by reserved GPUs, or 0. Only a running term knows."""
+        """Since when many GPUs have been reserved for gangs without a start time while other work waits, or 0."""
         return 0
 
     async def usage(self, since_at_ms: int, until_at_ms: int) -> UsageReport:
-        """Report the GPU time of all projects, with what was measured and with the rest of the cluster's time."""
+        """Report the GPU time of all projects, their measured use, and the cluster's unallocated GPU time."""
         now_ms = self._deps.clock.wall_ms()
         report = await self.reads.cluster(lambda state: usage_report(state, since_at_ms, now_ms, until_at_ms))
         report = await self.measured_ledger.added_to(report)

@@ -20,9 +20,10 @@ from contextlib import suppress
 POLL_S = 0.05
 PAUSE_WAIT_S = 1.0
 PID_WRAP_GAP = 16384  # PIDs from one clock tick are this far apart only after a wraparound, at 32768 or above.
-POD_STOP_FILE = "/ffd/home/.stopping"  # A pod has no $FFD_STOP_FILE, so its preStop hook creates this file.
-# A stop adds this to the task's log when it ends a script during a `$(...)`. If the script has a TERM trap that ffd has
-# not detected, this explains why the trap did not run. The script's own stderr may be redirected to a result file.
+# When the runtime stops a task, it creates the *stop file*, $FFD_STOP_FILE. A pod's preStop hook creates this one.
+POD_STOP_FILE = "/ffd/home/.stopping"
+# ffd logs this line when a stop ends a script during a `$(...)`. It explains why a TERM trap that ffd did not detect
+# has not run. The line goes directly to the log, because the script may have redirected its stderr to a result file.
 SCRIPT_ENDED = (
     "ffd: a stop during a command substitution skips the rest of this script; "
     "if it relies on a TERM trap, write that trap directly in `run`"
@@ -31,8 +32,9 @@ STOP_FILE_WAIT_S = 2.0  # Slurm's own SIGTERM arrives before the worker has writ
 SHUTDOWN_SUFFIX = ".shutdown"  # The supervisor creates this file beside the stop file when it gets SIGTERM itself.
 SHUTDOWN_WAIT_S = 600.0
 LOADER_NAME = "pt_data_worker"  # the process name that PyTorch gives to the workers of a data loader
-# The workers of torchdata's StatefulDataLoader lack that name, but have PyTorch's signal handlers. General crash
-# handlers, such as Python's faulthandler, also catch SIGILL or SIGABRT. In these masks, bit N - 1 is Linux's signal N.
+# The workers of torchdata's StatefulDataLoader lack that name, so they are recognized by their signal handlers: they
+# catch all of `LOADER_HANDLERS`, but neither SIGILL nor SIGABRT. That excludes general crash handlers, such as Python's
+# faulthandler. In these masks, bit N - 1 is Linux's signal N.
 LOADER_HANDLERS = sum(1 << (number - 1) for number in (7, 8, 11, 15))  # SIGBUS, SIGFPE, SIGSEGV and SIGTERM
 LOADER_MASK = LOADER_HANDLERS + sum(1 << (number - 1) for number in (4, 6))  # and SIGILL and SIGABRT
 FORK_SERVER = "multiprocessing.forkserver"  # in the command of the process that starts such workers on Python 3.14
@@ -273,6 +275,6 @@ class ProgramProcesses:
                 tree.append(process)
             else:
                 children.setdefault(process.parent, []).append(process)
-        for process in tree:
+        for process in tree:  # The list grows during the loop, so this reaches all descendants.
             tree += children.pop(process.pid, ())
         return tree

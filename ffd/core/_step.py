@@ -231,7 +231,8 @@ def step(
     if _may_schedule:
         is_scheduling_done = _schedule(work)
     if state.streaks.probes and _may_schedule:
-        state.streaks.probes = []  # A probe may start out of turn only in the first step that runs the scheduler.
+        # A probe is a gang that may skip the queue to test hardware after early errors (see `_scheduler.probes`).
+        state.streaks.probes = []  # That permission ends with the first step that runs the scheduler.
     _set_schedule_timer(work)
     if _on_scheduling is not None:
         _on_scheduling()
@@ -263,7 +264,7 @@ def _advance_clock(state: State, now_ms: int) -> None:
     previous_tick = state.tenancy.tick
     state.tenancy.advance(state.now_ms)
     if state.tenancy.tick != previous_tick:
-        # Past usage has decayed, which can move a held-back gang ahead of the gang whose reservation stopped it.
+        # Past usage has decayed, so the fair-share order may change: a gang may overtake one that has reserved nodes.
         state.ready_queue.mark_dirty()
 
 
@@ -428,7 +429,7 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     """
     state = work.state
     if state.streaks.probes or state.streaks.is_outage:
-        take_turn(work, proposal)
+        take_turn(work, proposal)  # This uses up the run's probe. If starts are paced, its user must now wait.
     if proposal.reservation is not None:
         _preempt_victims(work, proposal, proposal.reservation)
         return

@@ -116,7 +116,7 @@ class Hang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         text: A human-readable explanation. It may change in any release.
         rank: The lowest rank that the verdict names, as the program numbers it ($RANK), or -1.
         replica: The replica that the verdict names, or -1.
-        node: That replica's node if the retry prefers another one, or else "".
+        node: That replica's node if the next attempt prefers to avoid it, or else "".
     """
 
     kind: str
@@ -142,7 +142,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         tail_rank: The replica whose log `tail` is from, or None if that is `rank`. It is set if another replica failed
             before `rank` had started, or if another replica's exception explains a lost peer or a hang.
         hang: The verdict, if the gang hung. `rank` and `node` may then be those of a replica that only waited.
-        streak: A description of the early errors in a row that this one continued, if there were several.
+        streak: If this failure is one of several early errors in a row, a description of that streak.
         hint: The runtime's advice on the failure, which `ffd why` shows. It has no text from the log.
     """
 
@@ -180,7 +180,7 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def _failed_node(self) -> str:
-        """The node that the failure counts against. There is none if a verdict names the rank that caused a hang."""
+        """The node to blame, or "" if a hang's verdict names a replica, because `node` may only have waited for it."""
         return "" if self.hang is not None and self.hang.replica >= 0 else self.node
 
     @property
@@ -236,7 +236,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
         rdma_per_gpu: The RDMA devices that a replica takes per GPU. It takes at least one, and rounds down.
         rdma_network: The name of the network that the node's RDMA traffic cannot leave. Empty if there is no limit.
         extended: The amounts of other resources that are counted, such as huge pages, by name.
-        extended_by_label: The amounts of `extended` that a replica takes if its request requires a node label.
+        extended_by_label: For each node label, the amounts of `extended` that a replica takes if it requires the label.
         filled_gpus: The indices of the GPUs whose memory other programs fill. They are used last.
         gpu_numbers: The number of each GPU in nvidia-smi, by GPU index. Empty if each number equals the index.
         lost_gpus: The indices of the GPUs that get no new work, because they are faulty or held by a stuck replica.
@@ -363,7 +363,7 @@ class TenantRow(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     budgets: dict[str, _Budget] = {}  # keyed by resource name, such as "gpu-hours/month"
 
 
-# --------------------------------------------------------------------------------------------------------- mutable rows
+# ----------------------------------------------------------------------------------------- mutable rows and their parts
 # gc=False is safe because rows never refer to their parents, so they cannot form reference cycles. A finished workflow
 # is freed without waiting for the garbage collector.
 
@@ -435,7 +435,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     stop_cause: Cause | None = None  # the reason for stopping, which determines what happens after the attempt ends
     stop_grace_ms: int = 0  # how long the attempt may keep running after the stop request
     outcome: Outcome | None = None  # never set; `AttemptEnded` carries the outcome
-    cause: Cause | None = None
+    cause: Cause | None = None  # never set, like `outcome`
     models: tuple[str, ...] = ()  # allocated GPU model by rank; one entry if all are equal; empty without GPUs
     warnings: dict[str, str] | None = None  # output name -> warning; the key "" refers to the output file
     max_run_ms: int = 0  # the project's maximum run time when the attempt was admitted, or 0
@@ -452,7 +452,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     stack_verdict: Hang | None = None  # what the stacks showed when a timeout stopped the attempt
     dumps: dict[int, ReplicaDumps] | None = None  # what PyTorch's flight recorder showed, by replica
     value_done_at_ms: int = 0  # when it last finished a value of a durable work queue
-    has_only_failed_values: bool | None = None  # it took only queue values that had failed; None until it takes one
+    has_only_failed_values: bool | None = None  # all its work queue values had failed before; None if it took none
     first_started_at_ms: int = 0  # when a replica first started, if it has GPUs and that was before `running_at_ms`
     service_restarts: dict[int, ServiceRestarts] | None = None  # by rank
     guest: _Guest | None = None
@@ -479,7 +479,7 @@ class _WorkQueue(msgspec.Struct, frozen=True, array_like=True, gc=False):
     count: int
     opened_by: AttemptId
     since_at_ms: int  # when that attempt was admitted
-    skips_spare_workers: bool = False  # as the latest worker to join has asked
+    skips_spare_workers: bool = False  # whether to skip items for which no value is left; the latest worker decides
 
 
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
@@ -514,7 +514,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     times: TimeTotals | None = None  # None until the item first changes state
     use: _use_summary.AttemptUse | None = None  # the measured use of the last finished attempt
     failure_artifacts: tuple[FailureArtifact, ...] = ()  # oldest first; no expression or cache entry can read them
-    run_left_ms: int = 0  # what a restarted attempt left of the project's maximum run time, or 0
+    run_left_ms: int = 0  # after a restart, the unused part of the project's maximum run time; otherwise 0
     last_progress: Progress | None = None  # None until an attempt with progress has ended
     avoided: AvoidedNodes | None = None
     restarted_from: Resources | None = None  # the request before `ffd restart`, until the next attempt starts
@@ -551,7 +551,7 @@ class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     is_released: bool = False  # its links may be deleted
     doubt_kind: str = ""  # the doubt that skipping it has raised, if any
     reported_step: int = 0  # the program's latest reported step when ffd found the checkpoint; 0 if unknown
-    numbering: int = 0  # how often the program had renumbered its saves; names compare only within one numbering
+    numbering: int = 0  # increases when names start over after a resume; names compare only within one numbering
 
 
 class _CacheMiss(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -575,7 +575,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     blocked: bool = False  # the task was skipped because of an upstream failure or cancellation
     forgotten_count: int = 0  # number of attempts whose checkpoints are obsolete because an upstream task ran again
     since_round: int = 0  # the round in which the task was reset; item rows from earlier rounds are ignored
-    again_round: int = 0  # the round in which a retry reruns the task's unsuccessful items in batches
+    again_round: int = 0  # a retry reruns, in batches, the items that were unsuccessful before this round
     asked_at_ms: int = -1  # when the task requested approval, or -1 if it did not
     approval: Approval | None = None
     has_outdated_items: bool = False  # a manual retry kept successful items although `cache.files` had changed
@@ -622,7 +622,7 @@ class _Periods(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     success_ms: int
     failure_ms: int
-    minimum_ms: int = 0  # the longest `ttl` that a teammate has set; no updated file can make a period shorter
+    minimum_ms: int = 0  # the longest `ttl` set by a teammate (not submitter or admin); no file can go below it
 
 
 class Workflow(msgspec.Struct, omit_defaults=True, gc=False):

@@ -1,6 +1,7 @@
 """Add what only the daemon knows to `ffd why` and `ffd describe`: obstacles, outages and the activity of tasks.
 
-Activity comes from the leader's memory and from the log store, so reporting it costs no commit.
+An *obstacle* is a reason why a launched attempt cannot start yet. *Activity* is the time of an attempt's last log line
+and progress report. It comes from the leader's memory and from the log store, so reporting it costs no commit.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ async def complete(
     page = with_current_streak(term.state, page, workflow)
     answer = page.answer
     assert answer is not None
-    if refusal := explain_refusal(term, page, workflow, task, item, now_ms):
+    if refusal := explain_refusal(term, page, workflow, task, item, now_ms):  # An upload is waiting for space.
         return refusal
     if problem := term.blocking_problem:
         return replace(
@@ -119,7 +120,7 @@ async def complete(
             answer = with_details(answer, term.log_directory.problem)
     if warnings := await term.reads.read(workflow, lambda state: _warnings(state.workflows[workflow], task, item)):
         headline += f"; warning: {warnings[0]}"
-    claims = term.state.path_claims
+    claims = term.state.path_claims  # An attempt may be waiting for a path that another task uses until it has stopped.
     for attempt in claims.waiting:
         is_subject = attempt.workflow == workflow and task in ("", attempt.task) and item in (-1, attempt.item)
         if is_subject and (awaited := claims._awaited(attempt)):
@@ -249,8 +250,8 @@ async def _with_activity(
 ) -> AnswerPage:
     """Add the ages of a running item's last log line and progress report, and name the `running` items that are silent.
 
-    An answer about a running item changes its subject to the item that has been silent longest, if there is one. Any
-    other answer, such as one about an item that waits for `max_parallel`, keeps its subject.
+    The *subject* is the item that the answer is about. If the subject is running, the item that has been silent longest
+    becomes the subject, if there is one. Any other subject stays, such as an item that waits for `max_parallel`.
 
     When the subject changes, the details about the old subject (`subject_details`) are dropped. They are computed
     before the scan, because the state can change while the scan waits for the log store.
@@ -318,8 +319,10 @@ def _with_ages(answer: AnswerPage, ref: str, activity: ActivityPage, now_ms: int
     )
     answer = replace(answer, details=(*ages, *answer.details))
     if silence := silence_text(activity, now_ms):
-        summary, name = sentence(ref, f"is running, but has been {silence}")
-        answer = replace(with_details(answer, *name), summary=summary, actions=(stack_action(ref), *answer.actions))
+        summary, full_name_lines = sentence(ref, f"is running, but has been {silence}")
+        answer = replace(
+            with_details(answer, *full_name_lines), summary=summary, actions=(stack_action(ref), *answer.actions)
+        )
     return answer
 
 

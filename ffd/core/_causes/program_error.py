@@ -12,7 +12,7 @@
 Runtimes report the `excerpt`. The core takes the `error_line` and any GPU fault from the excerpt alone, so the rest of
 the log has no effect on them.
 
-A *symptom* is an exception that only says that another process has failed, or that this one was told to stop. A line's
+A *symptom* is an exception that only says that another process has failed, or that this one is being stopped. A line's
 *distance* is the number of lines after it, without blank lines, tracebacks and launchers' reports. An exception can
 explain the failure if its distance is less than its *reach*: 100 if its traceback starts at the program's top level,
 and otherwise 20, because the program may have handled it. When ffd parses an excerpt instead of a log, every exception
@@ -53,7 +53,7 @@ _LOST_PEER: Final = re.compile(
     r"|Aborting process on rank \d+ due to timeout|NCCL operation timed out"
     r"|collective operation timeout|timed out waiting \d+ms for)|DistNetworkError|RendezvousConnectionError"
 )
-# Exceptions that only say that another process has failed, or that this one was told to stop.
+# Exceptions that only say that another process has failed, or that this one is being stopped.
 _SYMPTOM: Final = re.compile(
     _LOST_PEER.pattern
     + r"|BrokenPipeError|CalledProcessError|KeyboardInterrupt|killed by signal: Terminated|\bSuperseded\b"
@@ -95,7 +95,7 @@ class _Line:
         reach: How far from the end an exception can be, and still explain the failure.
         distance: How far from the end the line is.
         frames: The lines of an exception's traceback.
-        is_handled_error: The line counts as output only because an uncaught exception follows it.
+        is_handled_error: The line is an exception that was handled, so its kind is "output" (see `_measure_distances`).
     """
 
     def __init__(self, raw: str) -> None:
@@ -117,13 +117,13 @@ def excerpt(log: bytes, limit_bytes: int) -> str:
     """Return the program's error and the last lines of a log, in at most `limit_bytes`."""
     text = log.decode(errors="replace")
     lines = _parse(_TORCHRUN_TABLE.sub("", text))
-    if "ChildFailedError" in text and not _exceptions(lines, "error"):
+    if "ChildFailedError" in text and not _exceptions(lines, "error"):  # The error may be only in torchrun's table.
         lines = _parse(_TORCHRUN_TABLE.sub(_recorded_traceback, text))
     found = _exceptions(lines, "error") or _exceptions(lines, "symptom")
     last = lines[-LAST_LINES_COUNT:]
     ending = "\n".join([line.raw for line in last]).encode()
-    # `ending` is enough if it fits, and shows the first exception with the innermost frames above it. That exception
-    # must therefore not be among the first few lines of `ending`, unless `ending` is the whole log.
+    # Return the last lines unchanged if there is no exception, or if they fit and already show the first exception with
+    # its innermost frames. An exception at the very top of the last lines would lack its frames, so it does not count.
     lines_with_context = last[INNERMOST_LINES_COUNT:] if len(lines) > len(last) else last
     handled = _printed_before_symptom(lines, found)  # If there is such an exception, it counts as the first.
     if not found or ((handled or found)[0] in lines_with_context and len(ending) <= limit_bytes):
@@ -308,7 +308,8 @@ def _measure_distances(lines: list[_Line]) -> None:
     an exception with the prefix follows it.
 
     When one rank crashes, PyTorch's watchdog prints a long report for each rank that waits for it. These reports could
-    push the crash out of reach. Each of their lines therefore adds 1 to the reach of a rank's earlier uncaught error.
+    push the crash out of reach. The reach of a rank's uncaught exception therefore grows by the number of watchdog
+    lines that follow it.
     """
     distance = 0
     watchdog_lines_count = 0

@@ -107,7 +107,7 @@ def _with_cause(
 def _verdict_texts(cause: Cause) -> list[str]:
     """Return short forms of the verdict on a hang, longest first.
 
-    Return no texts if another rank's log explains the hang (`tail_rank`), because its exception is more useful.
+    If `cause.tail_rank` is set, that rank's exception explains the hang better than the verdict, so return no texts.
     """
     hang = cause.hang
     if hang is None or hang.kind == "unknown" or cause.tail_rank is not None:
@@ -128,7 +128,7 @@ def _hang_details(cause: Cause) -> list[str]:
 def _error_texts(cause: Cause) -> list[str]:
     """Return the main error in a cause, and then its truncated forms, which end with `...`, longest first.
 
-    The first row that matches gives the main error. Return no texts if no row matches.
+    Each row of this table is one branch below, and the first match gives the main error. Without one, return no texts.
 
         cause                                               main error
         another rank's log explains a timeout or an exit    rank 4 reported ValueError: bad shape
@@ -167,8 +167,8 @@ def _ref(live: LiveWorkflow, task: str, item: int) -> str:
 def _cause_details(cause: Cause) -> Iterator[str]:
     """Yield the facts about a failure that its message does not state.
 
-    In a hang, the rank that reported the failure may only have waited for another rank. The text therefore says that
-    the failure "was first noticed" there, if the hang has a known verdict or ended with the program's own error.
+    In a hang, the rank that reported the failure may only have waited for another rank. The text then says "was first
+    noticed" instead of "happened". This applies if the hang has a known verdict or ended with the program's own error.
     """
     where = [f"in attempt {cause.attempt}"] if cause.attempt > 1 else []
     where += [f"in rank {cause.rank}"] if cause.rank > 0 else []

@@ -74,8 +74,8 @@ def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
     If the attempt has already ended, stop the replica, because its resources may now belong to another attempt
     (invariant S3). This can happen when a lost node comes back.
 
-    Budgets count an attempt's GPUs from its first process. `FirstReplicaStarted` records that time if the attempt is
-    not running yet.
+    Budgets count an attempt's GPUs from the start of its first process. If the attempt is not running yet, e.g. because
+    other replicas have yet to start, `FirstReplicaStarted` records that time.
     """
     current = work.state.current(report.attempt)
     if current is None:
@@ -373,7 +373,7 @@ def _new_root_cause(spec: Task, attempt: Attempt, cause: Cause | None, exited_at
     if cause is None:
         return None
     if spec.stored_on_failure:
-        # Such a replica reports its failure, uploads artifacts, and only then exits. The exit adds details and the log.
+        # With `store_on_failure`, a replica reports its failure, uploads, and then exits. Its exit completes the cause.
         detailed_cause = completed_cause(attempt, cause)
         if detailed_cause is not None:
             return detailed_cause
@@ -390,11 +390,14 @@ def _failure_time_ms(
     Later reports are compared with this time to see which replica failed first. `cause` is the replica's own failure,
     if any. `root_cause` is the attempt's new cause, if this exit changes the cause.
 
-    The result is `exited_at_ms` if the replica's failure is the first to be reported, or replaces the attempt's cause.
+        this exit                                                   result
+        completes a failure that was reported before an upload      0
+        only adds its log to the known cause                        the attempt's stored time
+        is the first failure, or replaces the attempt's cause       `exited_at_ms`
+        any other                                                   0
 
-    An exit can also just add its log to the known cause. For example, the cause is that rank 7 did not start, and rank
-    4 then reports an exception (`tail_rank` is 4). The result is then the attempt's stored time, because an event with
-    a `root_cause` always overwrites that time.
+    In the second row, for example, rank 7 did not start, and rank 4 then reports an exception (`tail_rank` is 4). The
+    stored time is repeated because an event with a `root_cause` always overwrites it.
     """
     if spec.stored_on_failure and completed_cause(attempt, cause) is not None:
         return 0  # The replica uploaded artifacts between its failure and its exit, so the exit time would be too late.
@@ -454,7 +457,7 @@ def _end_attempt(
 
     early_error: EarlyError | None = None
     if outcome == "succeeded":
-        if work.state.streaks.error_at_ms or work.state.streaks.hosts:
+        if work.state.streaks.error_at_ms or work.state.streaks.hosts:  # A success can end a streak of early errors.
             note_working(work, attempt_id, attempt)
         output_warnings = _all_warnings(attempt, spec, outputs, warnings)
         final_warnings = with_lost_progress(output_warnings, item, attempt, outcome)
@@ -477,7 +480,7 @@ def _end_attempt(
         )
     else:
         if spec.stored_on_failure:
-            # A replica that succeeded before the stop reached it has reported these artifacts as ordinary outputs.
+            # A replica that succeeded before the stop reached it reported its `store_on_failure` artifacts as outputs.
             record_artifacts(work, attempt_id, spec.gang.lead_rank, {**attempt.outputs, **outputs})
         if cause is not None and (early_error := note_failure(work, attempt_id, attempt, cause)) is not None:
             cause = early_error.cause()

@@ -417,6 +417,7 @@ FORMS: Mapping[type, Form | None] = {
     ev.UsageNoted: None,
 }  # fmt: skip
 
+# The description of each `data` field of `FORMS`, for the event reference.
 FIELDS: Mapping[str, str] = {
     "after": "the handle of the run that must succeed first",
     "after_state": "`running`, `failed`, `cancelled` or `succeeded`; `released` if a user has ended the wait",

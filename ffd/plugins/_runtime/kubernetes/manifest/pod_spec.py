@@ -54,7 +54,7 @@ OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd
 GATE, FINALIZER = "ffd/gang", "ffd/exit"
 PLACEHOLDER = "ffd/placeholder"  # Labels the pods that request nodes from an autoscaler. The value is kubernetes.name.
 SERVICE = "ffd/service"  # Labels the pods that need a host name. The value is the name of their Service.
-# If a Service has no port, Kubernetes rewrites even its unchanged EndpointSlices. Tasks do not use the discard port.
+# If a Service has no port, Kubernetes rewrites even its unchanged EndpointSlices. Port 9 (discard) is a dummy.
 UNUSED_PORT = {"name": "unused", "port": 9}
 # Istio would otherwise give every proxy in its mesh a listener on that port for each pod, even for pods outside it.
 HIDDEN_FROM_ISTIO = {"networking.istio.io/exportTo": "~"}
@@ -134,7 +134,7 @@ def pod_of(
     pod = base_manifest(settings, (order.attempt, rank), order.project, template)
     pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
     order = with_default_env(settings.env | template.env, order)
-    has_wrapper = is_wrapped(settings, order, credentials)
+    has_wrapper = is_wrapped(settings, order, credentials)  # the task wrapper or the log relay
     volumes, mounts = volumes_and_mounts(settings, order, is_watched=is_watched(settings, order, credentials))
     link = "" if checkpoint_path(settings, order) else checkpoint_link.path_to_link(order)
     order, files = checkpoint_link.split_files(order, link)
@@ -212,7 +212,7 @@ def _optional_fields(settings: KubernetesSettings, template: PodTemplate, projec
 
 
 def _add_role(pod: dict[str, Any], launch: Launch) -> None:
-    """Label a pod with its gang role, and reserve the role's ports if they are those of the node."""
+    """Label a pod with its gang role, and reserve the role's ports on the node if it uses host networking."""
     assert launch.role is not None
     pod["metadata"]["labels"][ROLE] = launch.role.name.rstrip("_")  # A label's value cannot end in an underscore.
     container = pod["spec"]["containers"][0]
