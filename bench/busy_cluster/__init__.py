@@ -44,31 +44,35 @@ WARM_UP_MS = 2 * DAY_MS
 SAMPLE_MS = 2 * MINUTE_MS
 
 
-class Cluster(World):
-    """A world whose programs behave as their `Run` says, and save only periodically."""
+def make_cluster(policy: Policy) -> World:
+    """Return a world whose programs behave as their `Run` says, and save only periodically.
 
-    def __init__(self, policy: Policy) -> None:
-        super().__init__(State(UNBOUNDED, policy), self._behave, now_ms=1, checkpoint_every_ms=SAVE_MS)
-        self._started: set[int] = set()
+    This is no subclass of `World`, because a compiled class cannot have one.
+    """
+    started: set[int] = set()
 
-    def _behave(self, launch: Launch, run: Run) -> Behaviour:
+    def behave(launch: Launch, run: Run) -> Behaviour:
         attempt = launch.attempt
-        if run.cancel_after_ms and attempt.workflow not in self._started:
-            self._started.add(attempt.workflow)
-            self.feed([(self.now_ms + run.cancel_after_ms, Cancel(workflow=attempt.workflow), None)])
+        if run.cancel_after_ms and attempt.workflow not in started:
+            started.add(attempt.workflow)
+            world.feed([(world.now_ms + run.cancel_after_ms, Cancel(workflow=attempt.workflow), None)])
         if run.fails_after_ms:
             return Behaviour(run.fails_after_ms, exit_code=1)
         return Behaviour(run.durations_ms[attempt.task][attempt.item])
 
-    def _stop(self, effect: Stop) -> None:
-        if effect.attempt in self._running:
-            self._running[effect.attempt].keeps_checkpoint = False
-        super()._stop(effect)
+    def stop_without_saving(effect: Stop) -> None:
+        if effect.attempt in world._running:
+            world._running[effect.attempt].keeps_checkpoint = False
+        world._stop(effect)
+
+    world = World(State(UNBOUNDED, policy), behave, now_ms=1, checkpoint_every_ms=SAVE_MS)
+    world._effect_handlers[Stop] = stop_without_saving
+    return world
 
 
 def simulate(scenario: Scenario, policy: Policy, seed: int) -> Result:
     began_s = time.process_time()
-    cluster = Cluster(policy)
+    cluster = make_cluster(policy)
     ledger = Ledger(cluster, scenario, WARM_UP_MS)
     inventory = nodes(scenario.nodes, gpu_type="H100", gpu_count=NODE_GPUS)
     cluster.send(InventoryReported(inventory))

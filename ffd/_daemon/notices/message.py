@@ -15,7 +15,7 @@ DETAILED_COUNT = 3
 LINE_CHARS = 600
 SUBJECT_CHARS = 150
 DROPPED = "Older news was dropped, because it could not be sent for more than a day. See `ffd ls`."
-FOOTER = "To see or change what you are told, run `ffd notify`."
+FOOTER = "To see or change your notices, run `ffd notify`."
 PLURALS = {"needs attention": "need attention", "waits for approval": "wait for approval"}
 
 Describe = Callable[[News], Awaitable[list[str]]]
