@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from contextlib import chdir
@@ -164,3 +165,15 @@ def test_runs_and_a_daemon_of_0_9_get_a_clear_answer(machine):
     job = finished(machine, "--name", "job", "--", "true")
     assert named(machine, "job.1", job) == ["definition tasks.main.env.PYTHONPATH"]  # `old` sets it.
     assert named(machine, "main.1", finished(machine, "flow.py", "-p", "lr=0.5")) == ["param lr"]
+
+
+def test_earlier_code_has_the_name_that_describe_gives_it(machine):
+    (machine.work / "check.yaml").write_text("code: .\ntasks:\n  check: {run: grep 2 data.txt}\n")
+    machine.ffd("daemon", "start")
+    machine.ffd("submit", "--wait", "check.yaml", code=1)
+    (machine.work / "data.txt").write_text("2\n")
+    machine.ffd("retry", "check.1", "--wait", "--with", "check.yaml", "--yes")
+    second = finished(machine, "check.yaml")
+
+    (snapshot,) = re.findall(r"^  1 +([0-9a-f]{12})$", machine.ffd("describe", "check.1/check").stdout, re.MULTILINE)
+    assert f"earlier version in check: 1 (code {snapshot})" in machine.ffd("diff", "check.1", second).stdout

@@ -19,6 +19,7 @@ PAGE_ENTRIES_COUNT = 200
 class Version(NamedTuple):
     """The code and the parameters that a submission, a retry or a restart gave to a run."""
 
+    code: str  # the digest of the snapshot, which other commands show, or ""
     tree: str  # the digest of the snapshot's files, or ""
     params: dict[str, Any]
 
@@ -99,10 +100,13 @@ class AttemptLog:
         task.gpu_counts.update(map(_gpu_count, event.places))
 
     def _note_version(self, event: ev.WorkflowAccepted | ev.WorkflowUpdated | ev.WorkflowReopened) -> None:
-        tree = self.versions[-1].tree if self.versions else ""
         if event.code:
-            tree = event.file_digests.get(WHOLE_SNAPSHOT, event.code)
-        self.versions.append(Version(tree, event.params))
+            version = Version(event.code, event.file_digests.get(WHOLE_SNAPSHOT, event.code), event.params)
+        elif self.versions:
+            version = self.versions[-1]._replace(params=event.params)
+        else:
+            version = Version("", "", event.params)
+        self.versions.append(version)
 
 
 def _gpu_count(place: Place) -> float:

@@ -119,7 +119,7 @@ def _earlier_versions(side: _Side) -> str:
         version = side.log.versions[index]
         if version is latest:
             continue
-        changes = [f"code {version.tree[:DIGEST_CHARS]}"] if version.tree not in ("", latest.tree) else []
+        changes = [f"code {version.code[:DIGEST_CHARS]}"] if version.tree not in ("", latest.tree) else []
         for name, value in version.params.items():
             if latest.params.get(name) != value:
                 changes.append(f"{name}={msgspec.json.encode(value).decode()}")
