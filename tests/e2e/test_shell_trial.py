@@ -47,6 +47,12 @@ def test_the_offered_trial_finds_the_error_and_leaves_the_run_waiting(trials: Tr
     assert "ffd-task" not in trials.run("why", "holder")[1]
 
 
+def test_a_shell_gets_no_warning_about_its_own_command(trials: Trials) -> None:
+    code, stdout, stderr = trials.run("shell", "--no-code", "--detach")
+    assert code == 0 and "warning" not in stderr, stderr
+    trials.run("cancel", stdout.strip())
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("program", [("--", "cat"), ("--launcher", "torchrun", "--", "train.py")])
 def test_any_command_gets_the_linked_data_of_a_one_line_job(trials: Trials, home: Path, program: tuple) -> None:
