@@ -456,7 +456,7 @@ def _preempt_victims(work: StepContext, proposal: Proposal, reservation: Reserva
     """Stop a proposal's victims, and register the `reservation` that keeps their resources for its attempt."""
     state = work.state
     register_preemption(state, reservation)
-    state.ready_queue.preemptors[item_key(proposal.attempt)] = None
+    state.ready_queue.has_preempted[item_key(proposal.attempt)] = True
     preemption_notices.announce(work, proposal.attempt, proposal.victims)
     for victim, rule in zip(proposal.victims, reservation.rules, strict=True):
         cause = record_preemption(state, proposal.attempt, victim, rule)

@@ -47,6 +47,27 @@ def test_a_failed_pull_keeps_the_order_of_a_users_runs_if_only_one_fits_at_a_tim
     assert cluster.running([gang, report]) == [gang if is_held else report]
 
 
+@pytest.mark.safety
+def test_a_run_that_is_submitted_after_the_failed_pull_does_not_overtake_on_an_idle_cluster():
+    cluster = Busy(2)
+    gang = cluster.train(2, behavior=NO_IMAGE)
+    cluster.by_workflow[gang] = Behaviour(run_ms=HOUR)
+    cluster.run(2 * MINUTE + 10 * SECOND)
+    assert cluster.item(gang).state == "backoff"
+    report = cluster.start(2, "llm")
+    cluster.run(10 * MINUTE)
+    assert cluster.running([gang, report]) == [gang]
+
+
+def test_a_gang_that_was_held_on_an_idle_cluster_frees_its_nodes_once_another_run_waits():
+    cluster = Busy(2)
+    cluster.train(2, behavior=NO_IMAGE)
+    cluster.run(2 * MINUTE + 10 * SECOND)
+    other = cluster.start(2)
+    cluster.run(4 * MINUTE)
+    assert cluster.running([other]) and len(cluster.of(ev.RecoveryStarted)) == 1
+
+
 def test_a_gang_with_a_time_limit_frees_its_nodes_after_three_holds():
     cluster = Busy(2)
     cluster.train(2, behavior=NO_IMAGE, timeouts=Timeouts(queue_ms=10 * HOUR))

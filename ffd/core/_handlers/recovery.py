@@ -68,7 +68,10 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
     is_full_period = has_full_period(state, live, live.spec_of(attempt_id.task, attempt_id.item), item, ended=attempt)
     retry_at_ms = state.now_ms + delay_ms
     is_held = first_pull_hold(state, attempt_id, item, attempt, cause)
-    if is_held is None or _must_keep_its_turn(state, attempt_id):
+    keeps_turn = is_held is not None and _must_keep_its_turn(state, attempt_id)
+    if keeps_turn and not is_held:
+        state.ready_queue.has_preempted[item_key(attempt_id)] = False
+    if is_held is None or keeps_turn:
         holds_count = item.recoveries_count
         is_held = has_holds_left(state, item.last_progress, holds_count, retry_at_ms, is_full_period=is_full_period)
     if not is_held or _unusable_reason(state, attempt_id):
@@ -89,10 +92,13 @@ def _must_keep_its_turn(state: State, attempt_id: AttemptId) -> bool:
     """Return whether a gang that has never run gets the usual holds after a failed image pull.
 
     Without them, its run could miss a time limit, or be overtaken by a later run of its user that relies on its files.
-    A gang that has preempted gets more than the usual holds anyway.
+    If nothing waits, such a run may still be submitted during the backoff. A gang that has preempted gets more than the
+    usual holds anyway.
     """
-    if item_key(attempt_id) in state.ready_queue.preemptors:
+    if state.ready_queue.has_preempted.get(item_key(attempt_id)):
         return False
+    if not state.ready_queue.lanes:
+        return True
     live = state.workflows[attempt_id.workflow]
     return live.dag.has_wait_limit or excludes_later_run(state, live, live.spec_of(attempt_id.task, attempt_id.item))
 

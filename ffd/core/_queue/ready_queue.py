@@ -72,7 +72,8 @@ class ReadyQueue:
         rescued_at_ms: When each project last used a hold.
         preempted_for: The name and project of the gang for which an item was last preempted, and the rule that applied.
             The key is (workflow ID, task name, item index).
-        preemptors: The items that have preempted others, with the same keys.
+        has_preempted: Whether an item has preempted others, with the same keys. False marks an item that got a hold
+            after a failed image pull without having preempted.
         borrowers: A cache of whether any work below a tenant is borrowing.
         borrowers_at: The versions of the allocations and the tenant settings for which `borrowers` is valid.
         review_at_ms: The earliest time for the next review of all lanes (see `_scheduler.review`).
@@ -118,7 +119,7 @@ class ReadyQueue:
         self.rescued: dict[AttemptId, None] = {}
         self.rescued_at_ms: dict[str, int] = {}
         self.preempted_for: dict[tuple[int, str, int], tuple[str, str, int]] = {}
-        self.preemptors: dict[tuple[int, str, int], None] = {}
+        self.has_preempted: dict[tuple[int, str, int], bool] = {}
         self.borrowers: dict[Tenant, bool] = {}
         self.borrowers_at = (NEVER, NEVER)
         self.review_at_ms = NEVER

@@ -17,7 +17,7 @@ A gang within its nominal quota gets the whole `recovery_ms` after any progress 
 
 A gang that has never run and cannot pull its image keeps its nodes only if it preempted for them, and then for all its
 retries, because it would otherwise preempt again each time (`first_pull_hold`). It also gets the usual holds if losing
-its turn could fail its run or change a result (`_handlers.recovery`).
+its turn could fail its run or change a result, or if nothing else waits (`_handlers.recovery`).
 
 `ffd restart` uses a hold as a failure does. It can also *pause* the gang, by suspending its workflow.
 
@@ -112,13 +112,13 @@ def deserves_hold(item: Item, attempt: Attempt, cause: Cause) -> bool:
 def first_pull_hold(state: State, attempt_id: AttemptId, item: Item, attempt: Attempt, cause: Cause) -> bool | None:
     """Return whether a gang that has never run keeps its nodes after a failed image pull. Otherwise return None.
 
-    The record of a preemption does not survive a restart of the daemon, but an earlier hold shows that there was one.
+    The record of a preemption does not survive a restart of the daemon, so an earlier hold then counts as one.
     """
     times = totals_of(item)
     has_run = attempt.running_at_ms or times.running_ms or times.lost_ms or times.is_partial
     if cause.kind != "image-pull" or has_run or item.restarted_from is not None or not state.policy.recovery_ms:
         return None
-    return item_key(attempt_id) in state.ready_queue.preemptors or item.recoveries_count > 0
+    return state.ready_queue.has_preempted.get(item_key(attempt_id), item.recoveries_count > 0)
 
 
 def is_held_cause(cause: Cause) -> bool:

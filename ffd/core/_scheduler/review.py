@@ -81,7 +81,7 @@ def _forget_ended_work(state: State) -> None:
     queue.avoiding = {key: nodes for key, nodes in queue.avoiding.items() if key[0] in state.workflows}
     # why each item was last preempted, by (workflow ID, task name, item index)
     queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
-    queue.preemptors = {key: None for key in queue.preemptors if key[0] in state.workflows}
+    queue.has_preempted = {key: value for key, value in queue.has_preempted.items() if key[0] in state.workflows}
 
 
 def _request_searches(state: State) -> None:
