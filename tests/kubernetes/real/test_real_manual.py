@@ -46,6 +46,7 @@ SLOW_PAGES = ("tutorial", "python-workflows")  # Each of their pods installs pac
 # The pages and options that need more than this cluster has.
 PAGES_NOT_RUN = {
     "batch-inference": "a pretrained model; see test_real_batch_inference.py",
+    "check-a-job": "a job that waits for GPUs; see test_real_trial.py",
     "datasets": "a directory that the reader and the task share",
     "multi-node": "an image with PyTorch; see buckets/test_training_guides.py",
     "recipes": "an image with each framework",
