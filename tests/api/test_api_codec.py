@@ -16,6 +16,8 @@ from ffd.protocol import _codec
 from ffd.protocol._codec import MESSAGES, from_proto, to_proto
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
+# These have 32 bits on the wire, which is enough for their valid values.
+INT32_FIELDS = {"_NeededFile": ["python_minor"], "Removal": ["cached_count"], "SchedulePage": ["priority"]}
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 JSON = st.recursive(
     st.none() | st.booleans() | INT64 | st.floats(allow_nan=False, allow_infinity=False) | TEXT,
@@ -49,7 +51,10 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
 
 
 def structs(kind: type[msgspec.Struct]) -> st.SearchStrategy[Any]:
-    return st.builds(kind, **{name: values_of(hint) for name, hint in get_type_hints(kind).items()})
+    fields = {name: values_of(hint) for name, hint in get_type_hints(kind).items()}
+    for name in INT32_FIELDS.get(kind.__name__, ()):
+        fields[name] = fields[name].map(lambda value: value and value % 2**31)
+    return st.builds(kind, **fields)
 
 
 @given(st.sampled_from(sorted(MESSAGES, key=lambda kind: kind.__name__)).flatmap(structs))
@@ -57,6 +62,15 @@ def test_every_struct_round_trips(value: msgspec.Struct) -> None:
     message = to_proto(value)
     over_the_wire = type(message).FromString(message.SerializeToString())
     assert from_proto(type(value), over_the_wire) == value
+
+
+def test_all_other_integers_have_64_bits() -> None:
+    narrow = {
+        kind.__name__: names
+        for kind, message in MESSAGES.items()
+        if (names := [field.name for field in message.DESCRIPTOR.fields if field.cpp_type == field.CPPTYPE_INT32])
+    }
+    assert narrow == INT32_FIELDS
 
 
 @pytest.mark.parametrize("kind", MESSAGES, ids=lambda kind: kind.__name__)
