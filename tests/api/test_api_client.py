@@ -512,14 +512,18 @@ async def test_calls_that_wait_together_report_each_outage_once(
 
     def check_available() -> None:
         if errors:
-            raise errors.pop()
+            raise errors[0]
+
+    def notify(error, left_s):
+        notifications.append(error.message)
+        asyncio.get_running_loop().call_later(0.1, errors.clear)  # long enough for a duplicate report
 
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=600_000) as client:
         await client.status()
-        client.set_wait_callback(lambda error, left_s: notifications.append(error.message))
+        client.set_wait_callback(notify)
         monkeypatch.setattr(daemon.engine, "_check", check_available)
         for outage in ("first", "second"):
-            errors += [Unavailable(outage)] * 15
+            errors.append(Unavailable(outage))
             await together(*(client.submit(HELLO) for _ in range(3)))
     assert notifications == ["first", "second"]
 
