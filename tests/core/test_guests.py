@@ -390,7 +390,8 @@ def check_random_cluster(seed: int) -> tuple[int, int]:
             return
         job = cluster.world.tags[event.attempt.workflow]
         assert guests[event.attempt].is_stoppable and may_be_stopped(cluster, job), f"seed {seed}: stopped {job}"
-        stop = event.attempt.workflow, guests[event.attempt].hosts
+        # Equal gangs share their guests, so the gang that started after an earlier stop need not be the host.
+        stop = event.attempt.workflow, guests[event.attempt].hosts, sum(len(gang.starts) for gang in gangs)
         assert stop not in stops, f"seed {seed}: the same gang stopped {job} twice"
         stops.add(stop)
 
@@ -410,5 +411,6 @@ def check_random_cluster(seed: int) -> tuple[int, int]:
 @pytest.mark.safety
 @pytest.mark.scaled
 def test_guests_are_stopped_only_by_the_rule_cause_no_loop_and_starve_no_gang() -> None:
-    counts = [check_random_cluster(seed) for seed in effort.seeds(range(16), fresh=150, quick=3)]
+    # In seed 1503414, each of two equal gangs stops the same guest.
+    counts = [check_random_cluster(seed) for seed in effort.seeds((*range(16), 1503414), fresh=150, quick=3)]
     assert sum(guests for guests, _ in counts) and sum(stops for _, stops in counts)

@@ -231,7 +231,7 @@ def test_a_new_way_to_stop_a_task_joins_the_list() -> None:
     running = {"_step": 1, "attention": 1, "cancel_item": 2, "readers": 1, "completion": 1, "drain": 1, "budgets": 1}
     running |= {"failure_artifacts": 1, "idle_gpus": 1, "report_handlers": 3, "restart": 1, "restore": 1, "timers": 1}
     running |= {"service_failures": 1, "work_queue": 1}
-    not_started = {"launch": 1, "path_waits": 1, "queue_timeouts": 1}
+    not_started = {"daemon_restart": 1, "path_waits": 1, "queue_timeouts": 1}
     assert {name: count for name, count in counts.items() if count} == running | not_started
 
 
