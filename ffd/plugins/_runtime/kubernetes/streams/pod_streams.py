@@ -10,7 +10,7 @@ import math
 import re
 import secrets
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import aiohttp
 import anyio
@@ -45,6 +45,7 @@ DATA, ERROR = 0, 1  # The channels of a forwarded port. Each starts with the por
 PROTOCOLS = {"exec": "v5.channel.k8s.io", "portforward": "v4.channel.k8s.io"}  # v5 can close stdin.
 MESSAGE_BYTES = 1 << 16
 START_TIMEOUT_S = 30.0
+STATUS_DELAY_S = 10.0  # How long a request waits for the kubelet to report that a container has started.
 KILL_WAIT_S = 2.0  # How long the end of a command waits for its leftover processes to be killed.
 HOLD_S = 0.5  # How long output that looks like the start of the end marker is held back.
 HALF_CLOSED_S = 5.0  # How long a forwarded connection waits for more data after the client's data has ended.
@@ -60,11 +61,21 @@ class PodStreams:
     _settings: KubernetesSettings
     _attempts: dict[AttemptId, dict[int, Replica]]
 
-    def exec(self, attempt: AttemptId, rank: int, command: Command) -> AbstractAsyncContextManager[Process]:
-        return _run_in_pod(*self._running_replica(attempt, rank), command)
+    @asynccontextmanager
+    async def exec(self, attempt: AttemptId, rank: int, command: Command) -> AsyncIterator[Process]:
+        replica = await self._running_replica(attempt, rank)
+        if self._api is None or replica is None:
+            raise not_running(rank)
+        async with _run_in_pod(self._api, replica, command) as process:
+            yield process
 
-    def connect(self, attempt: AttemptId, rank: int, port: int) -> AbstractAsyncContextManager[Connection]:
-        return _connect_to_pod(*self._running_replica(attempt, rank), port)
+    @asynccontextmanager
+    async def connect(self, attempt: AttemptId, rank: int, port: int) -> AsyncIterator[Connection]:
+        replica = await self._running_replica(attempt, rank)
+        if self._api is None or replica is None:
+            raise not_running(rank)
+        async with _connect_to_pod(self._api, replica, port) as connection:
+            yield connection
 
     @asynccontextmanager
     async def send_files(self, request: FileRequest) -> AsyncIterator[Sender]:
@@ -72,8 +83,8 @@ class PodStreams:
         if api is None:
             raise Unavailable("the daemon is not connected to the cluster yet")
         async with AsyncExitStack() as stack:
-            replica = self._attempts.get(key[0], {}).get(key[1])
-            if replica is not None and replica.outcome.stage == "running":
+            replica = await self._running_replica(*key)
+            if replica is not None:
                 program = file_copy.program_for_running(self._settings, request)
             else:
                 program, mount = file_copy.program_for_ended(self._settings, request)
@@ -90,11 +101,19 @@ class PodStreams:
     def log_obstacle(self, attempt: AttemptId, rank: int) -> str:
         return self._logs.obstacle((attempt, rank)) if attempt in self._attempts else ""
 
-    def _running_replica(self, attempt: AttemptId, rank: int) -> tuple[Api, Replica]:
+    async def _running_replica(self, attempt: AttemptId, rank: int) -> Replica | None:
+        """Return the replica if its pod runs, and wait for the status of a pod that may have just started.
+
+        A task with `code` or inputs counts as running once its wrapper has told the daemon so. The kubelet can report
+        the container's start a second later.
+        """
         replica = self._attempts.get(attempt, {}).get(rank)
-        if self._api is None or replica is None or replica.outcome.stage != "running":
-            raise not_running(rank)
-        return self._api, replica
+        if replica is None:
+            return None
+        if replica.outcome.stage == "waiting" and replica.pod.spec.node_name:
+            with anyio.move_on_after(STATUS_DELAY_S):
+                await replica.has_left_pending.wait()
+        return replica if replica.outcome.stage == "running" else None
 
 
 class Channels:
