@@ -32,8 +32,11 @@ LONGEST_FILES = (
     "test_upgrade*.py", "slurm/test_real_*.py", "postgres/test_*.py", "test_training_survives.py", "test_kill.py",
 )  # fmt: skip
 
-# A shell starts background jobs with SIGINT ignored, and children inherit that. Some tests send it, so restore it.
+# A shell starts background jobs with SIGINT ignored, nohup ignores SIGHUP, and children inherit that. Some tests send
+# these signals, so restore them.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda number, frame: None)  # Unlike SIG_IGN, a handler is not inherited.
 
 
 def pytest_runtest_setup():
