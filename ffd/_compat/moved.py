@@ -2089,6 +2089,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "writing_ranks": "ffd.plugins._runtime.kubernetes.manifest.pod_command:writing_ranks",
     },
     "ffd.plugins._runtime.kubernetes.streams.pod_streams": {
+        "AbstractAsyncContextManager": "contextlib:AbstractAsyncContextManager",
         "LogCollector": "ffd.plugins._runtime.kubernetes.streams.logs:LogCollector",
     },
     "ffd.plugins._runtime.kubernetes.pod_status": {
