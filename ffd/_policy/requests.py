@@ -88,7 +88,8 @@ def revoke(tenant: str, role: str, subject: str) -> Request:
 
 
 def remove_schedule(project: str, name: str) -> Request:
-    return _removal(f"delete the schedule {name} in {project}", lambda client: client.remove_schedule(name, project))
+    action = f"delete the schedule {name} in {project}"
+    return _removal(action, lambda client: client.remove_schedule(name, project, force=True))
 
 
 def _removal(action: str, remove: Callable[[Client], Awaitable[object]]) -> Request:
@@ -116,7 +117,7 @@ def set_schedule(name: str, schedule: Schedule, *, exists: bool) -> Request:
             old = await client.schedule(name, project)
             if old.paused and not old.is_paused_by_user:  # Setting it would end a pause that the daemon has made.
                 await client.pause_schedule(name, project)
-        page = await client.set_schedule(name, schedule.timetable, submission)
+        page = await client.set_schedule(name, schedule.timetable, submission, force=True)
         warnings += page.warnings
         if page.paused:
             warnings += (f"it stays paused; continue with `ffd schedule resume {name} --project {project}`",)

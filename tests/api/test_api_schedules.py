@@ -52,6 +52,27 @@ async def started_count(shared: Shared, project: str = "research") -> int:
     return len((await shared.owner.schedule("s", project)).history)
 
 
+async def test_only_force_replaces_or_deletes_the_schedule_of_a_colleague(shared: Shared) -> None:
+    ana, colleague = shared.users["ana"], shared.owner
+    digest = (await ana.set_schedule("s", NEVER, STORED)).digest
+    with pytest.raises(Refusal, match="belongs to ana") as caught:
+        await colleague.set_schedule("s", NEVER, replace(STORED, priority=1))
+    assert caught.value.code == "conflict"
+    assert caught.value.hint.startswith("choose another name, or replace it with --yes")
+    with pytest.raises(Refusal, match="belongs to ana"):
+        await colleague.remove_schedule("s")
+    assert (await ana.schedule("s")).digest == digest
+
+    body = {"cron": "never", "source": SOURCE.decode(), "project": "research"}
+    for method, forced in (("PUT", {"json": {**body, "force": True}}), ("DELETE", {"params": {"force": "true"}})):
+        await colleague.set_schedule("s", NEVER, STORED, force=True)
+        assert (await http(shared, method, "s", json=body if method == "PUT" else None))[0] == 409
+        assert (await http(shared, method, "s", **forced))[0] == 200
+    await ana.set_schedule("s", NEVER, STORED)
+    await colleague.remove_schedule("s", force=True)
+    assert await ana.schedules() == []
+
+
 async def test_get_returns_what_was_set(shared: Shared) -> None:
     ana = shared.users["ana"]
     documents = {"sub.yaml": b"tasks: {u: {run: 'true'}}"}

@@ -78,9 +78,9 @@ async def random_command(rng, client):
         lambda: client.remove_tenant(tenant),
         lambda: client.grant_role(subject, role, rng.choice((tenant, "*"))),
         lambda: client.revoke_role(subject, role, tenant),
-        lambda: client.set_schedule(name, Timetable(rng.choice(CRONS)), submission),
+        lambda: client.set_schedule(name, Timetable(rng.choice(CRONS)), submission, force=True),
         lambda: client.pause_schedule(name, tenant),
-        lambda: client.remove_schedule(name, tenant),
+        lambda: client.remove_schedule(name, tenant, force=True),
     )
     with suppress(Refusal):
         await rng.choice(commands)()

@@ -22,7 +22,7 @@ class Schedules(schedules_grpc.SchedulesBase):
         catch_up_ms = given.catch_up_ms if given.HasField("catch_up_ms") else DEFAULT_CATCH_UP_MS
         timetable = Timetable(given.cron, given.timezone or "UTC", given.overlap or "skip", catch_up_ms)
         submission = decode_submission(request.submission, request.submission.source)
-        return await self.serving.schedules.set(access, request.name, timetable, submission)
+        return await self.serving.schedules.set(access, request.name, timetable, submission, force=request.force)
 
     @unary("schedules")
     async def List(self, access: Access, request: pb.ListSchedulesRequest) -> ScheduleList:
@@ -50,4 +50,4 @@ class Schedules(schedules_grpc.SchedulesBase):
 
     @unary("remove_schedule")
     async def Remove(self, access: Access, request: pb.ScheduleRequest) -> SchedulePage:
-        return await self.serving.schedules.remove(access, request.name, request.project)
+        return await self.serving.schedules.remove(access, request.name, request.project, force=request.force)

@@ -22,7 +22,7 @@ IGNORED_BODY_WARNING = (
 
 
 class ScheduleBody(Body):
-    """A timetable, and the workflow file to submit with its options."""
+    """A timetable, and the workflow file to submit with its options. `force` replaces another user's schedule."""
 
     cron: str
     source: str
@@ -37,6 +37,7 @@ class ScheduleBody(Body):
     no_cache: bool = False
     documents: dict[str, str] = {}
     code: str = ""
+    force: bool = False
 
 
 class ListSchedules(Scope):
@@ -45,6 +46,10 @@ class ListSchedules(Scope):
 
 class GetSchedule(Scope):
     source: bool = False
+
+
+class RemoveSchedule(Scope):
+    force: bool = False
 
 
 class RunSchedule(Scope):
@@ -84,7 +89,8 @@ async def set_schedule(call: Call) -> SchedulePage:
         "documents": {path: text.encode() for path, text in body.documents.items()},
     }
     timetable = Timetable(body.cron, body.timezone, body.overlap, body.catch_up_ms)
-    return await call.serving.schedules.set(call.access, call.path["id"], timetable, Submission(**options))
+    submission = Submission(**options)
+    return await call.serving.schedules.set(call.access, call.path["id"], timetable, submission, force=body.force)
 
 
 async def list_schedules(call: Call) -> ScheduleList:
@@ -145,7 +151,7 @@ def _run_body(data: bytes | None) -> RunScheduleBody | None:
 
 
 async def remove(call: Call) -> SchedulePage:
-    return await call.serving.schedules.remove(call.access, call.path["id"], call.query.project)
+    return await call.serving.schedules.remove(call.access, call.path["id"], call.query.project, force=call.query.force)
 
 
 S = f"{PREFIX}/schedules"
@@ -174,5 +180,5 @@ SCHEDULE_ROUTES: tuple[Route, ...] = (
         body=ScheduleBody,
     ),
     Route("GET", S + "/{id}", "get_schedule", "Get a schedule", get, ScheduleReply, GetSchedule),
-    Route("DELETE", S + "/{id}", "remove_schedule", "Delete a schedule", remove, SchedulePage, Scope),
+    Route("DELETE", S + "/{id}", "remove_schedule", "Delete a schedule", remove, SchedulePage, RemoveSchedule),
 )

@@ -121,10 +121,13 @@ class Schedules:
 
     # ------------------------------------------------------------------------------------------------ user requests
 
-    async def set(self, access: Access, name: str, timetable: Timetable, submission: Submission) -> SchedulePage:
+    async def set(
+        self, access: Access, name: str, timetable: Timetable, submission: Submission, *, force: bool = False
+    ) -> SchedulePage:
         """Create or replace a schedule. The workflow file is validated now, and again at each run.
 
         A schedule that a user has paused stays paused. One that the daemon has paused continues.
+        Replacing another user's schedule needs `force`.
         """
         if not NAME.fullmatch(name):
             hint = "use up to 63 letters, digits, dots, hyphens and underscores"
@@ -143,6 +146,8 @@ class Schedules:
         async with self._locked(f"{project} {name}") as locked:
             if locked.page is None:
                 await self._check_count(project)
+            elif not force:
+                self._refuse_unless_own(access, locked.page, "replace", "choose another name")
             old = locked.page or SchedulePage(name=name, project=project, timetable=Timetable(""), owner="")
             owner_changes, warnings = await take_ownership(access, self._auth, project, locked.key, timetable)
             paused = old.paused if old.is_paused_by_user else ""
@@ -157,6 +162,13 @@ class Schedules:
             warnings += (NEVER_EXPIRES_WARNING,)
         page = await with_contents(page, submission, self._submitter, access.team)
         return replace(await self._described(page), warnings=checked.warnings + warnings)
+
+    def _refuse_unless_own(self, access: Access, page: SchedulePage, verb: str, alternative: str) -> None:
+        if page.owner == access.principal.name:
+            return
+        message = f"the schedule {page.name} in {page.project} belongs to {page.owner}"
+        hint = f"{alternative}, or {verb} it with --yes (`force` in the API)"
+        raise access.refused(Refusal(message, code="conflict", field="force", hint=hint), page.project, page.name)
 
     async def _check_count(self, project: str) -> None:
         team, limit = project.partition("/")[0], self._limits.schedules_count
@@ -226,8 +238,11 @@ class Schedules:
                 await locked.write(access, page, {**locked.changes(page), **owner_changes})
         return replace(await self._described(page), warnings=warnings)
 
-    async def remove(self, access: Access, name: str, project: str) -> SchedulePage:
+    async def remove(self, access: Access, name: str, project: str, *, force: bool = False) -> SchedulePage:
+        """Delete a schedule. Another user's needs `force`."""
         async with self._found(access, name, project) as (locked, page):
+            if not force:
+                self._refuse_unless_own(access, page, "delete", "ask its owner")
             await locked.write(access, page, {prefix + locked.key: None for prefix in (PAGES, SUBMISSIONS, OWNERS)})
             self._waiting.pop(PAGES + locked.key, None)
         return page

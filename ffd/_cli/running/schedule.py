@@ -54,6 +54,7 @@ def schedule() -> None:
     default="12h",
     help="After downtime, start the latest missed run if it is at most this late. Default: 12h.",
 )
+@click.option("-y", "--yes", is_flag=True, help="Replace the schedule even if another user owns it.")
 @params_options
 @output.object_option
 @pass_session
@@ -71,6 +72,7 @@ def set_(
     code_dir: str,
     no_cache: bool,
     form: str,
+    yes: bool = False,
 ) -> int:
     """Create or replace the schedule NAME, which submits FILE.
 
@@ -102,7 +104,7 @@ def set_(
                 report_snapshot(snapshot)
         if source.is_python:
             submission = await with_local_inputs(client, submission)
-        return await client.set_schedule(name, Timetable(cron, timezone, overlap, catch_up_ms), submission)
+        return await client.set_schedule(name, Timetable(cron, timezone, overlap, catch_up_ms), submission, force=yes)
 
     try:
         page = session.call(work)
@@ -228,10 +230,11 @@ async def _with_uploaded_inputs(
 
 @schedule.command(cls=ClientCommand)
 @NAME
+@click.option("-y", "--yes", is_flag=True, help="Delete the schedule even if another user owns it.")
 @pass_session
-def rm(session: Session, name: str) -> None:
+def rm(session: Session, name: str, yes: bool = False) -> None:
     """Delete a schedule. The runs that it started stay, and unfinished ones continue."""
-    page = session.call(lambda client: client.remove_schedule(name, session.flags.get("project", "")))
+    page = session.call(lambda client: client.remove_schedule(name, session.flags.get("project", ""), force=yes))
     output.write(f"removed schedule {terminal.cell(page.name)}\n")
 
 

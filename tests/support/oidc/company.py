@@ -82,7 +82,7 @@ class Company:
 
     async def schedule(self, client, project=PROJECT, name="s"):
         timetable = Timetable("* * * * *", overlap="allow")
-        return await client.set_schedule(name, timetable, Submission(source=TICK, project=project))
+        return await client.set_schedule(name, timetable, Submission(source=TICK, project=project), force=True)
 
     async def next_run(self, project=PROJECT, name="s"):
         """Move to the next minute, and return what the schedule did: its outcome, or None if it is paused."""

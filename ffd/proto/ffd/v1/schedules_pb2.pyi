@@ -19,17 +19,19 @@ class Timetable(_message.Message):
     def __init__(self, cron: _Optional[str] = ..., timezone: _Optional[str] = ..., overlap: _Optional[str] = ..., catch_up_ms: _Optional[int] = ...) -> None: ...
 
 class SetScheduleRequest(_message.Message):
-    __slots__ = ("name", "timetable", "submission")
+    __slots__ = ("name", "timetable", "submission", "force")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TIMETABLE_FIELD_NUMBER: _ClassVar[int]
     SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     name: str
     timetable: Timetable
     submission: _workflows_pb2.SubmitRequest
-    def __init__(self, name: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., submission: _Optional[_Union[_workflows_pb2.SubmitRequest, _Mapping]] = ...) -> None: ...
+    force: bool
+    def __init__(self, name: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., submission: _Optional[_Union[_workflows_pb2.SubmitRequest, _Mapping]] = ..., force: bool = ...) -> None: ...
 
 class ScheduleRequest(_message.Message):
-    __slots__ = ("name", "project", "key", "at", "source", "params_json", "params_text")
+    __slots__ = ("name", "project", "key", "at", "source", "params_json", "params_text", "force")
     class ParamsTextEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -44,6 +46,7 @@ class ScheduleRequest(_message.Message):
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     PARAMS_JSON_FIELD_NUMBER: _ClassVar[int]
     PARAMS_TEXT_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     name: str
     project: str
     key: str
@@ -51,7 +54,8 @@ class ScheduleRequest(_message.Message):
     source: bool
     params_json: bytes
     params_text: _containers.ScalarMap[str, str]
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., at: _Optional[str] = ..., source: bool = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    force: bool
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., at: _Optional[str] = ..., source: bool = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., force: bool = ...) -> None: ...
 
 class ListSchedulesRequest(_message.Message):
     __slots__ = ("project", "after")
