@@ -74,7 +74,7 @@ def handle_request(asked: bytes) -> bytes:
     """Compile the workflow in an encoded request and return the encoded `Answer`."""
     request_type = tuple[bytes, str, str, Given, dict[str, bytes]]
     data, filename, format, given, documents = msgspec.msgpack.decode(asked, type=request_type)
-    compiled = compile_source(data, filename, format, given=given, documents=documents)
+    compiled = compile_source(data, filename, format, given=given, documents=documents, allows_mistakes=True)
     spec = compiled.spec
     if spec is None:
         return msgspec.msgpack.encode(Answer(compiled.faults, compiled.warnings, compiled.by_params))

@@ -38,6 +38,7 @@ from ffd._api.submit.task_environments import with_image_ids
 from ffd._portable.program_files import Read, read_file
 from ffd._portable.program_problems import NeededFile
 from ffd.core._document import cache_file_paths, render
+from ffd.core._document.diagnostics import MISTAKE
 from ffd.core._document.params import number_warnings
 from ffd.core._text import doubt_text
 from ffd.core._workflow.doubts import MAX_TEXT_CHARS, Doubts, new_doubt, unaccepted
@@ -47,6 +48,7 @@ from ffd.errors import Refusal
 from ffd.plugins._secrets.values import MissingSecretWarning
 from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import Auth, Capabilities
+from ffd.protocol._problem import DocumentRefusal
 from ffd.protocol.notice_shapes import _label_warnings
 from ffd.protocol.shapes import _SHELL_LABEL, PENDING_CODE, Submission
 
@@ -56,6 +58,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 START_CHECK_TIMEOUT_S = 5.0  # After this, a submission skips the check, for example because a mount has stalled.
+WOULD_BE_REFUSED = "a new submission would be refused: "  # starts the warning about a stored definition's mistake
 NO_BASE_DIR_WARNING = (
     "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files; "
     "add `code: .` to send them"
@@ -108,7 +111,22 @@ class Review(msgspec.Struct):
     @property
     def _is_stored_definition(self) -> bool:
         """Whether the workflow file was accepted earlier: a schedule starts a run, or a retry sends only new code."""
-        return self.access.verb == "run_schedule" or (self.run is not None and not self.submission.source)
+        is_schedule = self.access.verb in ("run_schedule", "get_schedule")
+        return is_schedule or (self.run is not None and not self.submission.source)
+
+    def refuse_mistake(self, refusal: Refusal) -> None:
+        """Raise `refusal`, which names a certain mistake. A stored definition keeps running, and gets a warning."""
+        if not self._is_stored_definition:
+            raise refusal
+        hint = f"; {refusal.hint}" if refusal.hint else ""
+        self.warnings += (f"{WOULD_BE_REFUSED}{refusal.message}{hint}",)
+
+    async def find_mistakes(self, compiled: CompiledFile) -> tuple[str, ...]:
+        """Return the warnings about a stored definition's certain mistakes. This asks for no permission."""
+        self._add_compiler_warnings(compiled)
+        await self._check_scripts(compiled.scripts)
+        await self._check_starts()
+        return tuple(warning for warning in self.warnings if warning.startswith(WOULD_BE_REFUSED))
 
     async def check_workflow(self, compiled: CompiledFile, auth: Auth | None) -> None:
         """Check a workflow file and the files that its tasks use. `auth` knows the names of approvers."""
@@ -174,8 +192,11 @@ class Review(msgspec.Struct):
 
     def _add_compiler_warnings(self, compiled: CompiledFile) -> None:
         """Add the warnings about the file and about the runtime, except those that the code snapshot resolves."""
+        if mistakes := tuple(fault for fault in compiled.warnings if fault.code == MISTAKE):
+            self.refuse_mistake(DocumentRefusal(mistakes, self.submission.filename))
         for fault in compiled.warnings:
-            self.warnings += (render(fault, None, self.submission.filename),)  # None omits the source lines.
+            if fault.code != MISTAKE:
+                self.warnings += (render(fault, None, self.submission.filename),)  # None omits the source lines.
         for warning in compiled.lacking:
             if not (self.uses_snapshot and warning in RESOLVED_BY_CODE):
                 self.warnings += (warning,)

@@ -325,6 +325,7 @@ def _compile_or_decode(
         given=given,
         documents=submission.documents,
         checkpoint=check_cancelled,
+        allows_mistakes=True,  # `Review` refuses them, except in a stored schedule.
     )
     if compiled.spec is not None:
         compiled = msgspec.structs.replace(compiled, spec=with_used_source(compiled.spec, submission))

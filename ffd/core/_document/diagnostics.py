@@ -18,6 +18,8 @@ from ffd.core._expr import render_string
 from ffd.core.spec import Spec
 
 Path = tuple[str | int, ...]
+# The `Fault.code` of a certain mistake, such as a cut-off command. The file compiles, but does not do what it says.
+MISTAKE = "mistake"
 _SHOWN_COLUMNS = 120
 _COUNTED_PER_LISTED = 10
 _TASK_FIELD = re.compile(r"tasks\.([^.]+)\.(?:with\.|matrix\.|inputs\.ffd-inputs/)?(.+)")
@@ -108,7 +110,7 @@ class Compiled(msgspec.Struct, frozen=True):
     Attributes:
         spec: The compiled workflow, or None if there are errors.
         faults: The errors, sorted by position.
-        warnings: The warnings, sorted by position.
+        warnings: The warnings, sorted by position. They include the certain mistakes until `refuse_mistakes`.
         by_params: Whether different parameter values could produce a different `Spec`.
     """
 
@@ -116,6 +118,16 @@ class Compiled(msgspec.Struct, frozen=True):
     faults: tuple[Fault, ...] = ()
     warnings: tuple[Fault, ...] = ()
     by_params: bool = False
+
+
+def refuse_mistakes(compiled: Compiled) -> Compiled:
+    """Turn the certain mistakes among the warnings into errors. Only a stored schedule may run with them."""
+    mistakes = [fault for fault in compiled.warnings if fault.code == MISTAKE]
+    if not mistakes:
+        return compiled
+    faults = sorted(_by_position((*compiled.faults, *mistakes)), key=lambda fault: fault.code == "more")
+    warnings = tuple(fault for fault in compiled.warnings if fault.code != MISTAKE)
+    return Compiled(None, tuple(faults), warnings, compiled.by_params)
 
 
 class Diagnostics:
@@ -134,6 +146,7 @@ class Diagnostics:
         self._is_strict = is_strict
         self._faults: dict[tuple[str, str, int, int], Fault] = {}
         self._warnings: dict[tuple[str, str, int, int], Fault] = {}
+        self._mistakes: dict[tuple[str, str, int, int], Fault] = {}
         self._omitted_count = 0
         self._repeated_count = 0
         self.origin: Callable[[Path], Path] = _identity  # Maps an inherited field to its path under `defaults`.
@@ -156,14 +169,15 @@ class Diagnostics:
 
         `key`, `text`, `offset`, `template` and `skip` select the exact source position to report (see `Locate`). If
         `hint` is slow to compute, pass a function instead of a string. The function is called only for errors that will
-        be displayed.
+        be displayed. With `code=MISTAKE`, the compilation continues as after a warning (see `refuse_mistakes`).
         """
         if self._is_strict:
             raise TooManyErrors
+        warning = warning or code == MISTAKE
         if not hint and "got `" in message and "${{" in message:
             hint = "`${{ }}` is not evaluated in this field"
         path = self.origin(path)
-        recorded = self._warnings if warning else self._faults
+        recorded = self._records(code, warning)
         if len(recorded) >= self._limit_count:
             self._count_omitted(warning)
             return
@@ -181,11 +195,17 @@ class Diagnostics:
         """Record an error or warning from a sub-workflow, keeping its original position."""
         if self._is_strict:
             raise TooManyErrors
-        recorded = self._warnings if warning else self._faults
+        recorded = self._records(fault.code, warning)
         if len(recorded) < self._limit_count:
             recorded.setdefault((f"{fault.file}:{fault.path}", fault.message, fault.line, fault.column), fault)
         else:
             self._count_omitted(warning)
+
+    def _records(self, code: str, warning: bool) -> dict[tuple[str, str, int, int], Fault]:
+        """Return where to record a finding. Mistakes have their own limit, so that warnings cannot crowd them out."""
+        if code == MISTAKE:
+            return self._mistakes
+        return self._warnings if warning else self._faults
 
     def text_of(self, value: str | int | float | bool, path: Path) -> str:
         """Convert a scalar to a string, keeping a number's source formatting so that `1.10` does not become `1.1`."""
@@ -245,7 +265,7 @@ class Diagnostics:
         return tuple(faults)
 
     def sorted_warnings(self) -> tuple[Fault, ...]:
-        return tuple(_by_position(self._warnings.values()))
+        return tuple(_by_position((*self._warnings.values(), *self._mistakes.values())))
 
 
 def _identity(path: Path) -> Path:
