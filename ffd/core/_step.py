@@ -52,6 +52,7 @@ from ffd.core._handlers.faults.streak_review import review_streaks
 from ffd.core._handlers.idle_gpus import gpus_idle
 from ffd.core._handlers.nvlink_warning import nvlink_unavailable
 from ffd.core._handlers.pause_schedule import pause_schedule
+from ffd.core._handlers.personal_secrets import personal_secrets_found
 from ffd.core._handlers.recovery import review_recoveries, update_after
 from ffd.core._handlers.restart import restart
 from ffd.core._handlers.restore import commits_lost
@@ -112,6 +113,7 @@ HANDLE: dict[type, Stage] = {
     reports._CheckpointsScanned: checkpoints_scanned,
     reports._JobSubmitted: report_handlers.job_submitted,
     reports._NvlinkUnavailable: nvlink_unavailable,
+    reports._PersonalSecretsFound: personal_secrets_found,
     reports._ProgramFailed: program_failed,
     reports._StacksJudged: stacks_judged,
     reports._DumpsRead: dumps_read,

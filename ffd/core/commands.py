@@ -68,6 +68,8 @@ class Submit(Command, frozen=True, kw_only=True):
     submit_dir: str = ""  # as in `Workflow`
     encrypted_keys: bytes = b""  # the record with the submitter's keys, which the API server stores with the new run
     checkpoint_aliases: dict[str, tuple[str, ...]] = {}
+    personal_secrets: tuple[str, ...] = ()  # as in `Workflow`
+    withholds_personal_secrets: bool = False  # as in `Workflow`
 
 
 class Cancel(Command, frozen=True, kw_only=True):

@@ -19,6 +19,7 @@ import msgspec
 from ffd.core._row_parts import use_summary as _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.budget import Budget
+from ffd.core._row_parts.expansions import _Expansions
 from ffd.core._row_parts.failure_artifact import FailureArtifact
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress
 from ffd.core._row_parts.node_problem import NodeProblem
@@ -39,7 +40,6 @@ from ffd.core.model import (
     _CacheMiss,
     _ChangedInputs,
     _Doubt,
-    _Expansions,
     _Guest,
     _KeptCheckpoint,
     _Periods,
@@ -100,6 +100,15 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
     after: AwaitedRun | None = None
     also_after: tuple[AwaitedRun, ...] = ()
     submit_dir: str = ""
+    personal_secrets: tuple[str, ...] = ()
+    withholds_personal_secrets: bool = False
+
+
+class PersonalSecretsAdded(Event, frozen=True, gc=False):
+    """A task is about to get personal secrets that its submitter stored after the submission."""
+
+    workflow: int
+    names: tuple[str, ...]
 
 
 class WorkflowStarted(Event, frozen=True, gc=False):
@@ -1211,6 +1220,7 @@ AnyEvent = (
     | ResultKept
     | CacheMissed
     | FilesRead
+    | PersonalSecretsAdded
     | ResultsDropped
     | ApprovalAsked
     | TaskApproved

@@ -21,6 +21,7 @@ from ffd.core._causes import reasons as _reasons
 from ffd.core._row_parts import use_summary as _use_summary
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.budget import Budget
+from ffd.core._row_parts.expansions import _Expansions
 from ffd.core._row_parts.failure_artifact import FailureArtifact
 from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
 from ffd.core._row_parts.node_problem import NodeProblem, StuckReplica
@@ -603,18 +604,6 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
     result_count: int = 0  # how many results the workflow declares
 
 
-class _ComputedCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The inputs of one instance (copy) of a sub-workflow whose `foreach` list was computed at run time."""
-
-    variables: dict[str, Any]  # `item` and `matrix.<key>`
-    arguments: dict[str, Any]  # the value of each of `_CopyTemplate.params`
-    label: str  # this field and the next are as in `SubworkflowCopy`
-    generation: int
-
-
-_Expansions = dict[str, tuple[_ComputedCopy, ...]]  # by join task
-
-
 class _Periods(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How long a workflow is kept after each outcome, where 0 selects the daemon's period (see `retention_periods`)."""
 
@@ -687,6 +676,8 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     stuck_replicas: tuple[StuckReplica, ...] = ()  # oldest first
     budget_warning: str = ""  # the last warning about a budget that one of its items has announced
     exited_at_ms: int = 0  # as in `Task`
+    personal_secrets: tuple[str, ...] = ()  # each NAME/KEY for which its tasks have or had the submitter's own value
+    withholds_personal_secrets: bool = False  # another user has chosen what it runs, so its tasks get none from now on
 
     @property
     def handle(self) -> str:

@@ -96,6 +96,13 @@ class _JobSubmitted(Report, frozen=True, gc=False):
     job_id: str
 
 
+class _PersonalSecretsFound(Report, frozen=True, gc=False):
+    """The daemon has found personal secrets for a task that it is about to launch. `names` has each NAME/KEY."""
+
+    workflow: int
+    names: tuple[str, ...]
+
+
 class _NvlinkUnavailable(Report, frozen=True, gc=False):
     """The runtime starts a gang that asked for NVLink between its nodes, but cannot enable it."""
 
@@ -486,6 +493,7 @@ AnyReport = (
     | _CheckpointsScanned
     | _JobSubmitted
     | _NvlinkUnavailable
+    | _PersonalSecretsFound
     | _ProgramFailed
     | _StacksJudged
     | _DumpsRead

@@ -57,6 +57,8 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         exec_own_tasks: The setting `daemon.exec_own_tasks`.
         is_daemon_user: Whether the kernel identified the caller as the user who runs the daemon, or as root.
         submitter_env: That user's environment variables, for the run that the request submits or retries.
+        withholds_personal_secrets: Whether a run that the request submits gets none of the caller's personal secrets,
+            because another user has chosen what it runs.
     """
 
     engine: Engine
@@ -71,6 +73,7 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
     exec_own_tasks: bool = False
     is_daemon_user: bool = False
     submitter_env: dict[str, str] = {}
+    withholds_personal_secrets: bool = False
 
     # ------------------------------------------------------------------------------------- what the caller can see
 
@@ -195,6 +198,8 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         """
         await self.recheck()
         action, changed, detail = audit.describe(command, target)
+        if self.withholds_personal_secrets and isinstance(command, Submit):
+            command = msgspec.structs.replace(command, personal_secrets=(), withholds_personal_secrets=True)
         if self.submitter_env and isinstance(command, Submit | Retry):
             command = msgspec.structs.replace(command, submitter_env=self.submitter_env)
 

@@ -173,14 +173,20 @@ def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
     """Adjust records rebuilt from the event log (`rows`) to what an older ffd stored, to avoid false mismatches.
 
     Upgrades do not migrate the records of finished work. Older versions did not store `Workflow.summary`,
-    `Workflow.retried_by`, `Item.ran_ms` or `Item.times`, and they did not update `Task.opened_at_ms` when a task was
-    retried. A field is adjusted only if its counterpart in `stored` shows one of these differences.
+    `Workflow.retried_by`, `Workflow.withholds_personal_secrets`, `Item.ran_ms` or `Item.times`, and they did not update
+    `Task.opened_at_ms` when a task was retried. A field is adjusted only if its counterpart in `stored` shows one of
+    these differences.
     """
     workflows, tasks, items = dict(rows.workflows), dict(rows.tasks), dict(rows.items)
     for number in rows.workflows.keys() & stored.workflows.keys():
         row, old_row = (msgspec.msgpack.decode(each.workflows[number], type=Workflow) for each in (rows, stored))
-        summary, retried_by = None if old_row.summary is None else row.summary, old_row.retried_by and row.retried_by
-        workflows[number] = msgspec.msgpack.encode(msgspec.structs.replace(row, summary=summary, retried_by=retried_by))
+        row = msgspec.structs.replace(
+            row,
+            summary=None if old_row.summary is None else row.summary,
+            retried_by=old_row.retried_by and row.retried_by,
+            withholds_personal_secrets=old_row.withholds_personal_secrets and row.withholds_personal_secrets,
+        )
+        workflows[number] = msgspec.msgpack.encode(row)
     for name in rows.tasks.keys() & stored.tasks.keys():
         task, old = (msgspec.msgpack.decode(blob, type=Task) for blob in (rows.tasks[name], stored.tasks[name]))
         if 0 < old.opened_at_ms < task.opened_at_ms:

@@ -10,6 +10,7 @@ Items with the same cache key can share a result. The key is a hash of:
   produced it, so rerunning a dependency changes the key.
 * The checksums of the files that the other tasks in its `needs` have left (see `upstream_files`).
 * The run in `after` and its round, if the task names it. Runs that work in place share one directory.
+* The submitter, if the task has one of their personal secrets or a key from `--env`. This applies to `cache.key` too.
 * Whatever else is needed to tell the item from the other items of its fan-out (see `item_identity`).
 
 If the task sets its own `cache.key`, that value is hashed instead of the directory, the definition, the upstream
@@ -35,6 +36,7 @@ from ffd.core._cache.upstream_files import upstream_checksums
 from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._document.staging import uses_s3
 from ffd.core._expr import ExprError
+from ffd.core._key_variables import submitter_keys
 from ffd.core._packed_env import image_id, map_values, not_confidential
 from ffd.core._roles import role_tasks
 from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
@@ -242,7 +244,15 @@ def _digest(live: LiveWorkflow, spec: Task, upstream: list[str], rename: Callabl
     if row.after is not None and names_awaited_run(spec):
         is_settled = row.after.state == "succeeded"  # Otherwise, it may still be writing.
         parts += (("after", row.after.workflow, row.after.round, 0 if is_settled else row.id),)
+    if has_personal_secrets(live, spec):
+        parts += (("submitter", row.by),)
     return blake2b(encode((*parts, VERIFIED_FILES) if files else parts), digest_size=KEY_BYTES).digest()
+
+
+def has_personal_secrets(live: LiveWorkflow, spec: Task) -> bool:
+    """Return whether a task gets a secret that belongs to the run's submitter, and not to the project."""
+    names = {name for each in role_tasks(spec) for name in each.secrets.values()}
+    return bool(submitter_keys(names)) or not names.isdisjoint(live.row.personal_secrets)
 
 
 def origins_of(live: LiveWorkflow, name: str) -> list[tuple[int, str, int, int]]:

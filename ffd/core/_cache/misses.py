@@ -13,7 +13,7 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Any, Final
 
-from ffd.core._cache.cache_key import origins_of, render_task_or_role, task_fingerprint
+from ffd.core._cache.cache_key import has_personal_secrets, origins_of, render_task_or_role, task_fingerprint
 from ffd.core._cache.item_identity import identity_values
 from ffd.core._cache.result_cache import ResultCache
 from ffd.core._cache.upstream_files import upstream_checksums
@@ -53,6 +53,7 @@ LABELS: Final[dict[str, str]] = {
     "item": "the item's value",
     "param": "the parameter `{}`",
     "upstream": "the result of {}",
+    "submitter": "the user whose secrets it gets",
 }
 _PART_BY_ENTRY_KIND: Final = {
     "input": "input",
@@ -156,6 +157,8 @@ def _task_parts(live: LiveWorkflow, spec: Task) -> list[Part]:
     cache, row = spec.cache, live.row
     assert cache is not None
     parts: list[Part] = [("file", path, digest) for path, digest in declared_files(spec, row.file_digests)]
+    if has_personal_secrets(live, spec):
+        parts.append(("submitter", "", row.by))
     if cache.key or spec.resolves_python:
         return parts
     if not row.code:

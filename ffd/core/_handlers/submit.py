@@ -133,6 +133,8 @@ def _create_workflow(work: StepContext, command: Submit, run_number: int, priori
             scheduled_at=command.scheduled_at,
             after=command.awaited,
             also_after=command.also_awaited,
+            personal_secrets=command.personal_secrets,
+            withholds_personal_secrets=command.withholds_personal_secrets,
         )
     )
     state.prebuilt = None

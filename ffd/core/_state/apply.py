@@ -111,6 +111,8 @@ class State(TenantState):
             submit_dir=e.submit_dir,
             after=e.after,
             also_after=e.also_after,
+            personal_secrets=e.personal_secrets,
+            withholds_personal_secrets=e.withholds_personal_secrets,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         full_name = f"{e.project}/{e.name}"
@@ -606,6 +608,7 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.ResultKept: apply_cache.result_kept,
     ev.ResultsDropped: apply_cache.results_dropped,
     ev.FilesRead: apply_cache.files_read,
+    ev.PersonalSecretsAdded: apply_cache.personal_secrets_added,
     ev.InputsRead: apply_cache.inputs_read,
     ev.WorkerJoined: apply_work_queue.worker_joined,
     ev.ValueTaken: apply_work_queue.value_taken,

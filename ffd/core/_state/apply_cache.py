@@ -41,6 +41,12 @@ def files_read(state: PersistentState, e: ev.FilesRead, at_ms: int) -> None:
     state._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
 
 
+def personal_secrets_added(state: PersistentState, e: ev.PersonalSecretsAdded, at_ms: int) -> None:
+    live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
+    live.row.personal_secrets += e.names
+    live.fingerprints = None  # The cache keys of the tasks with these secrets change.
+
+
 def cache_missed(state: PersistentState, e: ev.CacheMissed, at_ms: int) -> None:
     row = state.workflows[e.workflow].tasks[e.task].row
     row.cache_misses = (*[miss for miss in row.cache_misses if miss.item != e.miss.item], e.miss)

@@ -75,6 +75,7 @@ def _replace_definition(live: LiveWorkflow, e: ev.WorkflowUpdated) -> None:
     row.given = e.given  # the names of the parameters that a user set
     row.file_digests = e.file_digests
     row.retried_by = e.by
+    row.withholds_personal_secrets |= e.by != row.by
     row.periods = e.periods
     _set_code(row, e.code, e.code_commit)
     row.expansions = e.expansions  # the computed lists over which sub-workflows fan out

@@ -60,6 +60,8 @@ def _begin_round(row: Workflow, e: ev.WorkflowReopened, at_ms: int) -> None:
     row.file_digests = e.file_digests
     row.given = e.given  # the names of the parameters that a user set
     row.retried_by = e.by
+    if e.mended or e.code:
+        row.withholds_personal_secrets |= e.by != row.by
     if e.code:  # The retry brings a new code snapshot.
         row.code = e.code
         row.code_commit = e.code_commit

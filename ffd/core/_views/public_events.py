@@ -393,6 +393,7 @@ FORMS: Mapping[type, Form | None] = {
     ev.ResultKept: None,
     ev.ResultsDropped: None,
     ev.FilesRead: None,
+    ev.PersonalSecretsAdded: None,
     ev.InputsRead: None,
     ev.WorkerJoined: None,
     ev.ValueTaken: None,

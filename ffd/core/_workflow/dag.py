@@ -21,11 +21,11 @@ from ffd.core._packed_env import entry_values
 from ffd.core._resources import Amounts, amounts_on
 from ffd.core._role_request import ask_of
 from ffd.core._roles import role_tasks
+from ffd.core._row_parts.expansions import _Expansions
 from ffd.core._workflow.duration_estimates import estimate_key, estimate_ms
 from ffd.core._workflow.interruptible import interruptible
 from ffd.core._workflow.outcomes import SATISFYING_OUTCOMES
 from ffd.core._workflow.spec_rows import decode_spec
-from ffd.core.model import _Expansions
 from ffd.core.spec import (
     INTERN_CACHE_SIZE,
     Gang,

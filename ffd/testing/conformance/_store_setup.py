@@ -14,6 +14,7 @@ import msgspec
 from ffd.core import events as ev
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._row_parts.budget import Budget
+from ffd.core._row_parts.expansions import _ComputedCopy
 from ffd.core._row_parts.failure_artifact import FailureArtifact
 from ffd.core._row_parts.item_progress import Attention, FirstStep
 from ffd.core._row_parts.node_problem import NodeProblem
@@ -35,7 +36,6 @@ from ffd.core.model import (
     Rows,
     Use,
     _CacheMiss,
-    _ComputedCopy,
     _Doubt,
     _Guest,
     _KeptCheckpoint,
@@ -310,4 +310,5 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.NodeAwaited("n3", _ATTEMPT),
     ev.WorkerFailed(_ATTEMPT, "ffd.work_queue failed on the value 7"),
     ev.WorkQueueReset(7, "train"),
+    ev.PersonalSecretsAdded(7, ("env/HF_TOKEN",)),
 )  # fmt: skip

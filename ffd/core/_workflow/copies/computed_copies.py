@@ -22,9 +22,9 @@ from msgspec.structs import replace
 
 from ffd.core._document.subworkflows.inlining import map_copy_expressions, map_expressions, template_tasks
 from ffd.core._expr import references, renamed
+from ffd.core._row_parts.expansions import _ComputedCopy, _Expansions
 from ffd.core._workflow.dag import ComputedCopies, Dag
 from ffd.core._workflow.interruptible import interruptible
-from ffd.core.model import _ComputedCopy, _Expansions
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Param, Spec, SubworkflowCopy, Task
 
 _PREFIX_MARK: Final = "\0"  # stands for a copy's prefix in an expression, which cannot contain this character

@@ -20,12 +20,12 @@ from ffd.core._document.params import value_of
 from ffd.core._document.scalars import NAME, InvalidScalar
 from ffd.core._document.subworkflows.inlining import copy_labels
 from ffd.core._expr import ExprError, Meter
+from ffd.core._row_parts.expansions import _ComputedCopy, _Expansions
 from ffd.core._workflow.copies.computed_copies import copy_prefix, grown_dag, list_producers, run_dag
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.expr_context import ExprContext
 from ffd.core._workflow.fanout import binding, item_count
 from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow
-from ffd.core.model import _ComputedCopy, _Expansions
 from ffd.core.spec import SubworkflowCopy, _CopyTemplate
 
 LIMITS: Final = DocumentLimits()
