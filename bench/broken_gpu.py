@@ -17,7 +17,7 @@ from ffd.testing._cluster import Behaviour, Cluster
 TRIALS_COUNT = 60
 TRIAL_MS = 600_000
 BROKEN_GPU = 2
-SWEEP = f"fail_fast: false\ntasks:\n  t: {{foreach: range({TRIALS_COUNT}), resources: {{gpus: 1}}, run: x}}"
+SWEEP = f"tasks:\n  t: {{foreach: range({TRIALS_COUNT}), resources: {{gpus: 1}}, run: x}}"
 FAILURE_TIMES = {"at once": 0.01, "after loading": 0.6}  # as a share of a trial
 BAD_TRIALS: dict[str, Callable[[random.Random], Collection[int]]] = {
     "none": lambda rng: (),

@@ -196,6 +196,9 @@ class Retry(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         window_ms: How long a task that has saved a checkpoint is retried without new progress, or 0. With a window, a
             `max_count` of 0 allows any number of retries after the first checkpoint. Before it, a gang on several nodes
             gets two, and any other task none.
+        is_implied: The task has `checkpoint` but no `retry` (see `_workflow.retries.retry_rules`).
+        is_unwatched: Set at submission if the retry is implied, and the task's image may lack the Python that the task
+            wrapper needs to watch the checkpoint directory.
     """
 
     max_count: int = 0
@@ -205,6 +208,8 @@ class Retry(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     jitter: float = 0.1
     causes: tuple[str, ...] = ()
     window_ms: int = 0
+    is_implied: bool = False
+    is_unwatched: bool = False
 
 
 class Timeouts(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -241,6 +246,7 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     keep: _Ranking | None = None  # the only scored checkpoints to keep
     chosen_by: tuple[_Ranking, ...] = ()  # with `keeps_all`, set if later tasks read only the winners of these
     is_per_item: bool = False  # the runtime chooses the directories despite `path` (`_document.checkpoints.per_item`)
+    resume_after_timeout: bool = False  # the implied retry also covers `timeout.run`
 
     def _launch_path(self, evaluated_path: str) -> str:
         """Return the path that the runtime gets, given the value of `path` for an item."""
@@ -409,7 +415,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     @property
     def is_staged(self) -> bool:
         """Whether the task's own definition needs the task wrapper. See `core._workflow.files.staging`."""
-        if self.retry.window_ms:  # The wrapper watches the checkpoint directory.
+        if self.retry.window_ms and not self.retry.is_unwatched:  # The wrapper watches the checkpoint directory.
             return True
         if self.follows_checkpoints or self._lists_checkpoints:
             return True
@@ -507,7 +513,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     priority: int = 500
     params: tuple[Param, ...] = ()
     max_parallel: int = 0
-    fail_fast: bool = True
+    fail_fast: bool = True  # Stored specs omit this value. The default in a workflow file is false.
     timeout_ms: int = 0
     ttl_success_ms: int = 0  # 0 = the store's retention policy
     ttl_failure_ms: int = 0
@@ -520,6 +526,8 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_python: bool = False  # `@ffd.workflow` submitted it, so its expressions keep the order of a dict's keys
     has_selected_dicts: bool = False  # that has mattered for a `matrix` or a sub-workflow's argument at submission
     source: bytes = b""  # the submitted files, which comparisons ignore; see `core._repeats.source_files`
+    # The file omits `fail_fast`, so a rejection aborts the run, and a failed run does not wait for approvals.
+    is_fail_fast_unset: bool = False
 
 
 SEMANTICS_VERSION: Final = 2

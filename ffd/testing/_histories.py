@@ -440,7 +440,9 @@ def document(random: Random, number: int) -> dict[str, Any]:
         if (number + k) % 4 == 0:
             task["approve"] = ["group:bosses"]
         tasks[name] = task
-    workflow: dict[str, Any] = {"name": f"sim{number % 4}", "tasks": tasks, "fail_fast": random.random() < 0.5}
+    workflow: dict[str, Any] = {"name": f"sim{number % 4}", "tasks": tasks}
+    if (draw := random.random()) < 0.7:
+        workflow["fail_fast"] = draw < 0.4
     if random.random() < 0.3:
         workflow["finally"] = {"tidy": {"command": ["true"]}}
     if random.random() < 0.2:

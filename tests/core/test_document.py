@@ -34,9 +34,8 @@ def messages(document: Any, **options: Any) -> list[str]:
 
 def test_minimal_workflow() -> None:
     spec = compiled({"hi": {"run": "echo hi"}})
-    assert spec == Spec(
-        name="workflow", tasks=(Task(name="hi", kind="run", script="echo hi"),), rules=SEMANTICS_VERSION
-    )
+    tasks = (Task(name="hi", kind="run", script="echo hi"),)
+    assert spec == Spec("workflow", tasks, rules=SEMANTICS_VERSION, fail_fast=False, is_fail_fast_unset=True)
 
 
 def test_top_level_fields() -> None:

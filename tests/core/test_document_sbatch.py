@@ -85,7 +85,7 @@ def test_a_cancelled_job_stops_no_other_task_but_a_failed_one_does(sibling, expe
     tasks = {"t": {**job, "foreach": [1, 2]}, "other": job, "after": {**job, "needs": ["t"]}}
     script = {"t[0]": CANCELLED, "t[1]": sibling, "other": Behaviour(run_ms=3_600_000)}
     world = Cluster((replace(SBATCH_POOL.node, slot_count=9),), script)
-    world.send(submit(compile_document({"tasks": tasks}).spec))
+    world.send(submit(compile_document({"fail_fast": True, "tasks": tasks}).spec))
     world.run()
     states = world.states()
     assert (states[""], states["t"], states["other"]) == ("failed", "failed", expected)

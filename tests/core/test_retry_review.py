@@ -287,7 +287,7 @@ def test_retry_of_one_task_leaves_other_failures_in_place() -> None:
 
 
 def test_retry_of_one_task_includes_the_tasks_that_its_failure_cancelled() -> None:
-    cluster = ended("tasks: {a: {run: a}, b: {run: a}}", {"a#1": FAILS, "b": Behaviour(run_ms=9_000)})
+    cluster = ended("fail_fast: true\ntasks: {a: {run: a}, b: {run: a}}", {"a#1": FAILS, "b": Behaviour(run_ms=9_000)})
     assert retry(cluster, task="a") == ["a", "b"] and cluster.states()[""] == "succeeded"
 
 

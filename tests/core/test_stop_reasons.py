@@ -108,7 +108,9 @@ REASONS = {
         script={"u#1": Behaviour(run_ms=HOUR_MS)},
     ),
     "fail_fast": Reason(
-        "other failed", rest="  other: {run: b}", script={"other": Behaviour(run_ms=5_000, exit_code=1)}
+        "other failed",
+        rest="  other: {run: b}\nfail_fast: true",
+        script={"other": Behaviour(run_ms=5_000, exit_code=1)},
     ),
     "replica": Reason(
         "rank 1 failed: exit code 3", f"gang: 2, {RETRY}", script={"t#1:1": Behaviour(run_ms=5_000, exit_code=3)}

@@ -184,6 +184,7 @@ def test_finally_does_not_run_if_the_subworkflow_was_cancelled_in_the_queue() ->
 
 def test_run_state_is_that_of_the_tasks_in_the_same_file() -> None:
     spec = spec_of("""
+fail_fast: true
 tasks:
   outer:
     use:

@@ -28,6 +28,7 @@ from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.one_line import SPLIT_DATA_VARIABLE, regex_outputs
+from ffd.core._workflow.run_defaults import with_defaults_of
 from ffd.core.commands import Accepted, Submit
 from ffd.core.model import Workflow
 from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL, WHOLE_SNAPSHOT, Spec, Task, Template
@@ -96,6 +97,7 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
     changed_params = [name for name, value in command.params.items() if row.params.get(name, value) != value]
     labels = {**spec.labels, **command.labels}
     submitted = without_source(state.dags[row.spec].definition)
+    spec = with_defaults_of(submitted, spec)
     is_same_definition = row.spec == command.spec_digest or msgpack.encode(submitted) == msgpack.encode(spec)
     is_same_code = row.code == command.code or bool(row.mended)  # A retry may have replaced the first snapshot.
     # A snapshot's digest also covers the workflow file. If the client generated that file, compare only the tree.

@@ -36,6 +36,7 @@ from ffd.core._handlers.waits.budget_items import pause_window
 from ffd.core._handlers.work_queue import is_unneeded, postpones_fail_fast, skip_spare_workers, spare_cause
 from ffd.core._queue.deferred_work import DeferredWork
 from ffd.core._quota.teams import team_of
+from ffd.core._workflow.abandoned_approvals import failure_behind_approvals
 from ffd.core._workflow.checkpoints.kept import awaits_checkpoints, checkpoint_of
 from ffd.core._workflow.copies.subworkflows import failing_inner_task, unstarted_subworkflow
 from ffd.core._workflow.dag import is_met
@@ -191,7 +192,9 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
         return
 
     if spec.approve and item_count and not is_approved:  # An empty fan-out has nothing to approve.
-        work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
+        _abandon_approvals(work, live, asking=name)
+        if not live.is_aborted(name):
+            work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
         return
 
     if live.dag.has_kept_checkpoints:  # It may choose among a reader's checkpoints although that reader failed.
@@ -399,6 +402,8 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
     if task.row.work_queue is not None and task.row.work_queue.skips_spare_workers and event.state != "skipped":
         skip_spare_workers(work, live, task)
     _end_task_if_complete(work, live, task)
+    if task.vertex.producer and not task.left:  # Its producer may be waiting for approval.
+        _abandon_approvals(work, live)
 
 
 def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
@@ -440,7 +445,10 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
 
 
 def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
-    """Abort a `fail_fast` workflow because `task` or one of its items has failed, unless the task may fail."""
+    """Abort a `fail_fast` workflow because `task` or one of its items has failed, unless the task may fail.
+
+    A rejected approval also aborts a workflow that omits `fail_fast`.
+    """
     cause = live.tasks[task].row.cause  # the task's first failure
     if cause is None:
         return
@@ -450,8 +458,17 @@ def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
         return
     if live.tasks[task].vertex.producer:  # A failed checkpoint reader must not stop the training that it evaluates.
         return
-    if live.dag.spec.fail_fast and not live.dag.is_failure_allowed(task):
+    spec = live.dag.spec
+    aborts = spec.fail_fast or (spec.is_fail_fast_unset and cause.kind == "rejected")
+    if aborts and not live.dag.is_failure_allowed(task):
         work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=replace(cause, task=task), by=""))
+
+
+def _abandon_approvals(work: StepContext, live: LiveWorkflow, asking: str = "") -> None:
+    """Abort a workflow that has failed and only waits for approvals. The task `asking` is about to ask for one."""
+    cause = failure_behind_approvals(live, asking)
+    if cause is not None:
+        work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=cause, by=""))
 
 
 # ------------------------------------------------------------------------------------------ tasks and workflows
@@ -486,6 +503,7 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
         elif not child.unmet:  # All dependencies are met, so start the child.
             _evaluate_task(work, live, child_name, needs_to_check=())
 
+    _abandon_approvals(work, live)
     _end_if_complete(work, live)
 
 

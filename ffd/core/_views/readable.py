@@ -32,11 +32,22 @@ def readable(value: Any) -> Any:
         value = _with_roles(value)
     if "tasks" in value and "run_results" in value:
         value = _with_results(value)
+    if "tasks" in value and "rules" in value:
+        value = _with_fail_fast(value)
     if "tasks" in value and value.get("code") == {}:
         value = {**value, "code": "."}
     value = {key: True if entry == {} and key in SWITCHES else entry for key, entry in value.items()}
     shown = {key: entry for key, entry in value.items() if entry != {} and key not in INTERNAL_FIELDS}
     return {key.rstrip("_"): readable(entry) for key, entry in shown.items()}
+
+
+def _with_fail_fast(workflow: dict[str, Any]) -> dict[str, Any]:
+    """Return a compiled workflow that has `fail_fast` unless its file omits the field. A spec omits the value true."""
+    fields = dict(workflow)
+    fields.setdefault("fail_fast", True)
+    if fields.pop("is_fail_fast_unset", False):
+        del fields["fail_fast"]
+    return fields
 
 
 def _with_results(workflow: dict[str, Any]) -> dict[str, Any]:

@@ -172,6 +172,7 @@ class Dag:
         "file_order",
         "finally_names",
         "followers",
+        "has_approvals",
         "has_bounds",
         "has_item_requests",
         "has_kept_checkpoints",
@@ -220,6 +221,7 @@ class Dag:
         self.has_bounds = bool(spec.max_parallel or self.limited) or any(
             task.max_parallel for task in self.tasks.values()
         )
+        self.has_approvals = any(task.approve for task in self.tasks.values())
         self.has_item_requests = any(task.request_fields for task in self.tasks.values())
         self.has_kept_checkpoints = any(task._lists_checkpoints for task in self.tasks.values())
         self._after_failure: dict[str, frozenset[str]] = {}

@@ -1,6 +1,7 @@
 # In a failed workflow, finally tasks see `run.state` as failed. If they fail too, the workflow keeps its original
 # failure cause.
 document:
+  fail_fast: true
   tasks:
     a: {run: work}
     b: {run: work, needs: [a]}

@@ -34,7 +34,6 @@ expected:
      12.400  a[0]#4 running
      13.400  a[0]#4 ended as failed: error: exit code 1
      13.400  a[0]#4 failed: error: exit code 1
-     13.400  will end as failed: a[0]#4 error: exit code 1
      13.400  a failed: error: exit code 1
      13.400  failed: a[0]#4 error: exit code 1
 

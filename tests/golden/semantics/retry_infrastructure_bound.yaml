@@ -31,7 +31,6 @@ expected:
       5.300  a[0]#3 ended as failed: node-lost: n1 is gone
       5.300  n1 failed: node-lost
       5.300  a[0]#3 failed: node-lost: n1 is gone
-      5.300  will end as failed: a[0]#3 node-lost: n1 is gone
       5.300  a failed: node-lost: n1 is gone
       5.300  failed: a[0]#3 node-lost: n1 is gone
 

@@ -51,7 +51,6 @@ expected:
      13.100  publish[0]#1 succeeded
      13.100  publish[1]#1 ended as failed: error: exit code 1
      13.100  publish[1]#1 failed: error: exit code 1
-     13.100  will end as failed: publish[1]#1 error: exit code 1
      13.100  publish failed: error: exit code 1
      13.100  failed: publish[1]#1 error: exit code 1
      20.000  > retry

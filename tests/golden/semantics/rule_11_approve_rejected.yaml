@@ -1,4 +1,4 @@
-# Rule 11. A rejection fails the task: `fail_fast` stops the other tasks, and tasks with a `failed` dependency on it
+# Rule 11. A rejection fails the task: it stops the other tasks, and tasks with a `failed` dependency on it
 # run. Rejecting is idempotent. A task that is waiting for approval is cancelled with its workflow.
 document:
   tasks:

@@ -1,6 +1,7 @@
 # Rule 2. A failure fails the workflow even if its handlers (a repair and a log upload) succeed, and finally tasks see
 # the failure. `fail_fast` stops `other`, but the handlers and their downstream tasks still run.
 document:
+  fail_fast: true
   tasks:
     work: {run: "false"}
     repair: {run: "true", needs: {work: failed}}

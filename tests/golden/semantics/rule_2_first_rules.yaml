@@ -1,6 +1,7 @@
 # Rule 2 for workflows that were accepted under version 1 of the rules. A failure that a `failed` dependency handles
 # does not fail the workflow, even with `fail_fast`.
 document:
+  fail_fast: true
   tasks:
     work: {run: "false"}
     repair: {run: "true", needs: {work: failed}}

@@ -19,7 +19,6 @@ expected:
       0.100  work[0]#1 running
       1.100  work[0]#1 ended as failed: error: exit code 7
       1.100  work[0]#1 failed: error: exit code 7
-      1.100  will end as failed: work[0]#1 error: exit code 7
       1.100  work failed: error: exit code 7
       1.100  repair skipped: expression: the `when` condition is false: params.auto_repair
       1.100  main tasks failed, starting any `finally` tasks

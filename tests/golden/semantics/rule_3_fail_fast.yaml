@@ -1,6 +1,7 @@
 # Rule 3. The first failure cancels pending tasks and stops running tasks. The failure cause names the task, item,
 # attempt and replica. `ready` is waiting for capacity and never starts. Tasks that already succeeded keep their state.
 document:
+  fail_fast: true
   tasks:
     quick: {run: "true"}
     gang: {run: "false", gang: 2, retry: {max: 1, backoff: 1s, jitter: 0}}

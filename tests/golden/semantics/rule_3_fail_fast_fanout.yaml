@@ -1,5 +1,6 @@
 # Rule 3. A failed item stops the other items of its task. Both the task and the workflow report that item as the cause.
 document:
+  fail_fast: true
   tasks:
     shard: {run: "true", foreach: [a, b, c, d], max_parallel: 3}
 scenario:

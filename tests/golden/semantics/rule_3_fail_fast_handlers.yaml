@@ -2,6 +2,7 @@
 # failure. `needs_other` is skipped because it also depends on a stopped task. `report` waits for both of its
 # dependencies to end.
 document:
+  fail_fast: true
   tasks:
     work: {run: "false"}
     other: {run: "true"}

@@ -18,7 +18,6 @@ expected:
       0.100  work[0]#1 running
       1.100  work[0]#1 ended as failed: error: exit code 7
       1.100  work[0]#1 failed: error: exit code 7
-      1.100  will end as failed: work[0]#1 error: exit code 7
       1.100  work failed: error: exit code 7
       1.100  repair is ready with 1 item
       1.100  repair[0]#1 admitted to n1

@@ -18,7 +18,6 @@ expected:
       1.100  child[0]#1 admitted to n1
       1.100  child[0]#1 ended as failed: input: `tasks.parent.outputs.n` has no value: parent succeeded without it: output n is declared, but was not set
       1.100  child[0]#1 failed: input: `tasks.parent.outputs.n` has no value: parent succeeded without it: output n is declared, but was not set
-      1.100  will end as failed: child[0]#1 input: `tasks.parent.outputs.n` has no value: parent succeeded without it: output n is declared, but was not set
       1.100  child failed: input: `tasks.parent.outputs.n` has no value: parent succeeded without it: output n is declared, but was not set
       1.100  failed: child[0]#1 input: `tasks.parent.outputs.n` has no value: parent succeeded without it: output n is declared, but was not set
 

@@ -1,5 +1,6 @@
 # Rule 6. Cancellation also applies to failure handlers.
 document:
+  fail_fast: true
   tasks:
     work: {run: "false"}
     repair: {run: "true", needs: {work: failed}}

@@ -42,9 +42,8 @@ expected:
       2.200  shard[2]#1 succeeded
       3.200  shard[1]#1 ended as failed: error: exit code 1
       3.200  shard[1]#1 failed: error: exit code 1
-      3.200  will end as failed: shard[1]#1 error: exit code 1
       3.200  shard failed: error: exit code 1
-      3.200  behind cancelled: fail-fast: shard failed: exit code 1
+      3.200  behind skipped: need: shard failed, but the required outcome is success
       3.200  main tasks failed, starting any `finally` tasks
       3.200  notify is ready with 1 item
       3.200  notify[0]#1 admitted to n1

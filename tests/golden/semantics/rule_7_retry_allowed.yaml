@@ -37,7 +37,6 @@ expected:
       2.200  train succeeded
       5.100  deploy[0]#1 ended as failed: error: exit code 2
       5.100  deploy[0]#1 failed: error: exit code 2
-      5.100  will end as failed: deploy[0]#1 error: exit code 2
       5.100  deploy failed: error: exit code 2
       5.100  failed: deploy[0]#1 error: exit code 2
      10.000  > retry

@@ -1,6 +1,7 @@
 # Rule 8. In a suspended workflow, `fail_fast` still stops running tasks. Finally tasks wait until the workflow is
 # resumed.
 document:
+  fail_fast: true
   tasks:
     a: {run: "true"}
     b: {run: "true"}

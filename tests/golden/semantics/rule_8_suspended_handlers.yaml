@@ -1,5 +1,6 @@
 # Rule 8. Failure handlers also wait until the workflow is resumed.
 document:
+  fail_fast: true
   tasks:
     work: {run: "false"}
     repair: {run: "true", needs: {work: failed}}

@@ -18,7 +18,6 @@ expected:
       4.100  a[0]#1 hung, so the time until its timeout is lost
       4.300  a[0]#1 ended as failed: timeout: no log line, progress or heartbeat for 4s
       4.300  a[0]#1 failed: timeout: no log line, progress or heartbeat for 4s
-      4.300  will end as failed: a[0]#1 timeout: no log line, progress or heartbeat for 4s
       4.300  a failed: timeout: no log line, progress or heartbeat for 4s
       4.300  failed: a[0]#1 timeout: no log line, progress or heartbeat for 4s
 

@@ -1,5 +1,6 @@
 # Suspended time never counts toward `timeout.queue`. `waits` fails after 3 s of unsuspended time in the queue.
 document:
+  fail_fast: true
   tasks:
     holder: {run: work}
     waits: {run: work, timeout: {queue: 3s}}

@@ -1,6 +1,7 @@
 # A failure in a sub-workflow fails the parent workflow. Tasks with a `done` dependency on the sub-workflow still run,
 # and the sub-workflow's finally tasks run at the end.
 document:
+  fail_fast: true
   tasks:
     train:
       use:

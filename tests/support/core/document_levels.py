@@ -18,7 +18,7 @@ DOCUMENT: Samples = {
     "defaults": ({"image": "x"}, {"tasks"}),
     "max_parallel": (3, {"max_parallel"}),
     "after": ("train.3", {"after"}),
-    "fail_fast": (False, {"fail_fast"}),
+    "fail_fast": (True, {"fail_fast", "is_fail_fast_unset"}),
     "timeout": ("3s", {"timeout_ms"}),
     "ttl": ({"success": "1d", "failure": "2d"}, {"ttl_success_ms", "ttl_failure_ms"}),
     "finally": ({"z": {"run": "true"}}, {"finally_tasks"}),

@@ -462,8 +462,9 @@ def _declared_results(children: list[Child], producers: Mapping[str, list[Task]]
 
 
 def _is_set(spec: Spec, field: str) -> bool:
-    value = getattr(spec, "timeout_ms" if field == "timeout" else field)
-    return not value if field == "fail_fast" else bool(value)
+    if field == "fail_fast":
+        return not spec.is_fail_fast_unset
+    return bool(getattr(spec, "timeout_ms" if field == "timeout" else field))
 
 
 def _output_producers(spec: Spec) -> dict[str, list[Task]]:

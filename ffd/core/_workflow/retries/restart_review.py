@@ -28,6 +28,7 @@ from ffd.core._workflow.retries.approval_gates import affected_gates, weakened_g
 from ffd.core._workflow.retries.retry_code import has_new_code
 from ffd.core._workflow.retries.retry_plan import has_results
 from ffd.core._workflow.retries.spec_diff import SpecDiff, diff_spec
+from ffd.core._workflow.run_defaults import with_defaults_of
 from ffd.core._workflow.same_work import (
     Inputs,
     has_same_checkpoint_path,
@@ -72,7 +73,8 @@ def review_restart(live: LiveWorkflow, command: Restart, spec: Spec) -> RestartR
         message = f"the file is for the workflow {spec.name}, not for {row.handle}"
         hint = f"if it is the right file, set `name: {row.name}` in it"
         raise Refusal(message, code="conflict", field="document", hint=hint)
-    diff = diff_spec(live, replace(spec, rules=live.dag.spec.rules), command.given, command.file_digests)
+    spec = replace(with_defaults_of(live.dag.definition, spec), rules=live.dag.spec.rules)
+    diff = diff_spec(live, spec, command.given, command.file_digests)
     old, new = Inputs(live.dag, row.params, row.file_digests), Inputs(diff.dag, diff.params, command.file_digests)
     change = next(_graph_changes(live.dag, diff.dag), "") or next(_task_changes(live, target, old, new), "")
     if command.code and not row.code:
