@@ -56,12 +56,13 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         "uncorrectable ECC error",
         "uncorrectable NVLink error",
         "fallen off the bus",
+        "node check failed",
     )
     recovery_ms: int = 21_600_000  # how long a failed multi-node gang keeps its nodes and quota; 0 disables this
     recovery_preemption: str = "off"  # which such gangs may preempt small ones to replace a node: off, quota or all
     failure_upload_ms: int = 600_000  # time to store the artifacts with `store_on_failure`, after the grace period
     progress_ms: int = 60_000  # how long an attempt must outlive a new checkpoint file for that to count as progress
-    pace_outages: bool = False  # while tasks fail early all over the cluster, start one of each user every five minutes
+    pace_outages: bool = True  # while tasks fail early all over the cluster, start one of each user every five minutes
     # Replaces `patience_ms` as far as the victims would lose much more than the wait costs. 0 disables this.
     costly_patience_ms: int = 0
 
