@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import csv
 import io
+import re
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
 
 CELL_COLUMNS = 24  # longer values are truncated, except with `-o wide`
 FORMULA_STARTS = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
+_NUMBER = re.compile(r"[-+](?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?")
 CSV_FIELDS = ("handle", "id", "project", "state", "by", "accepted_at_ms", "started_at_ms", "ended_at_ms")
 
 Values = Callable[["WorkflowPage"], Mapping[str, Any]]
@@ -122,9 +125,14 @@ def _csv_cell(value: Any) -> str | int | float:
 
 
 def spreadsheet_text(text: str) -> str:
-    """Escape control characters, and prefix an apostrophe to text that a spreadsheet would evaluate as a formula."""
-    cell = terminal.cell(text)
-    return f"'{cell}" if cell.lstrip().startswith(FORMULA_STARTS) else cell
+    """Prefix an apostrophe to text that a spreadsheet would evaluate as a formula, such as `=A1`, but not to `-1`.
+
+    `'=A1` gets another one, so that a reader can undo this. On a terminal, control characters are escaped too.
+    """
+    if sys.stdout.isatty():
+        text = terminal.cell(text)
+    is_formula = text.lstrip("'").lstrip().startswith(FORMULA_STARTS) and not _NUMBER.fullmatch(text)
+    return f"'{text}" if is_formula else text
 
 
 def warn_about_missing_outputs(pages: Sequence[WorkflowPage]) -> None:
