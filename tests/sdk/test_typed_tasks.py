@@ -122,7 +122,7 @@ def test_random_types_survive_as_arguments_results_and_map_values(tmp_path, head
     source, cases = random_cases(120, header)
     source += "seen, CASES = [], []\n"
     for index, (hint, value) in enumerate(cases):
-        source += f"@ffd.task(typed=True)\ndef t{index}(x: {hint}) -> {hint}: seen.append(x); return x\n"
+        source += f"@ffd.task\ndef t{index}(x: {hint}) -> {hint}: seen.append(x); return x\n"
         source += f"CASES.append((t{index}, {value}))\n"
     for name, content in sdk_files().items():
         (tmp_path / "sdk/ffd" / name).parent.mkdir(parents=True, exist_ok=True)
@@ -216,24 +216,24 @@ def load(split: Split) -> str:
     return "test.csv" if split == Split.TEST else "train.csv"
 @ffd.workflow
 def w(expected: str):
-    loaded = load.options(typed=MARKER.exists()).step("test")
+    loaded = (load if MARKER.exists() else load.options(typed=False)).step("test")
     ffd.step("check", run=f'test "{loaded}" = "{expected}"')
 """
 
 
 @pytest.mark.full
 @pytest.mark.process
-def test_an_untyped_task_warns_imports_no_converter_and_has_its_own_cached_result(run, tmp_path):
-    assert "`split` of load will arrive as plain JSON" in run(TYPES + CACHED, "-p", "expected=train.csv")
+def test_an_untyped_task_imports_no_converter_and_has_its_own_cached_result(run, tmp_path):
+    assert "succeeded" in run(TYPES + CACHED, "-p", "expected=train.csv")
     assert "cache" in run(TYPES + CACHED, "-p", "expected=train.csv")
     (tmp_path / "typed").touch()
-    assert "plain JSON" not in run(TYPES + CACHED, "-p", "expected=test.csv")
+    assert "succeeded" in run(TYPES + CACHED, "-p", "expected=test.csv")
 
 
 @pytest.fixture
 def load(tmp_path, monkeypatch, small_heap):
-    def load(signature, body, typed=False):
-        task = f"@ffd.task(typed={typed})\ndef t{signature}: print('ran', file=sys.stderr); return x\n"
+    def load(signature, body, **fields):
+        task = f"@ffd.task(**{fields})\ndef t{signature}: print('ran', file=sys.stderr); return x\n"
         child = "@ffd.workflow\ndef child(x: int): t.step(x)\n"
         (tmp_path / "flow.py").write_text(f"{TYPES}{task}{child}@ffd.workflow\ndef w(p: dict = {{}}): {body}")
         spec = importlib.util.spec_from_file_location("flow", tmp_path / "flow.py")
@@ -248,8 +248,9 @@ def load(tmp_path, monkeypatch, small_heap):
 CHANGED = [
     ("Split", "'test'"), ("Color", "Color.RED"), ("tuple[int, int]", "(2, 2)"), ("Path | None", "'a'"),
     ("Config", "p"), ("list[Config]", "[{}]"), ("dict[str, list[Path]]", "p"), ("dict[int, str]", "p"),
-    ("int | tuple[int, int]", "(1, 2)"), ("set[int]", "[1]"), ("str | Color", "Color.RED"),
+    ("int | tuple[int, int]", "(1, 2)"),
 ]  # fmt: skip
+UNCONVERTIBLE = [("set[int]", "[1]"), ("str | Color", "Color.RED")]
 UNCHANGED = [
     ("Path | None", "None"), ("str | Path", "'a'"), ("int | tuple[int, int]", "1"), ("Sequence[float]", "(1, 2)"),
     ("Any", "p"), ("Literal['a']", "'a'"), ("numbers.Real", "1"), ("SupportsInt", "1"), ("list[Path]", "[]"),
@@ -257,16 +258,36 @@ UNCHANGED = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("hint", "value"), CHANGED + UNCHANGED)
-def test_an_untyped_argument_gets_a_warning_only_if_it_lacks_its_type(load, capsys, hint, value):
-    load(f"(x: {hint})", f"t.step({value})").w.document()
-    assert capsys.readouterr().err.count("the argument `x` of t") == ((hint, value) in CHANGED)
+def is_typed(module):
+    return module.w.document()["tasks"]["t"]["call"].endswith(".with_types")
 
 
-@pytest.mark.parametrize(("hint", "is_lost"), [("list[Config]", True), ("list[tuple[int, Color]]", False)])
-def test_an_untyped_result_gets_a_warning_if_it_cannot_be_stored(load, capsys, hint, is_lost):
-    load(f"(x) -> {hint}", "t.step(1)").w.document()
-    assert ("`result` of t will be discarded" in capsys.readouterr().err) == is_lost
+@pytest.mark.parametrize(("hint", "value"), CHANGED + UNCONVERTIBLE + UNCHANGED)
+def test_a_task_gets_another_cache_key_only_if_an_argument_needs_conversion(load, capsys, hint, value):
+    assert is_typed(load(f"(x: {hint})", f"t.step({value})")) == ((hint, value) in CHANGED)
+    assert capsys.readouterr().err.count("the argument `x` of t") == ((hint, value) in UNCONVERTIBLE)
+
+
+@pytest.mark.parametrize(
+    ("signature", "body", "expected"),
+    [
+        ("(x) -> list[Config]", "t.step(1)", True),
+        ("(x) -> Path", "t.step(1)", True),
+        ("(x) -> list[tuple[int, Color]]", "t.step(1)", False),
+        ("(x, out: Path = Path())", "t.step(1)", False),
+        ("(x: tuple[int, int])", "t.map(x=[(1, 2)])", True),
+        ("(x: list[int])", "t.map(x=[(1, 2)])", False),
+        ("(x: int, y: Path)", "t.map({'y': 'a'}, x=[1])", True),
+    ],
+)
+def test_results_and_mapped_arguments_decide_too(load, signature, body, expected):
+    assert is_typed(load(signature, body)) == expected
+
+
+def test_an_annotation_that_ffd_cannot_convert_does_not_affect_the_other_arguments(load):
+    module = load("(x: tuple[int, int], y: SupportsInt | None) -> AnyStr", "t.step((1, 2), 3)")
+    assert is_typed(module)
+    assert module.t.with_types(x=[1, 2], y=3) == {"result": (1, 2)}
 
 
 @pytest.mark.parametrize(

@@ -217,10 +217,11 @@ class TaskFunction(Generic[P, R]):
         __qualname__: str
         __wrapped__: Callable[P, R]
 
-    def __init__(self, function: Callable[P, R], fields: Mapping[str, Any]) -> None:
+    def __init__(self, function: Callable[P, R], fields: Mapping[str, Any], needs_types: bool = False) -> None:
         functools.update_wrapper(self, function)
         self._function: Callable[..., R] = function
         self._fields = fields
+        self._needs_types = needs_types  # the default of `typed`
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         name = getattr(self._function, "__name__", "function")
@@ -243,15 +244,15 @@ class TaskFunction(Generic[P, R]):
 
     @property
     def _is_typed(self) -> bool:
-        is_typed = self._fields.get("typed", False)
+        is_typed = self._fields.get("typed", self._needs_types)
         if not isinstance(is_typed, bool):
             raise AuthoringError(f"`typed` must be True or False, not {is_typed!r:.60}")
         return is_typed
 
-    def _typed_call(self) -> TypedCall:
+    def _typed_call(self, function: Callable[..., Any] | None = None) -> TypedCall:
         from ffd.sdk._authoring.typed_calls import TypedCall  # An untyped task starts without this module.
 
-        return TypedCall(self._function)
+        return TypedCall(function or self._function, is_strict=self._fields.get("typed") is True)
 
     def options(self, **fields: Any) -> TaskFunction[P, R]:
         """Return a copy with further task fields, such as `when`, or another `name`.
@@ -263,13 +264,13 @@ class TaskFunction(Generic[P, R]):
 
     def step(self, /, *args: Any, **kwargs: Any) -> Any:
         """Add a task that calls the function with these arguments."""
-        return self._for_arguments(args, kwargs)._add(args, kwargs, {})
+        return self._for_call(args, kwargs)._add(args, kwargs, {})
 
     def role(self, /, *args: Any, **kwargs: Any) -> dict[str, Any]:
         """Return a gang role that calls the function with these arguments, for the `roles` of `ffd.step`."""
         from ffd.sdk._authoring.result_steps import check_stored_lists
 
-        name, fields = self._for_arguments(args, kwargs)._call(args, kwargs, {})
+        name, fields = self._for_call(args, kwargs)._call(args, kwargs, {})
         check_stored_lists(name, fields, self._returned, is_role=True)
         return _FunctionRole(fields)
 
@@ -278,18 +279,23 @@ class TaskFunction(Generic[P, R]):
 
         The lists may be parameters, and one may be an output. `fixed` has the arguments that all calls share.
         """
-        task = self._for_arguments(fixed, lists)
+        arguments = list((fixed or {}).items())
+        for name, values in lists.items():
+            arguments += [(name, each) for each in (values if isinstance(values, (list, tuple)) else [values])]
+        task = self._for_arguments(arguments)
         prepare = functools.partial(task._typed_call().prepare_argument, is_typed=task._is_typed)
-        fan_out, arguments = map_fields(fixed, lists, prepare, keeps_names=task._is_typed)
-        return task._add((), arguments, fan_out)
+        fan_out, per_item = map_fields(fixed, lists, prepare, keeps_names=task._is_typed)
+        return task._add((), per_item, fan_out)
 
-    def _for_arguments(self, *arguments: Any) -> TaskFunction[P, R]:
-        """Return this task, with `typed=True` if it gets a dataclass, which cannot arrive without conversion."""
-        from ffd.sdk._authoring.record_params import needs_types
+    def _for_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> TaskFunction[P, R]:
+        return self._for_arguments([*zip(inspect.signature(self._function).parameters, args), *kwargs.items()])
 
-        if "typed" not in self._fields and needs_types(hints_of(self._function), arguments):
-            return self.options(typed=True)
-        return self
+    def _for_arguments(self, arguments: list[tuple[str, Any]]) -> TaskFunction[P, R]:
+        """Return this task, typed if an argument or a result needs conversion. Other tasks keep their cache keys."""
+        if "typed" in self._fields:
+            return self
+        needs_types = self._typed_call().is_needed(arguments, has_results=self._returned is not None)
+        return TaskFunction(self._function, self._fields, needs_types)
 
     @property
     def _returned(self) -> Any:
@@ -328,7 +334,7 @@ class TaskFunction(Generic[P, R]):
         except TypeError as error:
             raise AuthoringError(f"{own_name}{signature}: {error}") from None
         arguments = {**dict(zip(signature.parameters, args)), **kwargs}
-        inputs, call, is_typed = {}, TaskFunction(function, {})._typed_call(), self._is_typed
+        inputs, call, is_typed = {}, self._typed_call(function), self._is_typed
         fields.pop("typed", None)
         for name, value in list(arguments.items()):
             value = call.prepare_argument(name, value, is_typed)
@@ -356,8 +362,6 @@ class TaskFunction(Generic[P, R]):
         results = {}
         if "outputs" not in fields:
             results = call.stored_results() if is_typed else _results_of(function, hints)
-        if results and not is_typed:
-            call.warn_of_results()
         outputs, files = _declarations(results)
         for key, added in (("with", arguments), ("inputs", inputs), ("outputs", outputs), ("artifacts", files)):
             if added:
@@ -382,7 +386,7 @@ class TaskFunction(Generic[P, R]):
         return TaskFunction(adapted(self._function), self._fields)
 
     def with_types(self, /, **arguments: Any) -> Any:
-        """Call the function in a task with `typed=True`. This name in `call` gives such a task its own cache key."""
+        """Call the function in a typed task. This name in `call` gives such a task its own cache key."""
         try:
             return self._typed_call().run(arguments)
         except AuthoringError as error:  # A traceback would add only the frames of the converter.
@@ -435,7 +439,7 @@ def task(function: None = None, /, **fields: Any) -> Callable[[Callable[P, R]], 
 def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
     """Mark a function as a task. The keywords are task fields, such as `resources` or `retry`.
 
-    With `typed=True`, arguments and results are converted according to their annotations, and files keep their names.
+    Arguments and results get their annotated types, unless `typed` is False. If it is True, files keep their names too.
     `read_only` lists the `File` and `Pickled` arguments that tasks on one machine may share. True selects them all.
     """
     remember_modules()
@@ -658,10 +662,10 @@ def _accepts(hint: Any, kind: Any) -> bool:
     return kind in _ACCEPTED[hint] if isinstance(hint, type) and hint in _ACCEPTED else True
 
 
-def _is_json(hint: Any) -> bool:
+def may_be_json(hint: Any) -> bool:
     origin = typing.get_origin(hint) or hint
     if origin in UNIONS:
-        return all(map(_is_json, typing.get_args(hint)))
+        return all(map(may_be_json, typing.get_args(hint)))
     is_known = origin in PARAM_TYPES or origin in (Any, type(None))
     return is_known or not isinstance(origin, type) or hasattr(origin, "__total__")
 
@@ -695,7 +699,7 @@ def result_hints(hints: Mapping[str, Any]) -> dict[str, Any]:
 def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[str, Any]:
     """Return the `result_hints` of an untyped task, and refuse those that it cannot store."""
     results, is_typed_dict = result_hints(hints), hasattr(hints.get("return"), "__total__")
-    hint = "annotate it as ffd.Pickled[T]; for an enum, a path, a dataclass or keys that are numbers, set typed=True"
+    hint = "annotate it as ffd.Pickled[T]; an enum, a path or a dataclass needs only a task without typed=False"
     for name, each in results.items():
         if each is File or each is PICKLED:
             continue
@@ -706,6 +710,6 @@ def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[
             message = f"the output `{name}` of {function.__name__} has an ffd.File inside another type"
             raise AuthoringError(message, hint=FILE_PLACES_HINT)
         origin = typing.get_origin(each) or each
-        if not _is_json(each) or (origin is dict and not is_typed_dict):
+        if not may_be_json(each) or (origin is dict and not is_typed_dict):
             raise AuthoringError(f"ffd cannot store the output `{name}` of {function.__name__}, {each}", hint=hint)
     return results

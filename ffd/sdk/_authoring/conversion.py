@@ -1,4 +1,4 @@
-"""Convert the arguments and results of `@ffd.task(typed=True)` to and from JSON, according to their annotations.
+"""Convert the arguments and results of a typed `@ffd.task` to and from JSON, according to their annotations.
 
     annotation                  Python value                        JSON
     tuple[Split, Path]          (Split.TEST, Path("a"))             ["test", "a"]
@@ -243,6 +243,15 @@ def check_supported(hint: Any, where: str) -> None:
         if not is_json(each) and sum(len(json_types(member)) for member in members(each)) > len(json_types(each)):
             message = f"ffd cannot convert {describe(each)} in {where}, because these types look the same in JSON"
             raise AuthoringError(message, hint="annotate it with one of them")
+
+
+def is_supported(hint: Any) -> bool:
+    """Return whether values of this type can be converted to JSON and back."""
+    try:
+        check_supported(hint, "")
+    except AuthoringError:
+        return False
+    return True
 
 
 def arrives_as_annotated(hint: Any, value: Any, outer: tuple[Any, ...] = ()) -> bool:

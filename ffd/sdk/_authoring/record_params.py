@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-import typing
-from collections.abc import Mapping
 from typing import Any
 
 from ffd.sdk._authoring import conversion
@@ -115,15 +113,6 @@ def _with_default(entry: dict[str, Any], hint: Any, default: Any, where: str) ->
 def _type_of(hint: Any) -> str:
     types = conversion.json_types(hint)
     return PARAM_TYPES[types.pop()] if len(types) == 1 else "json"
-
-
-def needs_types(hints: Mapping[str, Any], arguments: Any) -> bool:
-    """Return whether a function with the annotations `hints` expects a dataclass, and `arguments` have one."""
-
-    def expects_record(hint: Any) -> bool:
-        return dataclasses.is_dataclass(hint) or any(map(expects_record, typing.get_args(hint)))
-
-    return any(expects_record(hint) for name, hint in hints.items() if name != "return") and holds_record(arguments)
 
 
 def holds_record(value: Any) -> bool:

@@ -1,11 +1,11 @@
-"""Apply `conversion` and `file_names` to the calls of a task function, and warn of untyped calls that need them."""
+"""Apply `conversion` and `file_names` to the calls of a task function, and decide which calls need them."""
 
 from __future__ import annotations
 
 import contextlib
 import inspect
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from ffd.sdk._authoring import conversion
@@ -15,6 +15,7 @@ from ffd.sdk._authoring.builder import (
     holds_files,
     load_pickles,
     local_files,
+    may_be_json,
     result_hints,
     store_pickles,
     warn,
@@ -22,13 +23,18 @@ from ffd.sdk._authoring.builder import (
 from ffd.sdk._authoring.file_names import ARGUMENT_SUFFIX, OUTPUT_SUFFIX, link_as, names_of
 from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, plain
+from ffd.sdk._authoring.result_forms import parts_of
 from ffd.sdk._authoring.returned_files import hand_over
 
 
 class TypedCall:
-    """The conversions for one function, both while a workflow is built and in its task."""
+    """The conversions for one function, both while a workflow is built and in its task.
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    With `is_strict`, an annotation that ffd cannot convert is an error. Otherwise, that value stays plain JSON.
+    """
+
+    def __init__(self, function: Callable[..., Any], is_strict: bool = False) -> None:
+        self._is_strict = is_strict
         self._function, self._name = function, getattr(function, "__name__", "a task")
         self._hints = hints_of(function)
         self._parameters = inspect.signature(function).parameters
@@ -43,8 +49,17 @@ class TypedCall:
         hint = self._hints.get(name if name in self._parameters else rest, Any)
         return hint, f"the argument `{name}` of {self._name}"
 
+    def is_needed(self, arguments: Iterable[tuple[str, Any]], has_results: bool) -> bool:
+        """Return whether an argument or a result would not have its annotated type without conversion."""
+        for name, value in arguments:
+            hint = self._argument(name)[0]
+            if conversion.is_supported(hint) and not conversion.arrives_as_annotated(hint, value):
+                return True
+        results = parts_of(self._hints.get("return")).values() if has_results else ()
+        return any(conversion.is_supported(hint) and not conversion.is_storable(hint) for hint in results)
+
     def prepare_argument(self, name: str, value: Any, is_typed: bool) -> Any:
-        """Convert a typed task's argument to JSON. For an untyped task, warn if it will not have its annotated type."""
+        """Convert a typed task's argument to JSON, or warn if ffd cannot give it its annotated type."""
         hint, where = self._argument(name)
         if holds_files(hint):
             from ffd.sdk._authoring.local_paths import paths_as_strings  # Running tasks do not need it.
@@ -53,12 +68,14 @@ class TypedCall:
         if holds_pickles(hint):
             return value
         warn_of_tuple(hint, value, where)
-        if is_typed:
+        if self._is_strict:
             conversion.check_supported(hint, where)
-            return conversion.convert(hint, value, where, to_json=True)
+        if conversion.is_supported(hint):
+            return conversion.convert(hint, value, where, to_json=True) if is_typed else value
         with contextlib.suppress(AuthoringError):  # A nested annotation may exist only for type checkers.
             if not conversion.arrives_as_annotated(hint, value):
-                warn(f"{where} will arrive as plain JSON, not as {conversion.describe(hint)}; {_advice(hint)}")
+                advice = "annotate it with a JSON type, or pass it between tasks as ffd.Pickled[T]"
+                warn(f"{where} will arrive as plain JSON, not as {conversion.describe(hint)}; {advice}")
         return value
 
     def file_name_argument(self, name: str, files: Any, tasks: Mapping[str, Any]) -> dict[str, Any]:
@@ -73,7 +90,8 @@ class TypedCall:
             if hint is PICKLED:
                 stored[name] = PICKLED
             elif hint is not File:
-                conversion.check_supported(hint, where)
+                if self._is_strict or not may_be_json(hint):
+                    conversion.check_supported(hint, where)
                 kinds = conversion.json_types(hint) if isinstance(hint, type) else set()
                 stored[name] = next((each for each in KINDS.values() if kinds == {each}), Any)
             elif name + OUTPUT_SUFFIX in self._results:
@@ -99,7 +117,7 @@ class TypedCall:
         if PICKLED in hints.values():
             result = store_pickles(result, self._hints, places, self._name)
         elif is_single and returned is not File:
-            result, hints = conversion.convert(returned, result, f"the result of {self._name}", to_json=True), {}
+            result, hints = _convert(returned, result, f"the result of {self._name}", to_json=True), {}
             if "result" in declared:  # Otherwise, the task has its own `outputs`.
                 return {"result": result}
         outputs: dict[str, Any] = {}
@@ -115,7 +133,7 @@ class TypedCall:
                     hand_over(os.fspath(path), places[f"FFD_ARTIFACT_{name}"])
             elif name in outputs:
                 where = f"the output `{name}` of {self._name}"
-                outputs[name] = conversion.convert(hint, outputs[name], where, to_json=True)
+                outputs[name] = _convert(hint, outputs[name], where, to_json=True)
         return outputs
 
     def _decode(self, name: str, arguments: Mapping[str, Any]) -> Any:
@@ -123,29 +141,17 @@ class TypedCall:
         if holds_pickles(hint):
             return load_pickles(hint, arguments[name], where)
         if not holds_files(hint):
-            return conversion.convert(hint, arguments[name], where, to_json=False)
+            return _convert(hint, arguments[name], where, to_json=False)
         files, names = local_files(hint, arguments[name]), arguments[name + ARGUMENT_SUFFIX]
         if hint is File:
             return File(link_as(files, names))
         return [File(link_as(path, names[index])) for index, path in enumerate(files)]
 
-    def warn_of_results(self) -> None:
-        """Warn of the results that an untyped task will discard."""
-        for name, hint in self._results.items():
-            with contextlib.suppress(AuthoringError):
-                if not conversion.is_storable(hint):
-                    where = f"the output `{name}` of {self._name}"
-                    warn(f"{where} will be discarded, because {conversion.describe(hint)} is not JSON; {_advice(hint)}")
+
+def _convert(hint: Any, value: Any, where: str, to_json: bool) -> Any:
+    return conversion.convert(hint, value, where, to_json) if conversion.is_supported(hint) else value
 
 
 def warn_of_tuple(hint: Any, value: Any, where: str) -> None:
     if conversion.has_unannotated_tuple(hint, value):
-        warn(f"a tuple in {where} will arrive as a list; to keep it, annotate it as a tuple in a task with typed=True")
-
-
-def _advice(hint: Any) -> str:
-    try:
-        conversion.check_supported(hint, "")
-    except AuthoringError:
-        return "annotate it with a JSON type, or pass it between tasks as ffd.Pickled[T]"
-    return "to convert it, write @ffd.task(typed=True)"
+        warn(f"a tuple in {where} will arrive as a list; to keep it, annotate it as a tuple")
