@@ -163,7 +163,8 @@ COMMAND_SUGGESTIONS = {
 
 EPILOG = {
     "References": "A REF argument identifies a run by its handle (train.3), ID, name or name prefix. "
-    "A name (train) selects that workflow's newest run, and @latest selects the newest run of all. "
+    "A name (train) selects your newest run of that name, and @latest your newest of all. "
+    "train@TAG selects the run with that tag, and train@succeeded anyone's newest successful run. "
     "Use train/eval for a task and 'train/eval[2]' for one instance (item) of a fan-out task.",
     # `\b` stops click from rewrapping the lines, which could separate a code from its meaning.
     "Exit codes": "\b\n"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -18,6 +19,9 @@ if TYPE_CHECKING:
     from ffd.core.pages import ItemPage, TaskPage
 
 __all__ = ["TARGET", "WORKFLOW", "Target", "TargetType", "find_item", "find_task", "format_ref", "parse"]
+
+
+EXACT_REF = re.compile(r"([^@]+\.)?\d+")  # such as train.3 or 17
 
 
 def parse(text: str) -> Target:
@@ -51,6 +55,30 @@ class TargetType(click.ParamType[Target]):
 WORKFLOW = TargetType(only_workflow=True)
 TARGET = TargetType()
 ROLE_PATTERN = click.option("--role", default="", metavar="NAME", help="The gang role. --rank then counts inside it.")
+
+
+async def pinned(client: Client, target: Target) -> Target:
+    """Return a target that names only the run that a change selects now, for a command that makes several requests.
+
+    If there is no such run, return `target`, so that the command's own request is refused and audited.
+    """
+    if EXACT_REF.fullmatch(target.workflow):
+        return target
+    try:
+        page = await client._get_to_change(target.workflow)
+    except Refusal as refusal:
+        if refusal.code != "not_found":
+            raise
+        return target
+    await client._require_supported()  # The daemon must have checked that only one project has the name.
+    return target._replace(workflow=page.ref or page.handle)
+
+
+async def ref_to_stream(client: Client, ref: str) -> str:
+    """Return the ID for a name that is to be streamed, because only a unary call says whose run a name selects."""
+    if not ref or EXACT_REF.fullmatch(ref):
+        return ref
+    return str((await client.get(ref)).id)
 
 
 async def find_task(client: Client, target: Target) -> TaskPage:

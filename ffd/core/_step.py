@@ -34,6 +34,7 @@ from ffd.core._handlers import (
     report_handlers,
     run_times,
     sdk_reports,
+    tags,
     timers,
 )
 from ffd.core._handlers.cancel_item import cancel_item
@@ -95,6 +96,7 @@ HANDLE: dict[type, Stage] = {
     commands.SetTtl: expiry.set_ttl,
     commands.SetAfter: expiry.set_after,
     commands.SetDescription: expiry.set_description,
+    commands.SetTag: tags.set_tag,
     commands.Remove: expiry.remove,
     commands.RemoveFiles: expiry.remove_files,
     commands.Approve: control.approve,

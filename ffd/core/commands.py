@@ -242,6 +242,25 @@ class SetDescription(Command, frozen=True, kw_only=True):
     rows: Any = None
 
 
+class SetTag(Command, frozen=True, kw_only=True):
+    """A request to tag a workflow, or with `remove` to take the tag from it. The response is `Tagged`.
+
+    Attributes:
+        holder: The other run that has the tag now, or 0. The daemon fills it in.
+        rows, holder_rows: The stored rows of each of the two runs that has finished, as in `Retry`.
+        success_ms, failure_ms: As in `SetTtl`.
+    """
+
+    workflow: int
+    tag: str
+    remove: bool = False
+    holder: int = 0
+    success_ms: int = 0
+    failure_ms: int = 0
+    rows: Any = None
+    holder_rows: Any = None
+
+
 class Remove(Command, frozen=True, kw_only=True):
     """A request to mark a finished workflow as expired, so that the retention job deletes it (`ffd rm`).
 
@@ -407,6 +426,18 @@ class Done(_Consequences, frozen=True):
     duplicate: bool = False
 
 
+class Tagged(Done, frozen=True):
+    """The response to a change of a tag. For a repeated idempotency key, `previous` is empty.
+
+    Attributes:
+        previous: The handle of the run from which the tag was moved, or "".
+        unstored: The run's first artifacts that are not stored, as `TASK/NAME`. A later run can overwrite them.
+    """
+
+    previous: str = ""
+    unstored: tuple[str, ...] = ()
+
+
 class Restarted(Done, frozen=True):
     """The response to a restart. For a repeated idempotency key, it has only the fields of `Done`.
 
@@ -475,6 +506,7 @@ AnyCommand = (
     | SetTtl
     | SetAfter
     | SetDescription
+    | SetTag
     | Remove
     | RemoveFiles
     | Approve

@@ -143,6 +143,23 @@ class DescriptionChanged(Event, frozen=True, gc=False):
     by: str
 
 
+class TagAdded(Event, frozen=True, gc=False):
+    """A user tagged a workflow, which can have ended. `previous` is the handle of the run that had the tag, or ""."""
+
+    workflow: int
+    tag: str
+    by: str
+    previous: str = ""
+
+
+class TagRemoved(Event, frozen=True, gc=False):
+    """A user removed a workflow's tag, or moved it to another run. This can follow the workflow's end."""
+
+    workflow: int
+    tag: str
+    by: str
+
+
 class WorkflowSuspended(Event, frozen=True, gc=False):
     """A workflow was suspended."""
 
@@ -1168,6 +1185,8 @@ AnyEvent = (
     | AwaitedRunChanged
     | WaitChanged
     | DescriptionChanged
+    | TagAdded
+    | TagRemoved
     | TaskOpened
     | CheckpointListed
     | CheckpointSkipped

@@ -678,6 +678,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     exited_at_ms: int = 0  # as in `Task`
     personal_secrets: tuple[str, ...] = ()  # each NAME/KEY for which its tasks have or had the submitter's own value
     withholds_personal_secrets: bool = False  # another user has chosen what it runs, so its tasks get none from now on
+    tags: tuple[str, ...] = ()  # sorted; a run with a tag does not expire
 
     @property
     def handle(self) -> str:

@@ -73,6 +73,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
         unranked_metrics: If a list requested outputs, the last metrics of the jobs and trials that have not succeeded,
             with keys as in `outputs`. A metric that has no finite value has its text, such as "nan".
         command: The command of a one-line job, if `description` no longer has it.
+        tags: The run's tags. With `prod`, the reference `NAME@prod` selects this run.
     """
 
     id: int
@@ -119,6 +120,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     after_files: str = ""
     unranked_metrics: dict[str, Any] = {}
     command: str = ""
+    tags: tuple[str, ...] = ()
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):

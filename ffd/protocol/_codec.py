@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from msgspec.structs import astuple
 
 from ffd.core import pages
-from ffd.core.commands import Accepted, Done, NodesMarked, Restarted, TenantSet
+from ffd.core.commands import Accepted, Done, NodesMarked, Restarted, Tagged, TenantSet
 from ffd.core.model import AttemptId, Cause, Hang
 from ffd.errors import Refusal
 from ffd.proto.ffd.v1 import (
@@ -126,6 +126,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     _NeededFile: workflows_pb2.NeededFile,
     Done: pages_pb2.Done,
     Restarted: workflows_pb2.Restarted,
+    Tagged: workflows_pb2.Tagged,
     NodesMarked: pages_pb2.NodesMarked,
     TenantSet: pages_pb2.TenantSet,
     SnapshotHead: cluster_pb2.SnapshotHead,

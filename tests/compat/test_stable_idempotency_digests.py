@@ -117,6 +117,7 @@ CASES = {
     "description": Case(
         "41a5fc0536b4", lambda c: c.set_description("1", "d"), f"{W}:description", {"description": "d"}
     ),
+    "tag": Case("8b5a1baee17e", lambda c: c.set_tag("1", "prod"), f"{W}:tag", {"tag": "prod"}),
     "approve": Case("b816745edaac", lambda c: c.approve("1", "t"), f"{W}:approve", {"task": "t"}),
     "reject": Case(
         "0ebe3385583b",

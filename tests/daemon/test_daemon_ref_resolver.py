@@ -94,13 +94,13 @@ async def test_mutating_commands_never_guess_the_project() -> None:
 
 
 @run
-async def test_a_prefix_must_be_unique() -> None:
+async def test_a_prefix_must_fit_one_name() -> None:
     async with World().daemon() as daemon:
         for name in ("train", "trace", "train"):
             await submit(daemon, name=name)
-        error = await resolve_error(daemon, "trai")
-        assert error.code == "conflict" and "train.2 or train.1" in error.message
-        assert (await resolve_error(daemon, "tr")).code == "conflict"
+        assert await daemon.engine.resolve("trai") == 3
+        error = await resolve_error(daemon, "tr")
+        assert error.code == "conflict" and "train.2 or trace.1" in error.message
         assert await daemon.engine.resolve("trac") == 2
 
 

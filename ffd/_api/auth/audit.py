@@ -58,6 +58,7 @@ AUDITED_FIELDS: Mapping[type, tuple[str, tuple[str, ...]]] = {
     commands.SetPriority: ("set_priority", ("priority",)),
     commands.SetAfter: ("set_after", ("after",)),
     commands.SetDescription: ("set_description", ()),
+    commands.SetTag: ("set_tag", ("tag", "remove")),
     commands.SetTtl: ("set_ttl", ("ttl_ms",)),
     commands.RemoveFiles: ("remove", ("workflow", "task", "items")),
     commands.Remove: ("remove", ("workflow",)),

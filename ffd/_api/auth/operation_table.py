@@ -73,6 +73,7 @@ OPERATIONS: Mapping[str, Operation] = {
     "set_priority": Operation("write", "workflow"),
     "set_after": Operation("write", "workflow"),
     "set_description": Operation("write", "workflow"),
+    "set_tag": Operation("write", "workflow"),
     "set_ttl": Operation(
         "write",
         "workflow",

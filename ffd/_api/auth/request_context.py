@@ -25,7 +25,7 @@ from ffd._api.engine import Engine
 from ffd._api.limits import ApiLimits
 from ffd.core._handlers.cluster.tenants import refuse_path
 from ffd.core._quota.teams import team_of
-from ffd.core.commands import Accepted, Answer, AnyCommand, Retry, Submit
+from ffd.core.commands import Accepted, Answer, AnyCommand, Retry, Submit, Tagged
 from ffd.core.model import AttemptId
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins._interfaces.records import Attachment, Changes
@@ -208,7 +208,8 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
             if answer is None or isinstance(answer, FfdError) or answer.duplicate:
                 return changes
             name = answer.handle if isinstance(answer, Accepted) else changed
-            entry = audit.new_entry(self.principal.name, self.source, action, command.project, name, detail)
+            moved = f" previous={answer.previous}" if isinstance(answer, Tagged) and answer.previous else ""
+            entry = audit.new_entry(self.principal.name, self.source, action, command.project, name, detail + moved)
             return {**changes, **audit.records_of(entry)}
 
         try:

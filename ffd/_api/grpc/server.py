@@ -43,7 +43,7 @@ from ffd._api.operations.exec_sessions import ExecSession
 from ffd._api.server_context import ServerContext
 from ffd._portable import tcp
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.protocol import _heartbeats
+from ffd.protocol import _heartbeats, _notes
 from ffd.protocol._address import with_leader_address
 from ffd.protocol._codec import to_proto
 from ffd.protocol._problem import DetailsCodec, to_grpc
@@ -91,7 +91,10 @@ def unary(
                         _requests(stream, serving.limits) if many else await _single_request(stream, serving.limits)
                     )
                     await access.recheck()
+                    notes = _notes.collect()
                     reply = await method(self, access, (authorization, request) if with_authorization else request)
+                if notes:
+                    await stream.send_initial_metadata(metadata=_notes.header_of(notes))
                 await stream.send_message(_message(reply))
                 # Send the trailers while the call is still tracked. During shutdown, the server closes its connections
                 # as soon as no calls remain.

@@ -1,11 +1,11 @@
-"""The HTTP routes that change what a run waits for, and its description."""
+"""The HTTP routes that change what a run waits for, its description and its tags."""
 
 from __future__ import annotations
 
 from ffd._api.http.route import PREFIX, Call, Route
 from ffd._api.http.schemas import Body, Scope
-from ffd._api.operations import run_changes
-from ffd.core.commands import Done
+from ffd._api.operations import run_changes, tags
+from ffd.core.commands import Done, Tagged
 
 
 class AfterBody(Body):
@@ -18,6 +18,18 @@ class DescriptionBody(Body):
     """A run's new description. An empty string restores the submitted one."""
 
     description: str
+
+
+class TagBody(Body):
+    """A tag to give to a run, which takes it from the run that had it. With `remove`, the run loses the tag."""
+
+    tag: str
+    remove: bool = False
+
+
+async def set_tag(call: Call) -> Tagged:
+    body = call.body
+    return await tags.set_tag(call.access, call.path["id"], call.query.project, call.key, body.tag, body.remove)
 
 
 async def set_after(call: Call) -> Done:
@@ -37,5 +49,9 @@ RUN_CHANGE_ROUTES: tuple[Route, ...] = (
     Route(
         "POST", PREFIX + "/workflows/{id}:description", "set_description", "Set a workflow's description",
         set_description, Done, Scope, DescriptionBody,
+    ),
+    Route(
+        "POST", PREFIX + "/workflows/{id}:tag", "set_tag", "Add, move or remove a workflow's tag", set_tag, Tagged,
+        Scope, TagBody,
     ),
 )  # fmt: skip

@@ -41,6 +41,7 @@ from ffd._api.server_context import ServerContext
 from ffd._portable.addresses import split_address
 from ffd._web.site import Site, is_site_path
 from ffd.errors import FfdError, Refusal, Unavailable, only_error
+from ffd.protocol import _notes
 from ffd.protocol._address import with_leader_address
 from ffd.protocol._problem import Problem, problem
 
@@ -131,7 +132,10 @@ class HttpServer:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Next) -> web.StreamResponse:
+        notes = _notes.collect()
         response = await self._respond(request, handler)
+        if notes and not response.prepared:
+            response.headers.update(_notes.header_of(notes))
         if _is_worth_compressing(request, response):
             response.enable_compression(web.ContentCoding.gzip)
         if "Upgrade" in request.headers and self._forwarding(request).is_forwarded:

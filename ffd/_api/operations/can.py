@@ -50,7 +50,7 @@ async def can(access: Access, verb: str, target: str = "", project: str = "") ->
     elif target and operation in ON_WORKFLOWS:
         ref, _, task = check_name(target, "target", access.limits).partition("/")
         try:
-            workflow = await access.locate(ref, project, to_change=need != "read")
+            workflow = await access.locate(ref, project, in_one_project=need != "read")
         except Refusal as refusal:
             if refusal.code != "not_found":
                 raise

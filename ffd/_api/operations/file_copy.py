@@ -23,7 +23,7 @@ async def find_attempt(
     `task` ("") and `item` (-1) can be omitted if only one is running, or if only one exists. `attempt` 0 is the latest.
     """
     check_name(task, "task", access.limits)
-    workflow = await access.locate(ref, project, to_change=True)
+    workflow = await access.locate(ref, project, in_one_project=True)
     await inherited_env.check_workflow(access, workflow)
     page = await access.engine.workflow(workflow)
     tasks = await all_tasks(access, workflow)

@@ -74,7 +74,7 @@ class Notices:
         kinds = _check_kinds(NOTICE_KINDS if on is None else on)
         if on is not None and not (ref or mine):
             raise Refusal("`on` needs a run or `mine`", field="on", hint="say which runs you want to hear about")
-        run = await access.workflow(ref, project) if ref else None
+        run = await access.engine.workflow(await access.locate(ref, project, in_one_project=True)) if ref else None
         project = run.project if run else check_name(project, "project", access.limits)
         deliveries = await _deliveries(access, project)
 

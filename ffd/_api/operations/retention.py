@@ -12,7 +12,7 @@ from ffd._api.access import Access
 from ffd._api.auth.permissions import holds
 from ffd._api.limits import check_name
 from ffd.core._document import scalars
-from ffd.core._handlers.preconditions import not_owner_error, unfinished_error
+from ffd.core._handlers.preconditions import not_owner_error, refuse_if_tagged, unfinished_error
 from ffd.core.commands import Done, Remove, RemoveFiles, SetTtl
 from ffd.core.model import TERMINAL
 from ffd.core.pages import WorkflowPage
@@ -60,6 +60,8 @@ async def _find_deletable(access: Access, ref: str, project: str, dry_run: bool)
     if ref not in (page.handle, str(page.id)):
         message = f"deleting a run requires its full name or its ID, not {ref!r}"
         raise Refusal(message, field="ref", hint=f"the newest match is {page.handle}; list all runs with `ffd ls`")
+    if refusal := refuse_if_tagged(page.handle, page.tags):
+        raise refusal
     if dry_run and page.state not in TERMINAL:  # Otherwise, the core checks this.
         raise unfinished_error(page.handle)
     return page

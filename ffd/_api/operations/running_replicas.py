@@ -76,7 +76,7 @@ async def find_running(
     running, and `invalid` for an ambiguous reference.
     """
     check_name(task, "task", access.limits)
-    workflow = await access.locate(ref, project, to_change=True)
+    workflow = await access.locate(ref, project, to_change=access.verb != "stack", in_one_project=True)
     await inherited_env.check_workflow(access, workflow)
     page = await access.engine.workflow(workflow)
     tasks = await all_tasks(access, workflow)

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Set
+from functools import partial
 
 import anyio.to_thread
 from msgspec.structs import replace
@@ -74,12 +75,13 @@ async def find_repeat(access: Access, capabilities: Capabilities, request: Submi
 
 
 async def _locate(access: Access, request: Submission) -> int:
+    locate = partial(access.locate, request.from_run, to_change=request.keep_checkpoints, in_one_project=True)
     try:
-        return await access.locate(request.from_run, request.project or request.default_project, to_change=True)
+        return await locate(request.project or request.default_project)
     except Refusal as refusal:
         if refusal.code != "not_found" or not request.project:
             raise
-    return await access.locate(request.from_run, to_change=True)  # `find_repeat` explains that projects differ.
+    return await locate()  # `find_repeat` explains that projects differ.
 
 
 async def _with_stored_file(submission: Submission, original: StoredRun) -> Submission:

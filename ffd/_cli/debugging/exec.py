@@ -19,8 +19,7 @@ import anyio
 import click
 
 from ffd._cli import exit_codes
-from ffd._cli.refs import ROLE_PATTERN, TARGET, Target, with_rank
-from ffd._cli.running.owners import checked_target
+from ffd._cli.refs import ROLE_PATTERN, TARGET, Target, pinned, with_rank
 from ffd._cli.session import ClientCommand, Session, is_in_foreground, pass_session
 from ffd._view import terminal
 from ffd.errors import only_error
@@ -66,7 +65,7 @@ def exec_(
     has_input = may_read_input(session) and not all_ranks
 
     async def work(client: Client) -> int:
-        replica = await replica_of(client, await checked_target(client, session, target), rank, role)
+        replica = await replica_of(client, await pinned(client, target), rank, role)
         if all_ranks and replica.rank:
             raise click.UsageError("--all cannot be combined with a rank in REF")
         return await run_command(client, pb.ExecRequest(replica=replica, argv=command, all_ranks=all_ranks), has_input)

@@ -17,7 +17,6 @@ import click
 from ffd._cli import output
 from ffd._cli.debugging.exec import RANK, replica_of
 from ffd._cli.refs import ROLE_PATTERN, TARGET, Target
-from ffd._cli.running.owners import name_owner
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._view import terminal
 from ffd.core.model import TERMINAL
@@ -79,7 +78,6 @@ async def pin_replica(client: Client, replica: pb.ReplicaRef, port: int) -> pb.P
 
     await client._port_forward(pb.PortForwardRequest(replica=replica, port=port, check_only=True), None, remember)
     found.replica.attempt = replica.attempt
-    await name_owner(client, replica.ref, found.replica.ref)
     return found
 
 

@@ -13,8 +13,7 @@ import click
 
 from ffd._cli import exit_codes, hints, output
 from ffd._cli.debugging.shell_session import ShellSession
-from ffd._cli.refs import TARGET, Target, with_rank
-from ffd._cli.running.owners import checked_target
+from ffd._cli.refs import TARGET, Target, pinned, with_rank
 from ffd._cli.running.submit import report_snapshot
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._cli.source import parse_params
@@ -100,9 +99,10 @@ def shell(
         return _run_trial(session, target, given, command, yes)
 
     async def work(client: Client) -> int:
-        if target and (page := await _unfinished_shell(client, target, given)):
+        origin = await pinned(client, target) if target else None
+        if origin and (page := await _unfinished_shell(client, origin, given)):
             return await _use_through_gaps(client, ShellSession(client, page.id, page.handle), page.handle, detach)
-        origin = await with_rank(client, await checked_target(client, session, target), None) if target else None
+        origin = await with_rank(client, origin, None) if origin else None
         submission = await _prepare(client, session, origin, given)
         result = await _submit(client, submission, given.get("idle", DEFAULT_IDLE), origin)
         opened = ShellSession(client, result.workflow, result.handle)
@@ -176,7 +176,7 @@ def _run_trial(
                 hint = f"to run a command in it, use `ffd exec {page.handle} -- COMMAND`"
                 raise Refusal(f"{page.handle} is a shell that has not ended", code="conflict", hint=hint)
             # While the question is open, a newer run may take the name.
-            origin = await checked_target(client, session, target)
+            origin = await pinned(client, target)
             origin = origin._replace(workflow=str((await client.get(origin.workflow)).id))
             origin = await with_rank(client, origin, None)
         submission = await _prepare(client, session, origin, given)

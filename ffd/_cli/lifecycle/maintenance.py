@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import anyio
+import click
 
 from ffd._cli.lifecycle import embedded, runtime_choice
 from ffd._cli.lifecycle.transition import POLL_S, TransitionLock
-from ffd._cli.running.owners import ask
 from ffd._daemon import bootstrap
 from ffd._daemon.queries.unfinished_work import is_interrupted, started_in_place
 from ffd._daemon.running_term import require_running
@@ -123,7 +124,7 @@ async def confirm_restarts(session: Session) -> None:
     for row in rows.values():
         warning = f"{row.handle} was interrupted and has no --checkpoint; a restart can overwrite its files"
         terminal.say(terminal.cell(f"warning: {warning} in {row.base_dir}"))
-        if not session.may_ask() or ask(f"Restart {row.handle} from the beginning? Otherwise it is cancelled."):
+        if not session.may_ask() or _ask(f"Restart {row.handle} from the beginning? Otherwise it is cancelled."):
             terminal.say(f"restarting {row.handle}")
             continue
         await _cancel(session, str(row.id))
@@ -136,3 +137,12 @@ async def _cancel(session: Session, ref: str) -> None:
             await stack.enter_async_context(daemon(session))
         client = await stack.enter_async_context(session.client())
         await client.cancel(ref)
+
+
+def _ask(question: str) -> bool:
+    """Ask a question on the terminal while an event loop runs. The default answer is no."""
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # asyncio's handler would not end the prompt.
+    try:
+        return click.confirm(question, err=True)
+    finally:
+        signal.signal(signal.SIGINT, previous)

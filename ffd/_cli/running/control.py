@@ -15,7 +15,6 @@ import click
 
 from ffd._cli import exit_codes, hints, output, refs
 from ffd._cli.running.closing_warnings import closing_warnings
-from ffd._cli.running.owners import EXACT_REF, check_owner, checked_after, checked_target
 from ffd._cli.session import KEY, ClientCommand, DurationType, Session, pass_session, run_async
 from ffd._view import formatting, terminal
 from ffd._view.awaited_runs import start_text
@@ -68,18 +67,13 @@ def for_each_target(
     act: Callable[[Client, refs.Target], Awaitable[str]],
     needs_daemon: bool = True,
     batch_size: int = 1,
-    keeps_names: bool = False,
 ) -> int:
     """Call `act` for each workflow or task in `targets`, and print the string that `act` returns.
 
     If the daemon rejects one request, the remaining targets are still processed. Return the exit code of the first
     error, or 0. Without `needs_daemon`, the saved state is changed if no daemon is running.
-    `batch_size` targets are processed concurrently, and their results are printed in order. `keeps_names` is
-    passed to `checked_target`.
+    `batch_size` targets are processed concurrently, and their results are printed in order.
     """
-
-    async def check_and_act(client: Client, target: refs.Target) -> str:
-        return await act(client, await checked_target(client, session, target, keeps_name=keeps_names))
 
     async def work(client: Client) -> int:
         import asyncio
@@ -87,7 +81,7 @@ def for_each_target(
         code = exit_codes.OK
         for start in range(0, len(targets), batch_size):
             batch = targets[start : start + batch_size]
-            results = await asyncio.gather(*(check_and_act(client, each) for each in batch), return_exceptions=True)
+            results = await asyncio.gather(*(act(client, each) for each in batch), return_exceptions=True)
             for target, result in zip(batch, results, strict=True):
                 if isinstance(result, str):
                     output.write(terminal.cell(result) + "\n")
@@ -196,7 +190,7 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
         print_preemptions(done)
         return f"{done.handle}/{target.task} {'rejected' if reject else 'approved'}"
 
-    return for_each_target(session, targets, act, keeps_names=True)  # The daemon refuses a name if several runs wait.
+    return for_each_target(session, targets, act)
 
 
 @click.command("set", cls=ClientCommand)
@@ -206,7 +200,7 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
 @KEY
 @pass_session
 def set_(session: Session, target: refs.Target, changes: tuple[str, ...], yes: bool, key: str) -> int:
-    """Change a run's priority, wait, description or ttl.
+    """Change a run's priority, wait, description, ttl or tags.
 
     `priority` is from 0 to 1000, or to the project's maximum. A higher priority starts first, and can stop the
     project's running tasks of a lower priority, which start again later. A personal daemon without a settings file
@@ -220,20 +214,22 @@ def set_(session: Session, target: refs.Target, changes: tuple[str, ...], yes: b
     `ttl` is a duration or `never`, and can also be set after the run has finished. The run is deleted with
     its files that long after its end.
 
+    `tag` gives the run a tag, and takes it from the project's other run of that name. NAME@TAG then selects the run,
+    which neither expires nor can be deleted. `untag` removes a tag.
+
     \b
     Examples:
       ffd set train priority=700
       ffd set eval after=train.4
       ffd set train.3 description="baseline, no warm-up"
       ffd set train.3 ttl=never
+      ffd set train.3 tag=prod
     """
     pairs = list(map(_parse_change, changes))
     values = dict(pairs)
 
     async def apply_changes(client: Client, ref: str) -> Done:
         after = ",".join(value for name, value in pairs if name == "after")
-        if after:
-            after = await checked_after(client, after, (await client.get(ref)).project, session.may_ask())
         if "description" in values:
             done = await client.set_description(ref, values["description"], key=key)
         if "priority" in values:
@@ -245,14 +241,33 @@ def set_(session: Session, target: refs.Target, changes: tuple[str, ...], yes: b
 
     code = exit_codes.OK
     named = target
-    if "ttl" in values and not EXACT_REF.fullmatch(target.workflow):  # All changes must go to one run.
-        target = session.change(lambda client: checked_target(client, session, named))
-    if values.keys() - {"ttl"}:
+    if len(pairs) > 1 and not refs.EXACT_REF.fullmatch(target.workflow):  # All changes must go to one run.
+        target = session.change(lambda client: refs.pinned(client, named))
+    if values.keys() - {"ttl", "tag", "untag"}:
         code = for_each_workflow(session, (target,), apply_changes, needs_daemon=False)
+    for name, tag in pairs:
+        if name in ("tag", "untag"):
+            act = partial(_set_tag, tag=tag, remove=name == "untag", key=key and f"{key}/{name}={tag}")
+            tag_code = for_each_target(session, (target,), act, needs_daemon=False)
+            code = code or tag_code
     if "ttl" in values:
         ttl_code = _set_ttl(session, target.workflow, named.workflow, values["ttl"], yes, key)
         code = code or ttl_code
     return code
+
+
+async def _set_tag(client: Client, target: refs.Target, tag: str, remove: bool, key: str) -> str:
+    """Add or remove a tag, and return the line that reports the result."""
+    done = await client.set_tag(target.workflow, tag, remove=remove, key=key)
+    if remove:
+        return f"{done.handle} no longer has the tag {tag}"
+    if done.unstored:
+        warning = (
+            f"a later run can overwrite the artifacts that {done.handle} did not store: {', '.join(done.unstored)}"
+        )
+        terminal.say(terminal.cell(f"warning: {warning}; to keep them with a run, give them `store: true`"))
+    moved = f" (it was {done.previous})" if done.previous else ""
+    return f"{done.handle.rpartition('.')[0]}@{tag} is {done.handle}{moved}"
 
 
 def _note_new_wait(page: WorkflowPage) -> None:
@@ -265,13 +280,19 @@ def _note_new_wait(page: WorkflowPage) -> None:
 
 def _parse_change(change: str) -> tuple[str, str]:
     from ffd.core._document.scalars import InvalidScalar, ttl_ms
+    from ffd.protocol._tag_names import check_tag
 
     name, equals, value = change.partition("=")
-    if name not in ("priority", "ttl", "after", "description") or not equals:
+    if name not in ("priority", "ttl", "after", "description", "tag", "untag") or not equals:
         raise click.BadParameter(
-            f'"{change}": expected priority=NUMBER, after=RUN, description=TEXT, ttl=DURATION or ttl=never'
+            f'"{change}": expected priority=NUMBER, after=RUN, description=TEXT, ttl=DURATION, tag=TAG or untag=TAG'
         )
-    if name == "ttl":
+    if name in ("tag", "untag"):
+        try:
+            check_tag(value)
+        except Refusal as error:
+            raise click.BadParameter(f"{name}: {error.message}; {error.hint}") from None
+    elif name == "ttl":
         try:
             ttl_ms(value)
         except InvalidScalar as error:
@@ -302,6 +323,8 @@ def _set_ttl(session: Session, ref: str, typed_ref: str, ttl: str, yes: bool, ke
         return confirm_and_remove(session, [typed_ref], yes)
     if ttl == "never":
         effect = f"{page.handle} is kept until you delete it"
+    elif page.tags:
+        effect = f"{page.handle} is kept while it has a tag, and then for {ttl}"
     else:
         effect = expiry_text(page, hints.program()) or f"{page.handle} is kept for {ttl} after its end"
     output.write(terminal.cell(effect) + "\n")
@@ -363,8 +386,6 @@ def wait(
             awaited = AwaitedRuns(client, pages)
         else:
             pages = [await client.get(target.workflow) for target in targets]  # report an invalid REF before waiting
-            for target, page in zip(targets, pages, strict=True):
-                await check_owner(client, target.workflow, page, session.may_ask())
         if not has_daemon:
             for page in pages:
                 if page.state not in ENDED and not (awaited and await awaited.needed_retry(page.id)):

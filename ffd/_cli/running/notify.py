@@ -9,7 +9,6 @@ import click
 
 from ffd._cli import exit_codes, output, refs
 from ffd._cli.lifecycle.spawn import TEMPORARY_LIFETIMES
-from ffd._cli.running.owners import checked_target
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._view import terminal
 from ffd._view.notices import FAILING, delivery_text, kinds_text, wish_text
@@ -52,8 +51,6 @@ def notify(session: Session, targets: tuple[refs.Target, ...], mine: bool, on: s
         for target in targets or (None,):
             ref = target.workflow if target else ""
             try:
-                if target:
-                    ref = (await checked_target(client, session, target)).workflow
                 page = await _request(client, ref, mine=mine, on=kinds)
             except Refusal as refusal:
                 for line in exit_codes.format_error(refusal, about=ref if len(targets) > 1 else ""):

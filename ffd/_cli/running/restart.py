@@ -8,7 +8,7 @@ import click
 
 from ffd._cli import exit_codes, hints, output, refs
 from ffd._cli.lifecycle import embedded, spawn
-from ffd._cli.running.owners import checked_target
+from ffd._cli.refs import pinned
 from ffd._cli.running.retry import PARAMS, updated_submission, warn_of_other_python, with_new_snapshot
 from ffd._cli.running.submit import CODE
 from ffd._cli.session import KEY, ClientCommand, Session, pass_session
@@ -70,7 +70,7 @@ def restart(
     async def work(client: Client) -> int:
         nonlocal target
         try:
-            target = await checked_target(client, session, target)
+            target = await pinned(client, target)
             updated = document and await with_new_snapshot(client, target, document, source, code_dir)
             done = await client.restart(
                 target.workflow, target.task, target.item, document=updated, without=nodes, pause=pause, key=key

@@ -14,8 +14,8 @@ import click
 from ffd._cli import exit_codes, output, refs
 from ffd._cli.lifecycle import runtime_choice
 from ffd._cli.lifecycle.runner import CONTAINERS, PRETEND, Run, follows_retry
+from ffd._cli.refs import pinned
 from ffd._cli.running.control import TARGETS
-from ffd._cli.running.owners import checked_target
 from ffd._cli.running.progress import MOST_TASKS_WITH_LOGS, Follower, make_view
 from ffd._cli.running.python_check import python_warnings
 from ffd._cli.running.run_summary import hints_for
@@ -155,7 +155,7 @@ def retry(
     async def work(client: Client) -> int:
         if runtime and not dry_run:
             runtime_choice.check_running((await client.status()).runtime, runtime, session.config.address.text)
-        checked = [await checked_target(client, session, target, dry_run) for target in targets]
+        checked = [await pinned(client, target) for target in targets]
         codes = [(await retry_one(client, target))[1] for target in checked]
         return next(filter(None, codes), exit_codes.OK)
 
@@ -168,7 +168,7 @@ def retry(
         """Retry a workflow, show its progress, and return the final exit code."""
 
         async def begin(client: Client) -> Follower | int:
-            checked = await checked_target(client, session, target)
+            checked = await pinned(client, target)
             page, attempts = await _status_before(client, checked)
             done, code = await retry_one(client, checked)
             if done is None or page is None:

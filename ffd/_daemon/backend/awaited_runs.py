@@ -144,7 +144,7 @@ async def resolve(term: LoadedTerm, command: Submit | SetAfter, known: Sequence[
     by_handle = {run.handle: run for run in known}
     for ref in map(str.strip, command.after.split(",")):
         try:
-            run = await _resolve_one(term, ref, command.project)
+            run = await _resolve_one(term, ref, command.project, command.by)
         except Refusal:
             if ref not in by_handle:
                 raise
@@ -153,9 +153,9 @@ async def resolve(term: LoadedTerm, command: Submit | SetAfter, known: Sequence[
     return runs
 
 
-async def _resolve_one(term: LoadedTerm, ref: str, project: str) -> AwaitedRun:
+async def _resolve_one(term: LoadedTerm, ref: str, project: str, user: str) -> AwaitedRun:
     try:
-        workflow = await term.names.resolve(ref, (project,))
+        workflow = await term.names.resolve_awaited(ref, project, user)
     except Refusal as refusal:
         message = f"cannot wait for a run of project {project}: {refusal.message}"
         raise Refusal(message, code=refusal.code, field="after", hint=refusal.hint) from None

@@ -11,7 +11,7 @@ from typing import TypeVar
 import anyio.to_thread
 import msgspec
 
-from ffd._daemon.backend import restarts
+from ffd._daemon.backend import restarts, tags
 from ffd._daemon.backend.awaited_runs import AwaitedRuns
 from ffd._daemon.backend.continued_tasks import check_checkpoints_kept
 from ffd._daemon.backend.file_removal import ItemFiles
@@ -40,6 +40,7 @@ from ffd.core.commands import (
     SetAfter,
     SetDescription,
     SetPriority,
+    SetTag,
     SetTtl,
     Submit,
     Suspend,
@@ -72,14 +73,14 @@ class CommandSender:
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         if isinstance(command, Submit) and command.submitter_env:
             return await self._require_leader().submitter_envs.ask(self.ask, command, attachment)
-        if isinstance(command, Retry | Restart | SetTtl):
+        if isinstance(command, Retry | Restart | SetTtl | SetTag):
             periods = self._require_leader().cleanup.periods
             command = msgspec.structs.replace(command, success_ms=periods.success_ms, failure_ms=periods.failure_ms)
         if isinstance(command, Retry):
             return await self._retry(command, attachment)
         if isinstance(command, RemoveFiles):
             return await asyncio.shield(self._remove_files(command, attachment))
-        if isinstance(command, SetTtl | SetAfter | SetDescription | Remove):
+        if isinstance(command, SetTtl | SetAfter | SetDescription | SetTag | Remove):
             # A client that gives up must not release the lock before the commit.
             return await asyncio.shield(self._change_row(command, attachment))
         term = self._require_leader()
@@ -191,7 +192,7 @@ class CommandSender:
         return answer if answer.handle else await self._with_handle(term, answer)
 
     async def _change_row(
-        self, command: SetTtl | SetAfter | SetDescription | Remove, attachment: Attachment | None
+        self, command: SetTtl | SetAfter | SetDescription | SetTag | Remove, attachment: Attachment | None
     ) -> Answer:
         async with self.sweeping:
             term = self._require_leader()
@@ -202,6 +203,8 @@ class CommandSender:
             ask = partial(term.inbox.ask, attachment=attachment)
             if isinstance(command, SetAfter):
                 answer = await AwaitedRuns(self._deps, term, self._runs_dir).set_after(command, ask)
+            elif isinstance(command, SetTag):
+                answer = await tags.set_tag(term, command, attachment, self._read_ended)
             else:
                 answer = await ask(command)
         assert isinstance(answer, Done)

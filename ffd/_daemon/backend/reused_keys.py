@@ -20,7 +20,6 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from ffd._daemon.queries.reads import Reads
-from ffd._daemon.queries.ref_resolver import LATEST
 from ffd.core._key_variables import is_key, submitter_reference
 from ffd.core._packed_env import declared_variables, metrics_fields, with_entries
 from ffd.core._repeats.source_files import without_source
@@ -140,9 +139,9 @@ def _awaits_other(row: Workflow, after: str) -> bool:
 
 
 def _may_mean(ref: str, run: AwaitedRun) -> bool:
-    """Return whether `ref` can refer to `run`. For `train.3`, it can be that handle, the ID, `train` or `tra`."""
+    """Return whether `ref` can refer to `run`. For `train.3`, it can be that handle, its ID, `tra` or `train@TAG`."""
     name = run.handle.rpartition(".")[0]
-    return ref in (run.handle, str(run.workflow)) or name.startswith(ref.removesuffix(LATEST))
+    return ref in (run.handle, str(run.workflow)) or name.startswith(ref.partition("@")[0])
 
 
 def _without_python_mark(spec: Spec) -> Spec:

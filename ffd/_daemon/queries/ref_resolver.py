@@ -1,9 +1,13 @@
 """Resolve the workflow references that users type to workflow IDs.
 
-A reference is `name.N`, `name`, `name@latest`, `@latest`, a numeric ID or a unique name prefix.
+    lm.7, 17          that run, by its handle or its ID
+    lm, lm@latest     the caller's newest run of `lm`; a prefix that fits one name, such as `l`, means the same
+    @latest           the caller's newest run of any name
+    lm@succeeded      the newest successful run of `lm`, of any user
+    lm@prod           the run of `lm` that has the tag `prod`, of any user
 
-In a query, `etl` means the newest workflow of that name in any project. A command that modifies a workflow needs an
-unambiguous reference. If two projects have an `etl`, cancelling `etl` is rejected with a list of IDs to choose from.
+If the caller has no run of a name, a read selects another user's, and a change is refused. A change is also refused if
+the name matches in several projects, where a read selects the newest run.
 
 Active workflows are looked up in an index that is updated after each commit, and finished workflows in the store. The
 latest run numbers of the recently used names are in memory, and the others in records. Spelling suggestions come only
@@ -16,14 +20,20 @@ import re
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ffd._daemon.write_path.run_numbers import RunNumbers
 from ffd.core._state.apply import State
 from ffd.core._text import did_you_mean
 from ffd.core.model import REMOVED, Listing
 from ffd.errors import Refusal
+from ffd.plugins._interfaces.records import Records
 from ffd.plugins.ports import ListQuery, WorkflowHistory, is_within
+from ffd.protocol import _notes
+from ffd.protocol._tag_names import TAG
 
 HANDLE = re.compile(r"(?P<name>.+)\.(?P<number>[1-9]\d{0,17})")
+MAX_SINGLE_PROJECTS = 16  # up to this many projects are searched one by one, which an index answers without a scan
 LATEST = "@latest"
 HANDLES_COUNT = 10_000  # number of finished workflows whose project and handle are cached
 MAX_CANDIDATES = 5  # maximum number of candidates listed for an ambiguous reference
@@ -52,13 +62,21 @@ class Owner(NamedTuple):
 NO_OWNER = Owner()
 
 
+def tag_key(project: str, name: str, tag: str) -> str:
+    """Return the key of the record that holds the ID of the run with this tag."""
+    return f"tag/{project}:{name}:{tag}"
+
+
 class RefResolver:
     """An index that translates workflow references, such as `train.3`, to numeric IDs and back.
 
     Active and recently finished workflows are indexed in memory to avoid store queries.
     """
 
-    def __init__(self, state: State, store: WorkflowHistory, run_numbers: RunNumbers | None = None) -> None:
+    def __init__(
+        self, state: State, store: WorkflowHistory, records: Records, run_numbers: RunNumbers | None = None
+    ) -> None:
+        self._records = records
         self._state = state
         self._run_numbers = run_numbers
         self._store = store
@@ -155,23 +173,71 @@ class RefResolver:
 
     # ---------------------------------------------------------------------------------------------------- resolving
 
-    async def resolve(self, text: str, projects: tuple[str, ...], *, to_change: bool = False) -> int:
-        """Return the ID of the workflow that `text` refers to.
+    async def resolve(
+        self,
+        text: str,
+        projects: tuple[str, ...],
+        *,
+        user: str = "",
+        to_change: bool = False,
+        in_one_project: bool = False,
+    ) -> int:
+        """Return the ID of the workflow that `text` refers to, and note whose it is unless the user must know that.
 
         Args:
-            text: The reference, such as `etl.3` or `etl@latest`.
+            text: The reference, such as `etl.3`, `etl` or `etl@prod`.
             projects: The projects to search (see `ports.is_within`). An empty tuple means all projects.
-            to_change: If true, reject a name that exists in several projects instead of choosing the newest workflow.
+            user: The caller, whose own newest run a name selects. With "", it selects anyone's.
+            to_change: Whether to refuse a name that would select another user's run. It implies `in_one_project`.
+            in_one_project: Whether to refuse a name that matches in several projects, instead of taking the newest.
 
         Raises:
             Refusal: With code `not_found` and similar names, or with code `conflict` and the matching workflows.
         """
+        if exact := await self._exact(text, projects):
+            return exact
+        name, has_selector, selector = text.rpartition("@")
+        in_one_project = in_one_project or to_change
+        if not has_selector:
+            name = await self._full_name(text, projects, user)
+        elif not text.endswith(LATEST):
+            if selector == "succeeded":
+                workflow = await self._succeeded(name, text, projects, in_one_project)
+            else:
+                workflow = await self._tagged(name, selector, text, projects)
+            _note_owner(text, await self.owner(workflow), user)
+            return workflow
+        own = await self._newest(ListQuery(name=name, by=user), text, projects, in_one_project) if user else None
+        newest = own or await self._newest(ListQuery(name=name), text, projects, in_one_project)
+        if newest is None:
+            raise self._not_found(text, projects)
+        if user and newest.by not in ("", user):
+            if to_change:
+                raise _not_own(text, newest)
+            _note_owner(text, Owner(newest.project, _handle(newest), newest.by), user)
+        return newest.workflow
+
+    async def resolve_awaited(self, text: str, project: str, user: str) -> int:
+        """Resolve a run in `after`. Refuse a bare name if another user's run of that name is newer than the user's."""
+        if exact := await self._exact(text, (project,)):
+            return exact
+        workflow = await self.resolve(text, (project,), user=user)
+        selected = await self.owner(workflow)
+        if "@" not in text and selected.by == user:
+            name = selected.handle.rpartition(".")[0]
+            newest = await self._newest(ListQuery(name=name), text, (project,))
+            if newest is not None and newest.by != user:
+                message = f"{text!r} is ambiguous: your newest run is {selected.handle}, but {newest.by}'s "
+                message += f"{_handle(newest)} is newer"
+                hint = f"write one of these, or {name}@latest for your newest, or {name}@succeeded for anyone's"
+                raise Refusal(message, code="conflict", field="ref", hint=hint)
+        return workflow
+
+    async def _exact(self, text: str, projects: tuple[str, ...]) -> int:
+        """Return the workflow with this ID or handle, or 0 if `text` may be another kind of reference."""
         if text.isascii() and text.isdecimal():
             return await self._by_id(text, projects)
-        if text.endswith(LATEST):
-            return await self._latest(text.removesuffix(LATEST), text, projects, to_change)
-        match = HANDLE.fullmatch(text)
-        if match:
+        if match := HANDLE.fullmatch(text):
             matches = await self._by_handle(match["name"], int(match["number"]), projects)
             if len(matches) > 1:
                 raise _ambiguous(text, [Candidate(matches[project], text, project) for project in sorted(matches)])
@@ -179,11 +245,7 @@ class RefResolver:
                 return next(iter(matches.values()))
             if _projects_reaching(int(match["number"]), await self.last_numbers(match["name"]), projects):
                 raise self._deleted(text, int(match["number"]))
-        if not text:
-            raise self._not_found(text, projects)
-        if any(_is_in_scope(project, projects) for project in await self.last_numbers(text)):
-            return await self._latest(text, text, projects, to_change)
-        return await self._by_prefix(text, projects)
+        return 0
 
     def is_shared(
         self, name: str, number: int, projects: tuple[str, ...], last_numbers: Mapping[str, int] | None = None
@@ -208,35 +270,57 @@ class RefResolver:
         listings = await self._store.list_workflows(ListQuery(before=workflow + 1, limit=1))
         return listings[0] if listings and listings[0].workflow == workflow else None
 
-    async def _latest(self, name: str, text: str, projects: tuple[str, ...], to_change: bool) -> int:
-        """Return the ID of the newest workflow with this name, or with any name if `name` is empty.
+    async def _projects_with(self, name: str, projects: tuple[str, ...]) -> list[str]:
+        """Return the projects within `projects` that have used this name, or any name if it is empty."""
+        used = await self.last_numbers(name) if name else self._projects
+        return [project for project in used if _is_in_scope(project, projects)]
 
-        `text` is the reference as the user typed it, for error messages. If `to_change` is true, matches in several
-        projects raise Refusal (conflict).
-        """
+    async def _newest(
+        self, query: ListQuery, text: str, projects: tuple[str, ...], in_one_project: bool = False
+    ) -> Listing | None:
+        """Return the newest workflow that matches `query`. `text` is the reference, for the error message."""
+        scopes: Sequence[str] = await self._projects_with(query.name, projects)
+        if len(scopes) > MAX_SINGLE_PROJECTS and not in_one_project:
+            scopes = projects or ("",)
         listings: list[Listing] = []
-        for project in projects or ("",):
-            listings += await self._store.list_workflows(ListQuery(project=project, name=name, limit=1))
-        if not listings:
-            raise self._not_found(text, projects)
-        newest = max(listings, key=_by_age)
-        if to_change:
-            others = await self._latest_in_other_projects(name, newest.project, projects)
-            if others:
-                raise _ambiguous(text, [_candidate(newest), *others])
+        for scope in scopes:
+            listings += await self._store.list_workflows(replace(query, project=scope, limit=1))
+            if in_one_project and len(listings) > MAX_CANDIDATES:
+                break
+        listings.sort(key=_by_age, reverse=True)
+        if in_one_project and len(listings) > 1:
+            raise _ambiguous(text, [_candidate(listing) for listing in listings])
+        return listings[0] if listings else None
+
+    async def _succeeded(self, name: str, text: str, projects: tuple[str, ...], in_one_project: bool) -> int:
+        newest = await self._newest(ListQuery(name=name, states=("succeeded",)), text, projects, in_one_project)
+        if newest is None:
+            raise await self._none_selected(name, text, projects, "has succeeded", "list runs with `ffd ls`")
         return newest.workflow
 
-    async def _latest_in_other_projects(self, name: str, project: str, projects: tuple[str, ...]) -> list[Candidate]:
-        """Return the newest workflow named `name` from each project other than `project`, newest first.
+    async def _tagged(self, name: str, tag: str, text: str, projects: tuple[str, ...]) -> int:
+        """Return the run of `name` that has this tag. Even a read is refused if several projects have one."""
+        if not name:
+            hint = "put the workflow's name before a tag, as in train@prod"
+            raise Refusal(f"there is no run {text[:200]!r}", code="not_found", field="ref", hint=hint)
+        workflows: list[int] = []
+        for project in await self._projects_with(name, projects) if TAG.fullmatch(tag) else ():
+            if record := await self._records.get(tag_key(project, name, tag)):
+                workflows.append(int(record))
+            if len(workflows) > MAX_CANDIDATES:
+                break
+        if not workflows:
+            hint = f"`ffd ls --name {name}` shows the tags, and `ffd set RUN tag=TAG` sets one"
+            raise await self._none_selected(name, text, projects, f"has the tag {tag[:200]!r}", hint)
+        if len(workflows) > 1:
+            owners = {workflow: await self.owner(workflow) for workflow in workflows}
+            raise _ambiguous(text, [Candidate(each, owner.handle, owner.project) for each, owner in owners.items()])
+        return workflows[0]
 
-        The result is used to report an ambiguous name, so the search stops once it has more matches than the error
-        message can list.
-        """
-        listings: list[Listing] = []
-        for other in await self.last_numbers(name) if name else self.projects():
-            if other != project and _is_in_scope(other, projects) and len(listings) <= MAX_CANDIDATES:
-                listings += await self._store.list_workflows(ListQuery(project=other, name=name, limit=1))
-        return [_candidate(listing) for listing in sorted(listings, key=_by_age, reverse=True)]
+    async def _none_selected(self, name: str, text: str, projects: tuple[str, ...], what: str, hint: str) -> Refusal:
+        if not name or not await self._projects_with(name, projects):
+            return self._not_found(text, projects)
+        return Refusal(f"no run of {name} {what}", code="not_found", field="ref", hint=hint)
 
     async def _by_handle(self, name: str, number: int, projects: tuple[str, ...]) -> dict[str, int]:
         """Return the IDs of the workflows called `name.number` (such as `train.3`), keyed by project.
@@ -253,23 +337,30 @@ class RefResolver:
                 matches |= {listing.project: listing.workflow for listing in await self._store.list_workflows(query)}
         return matches
 
-    async def _by_prefix(self, text: str, projects: tuple[str, ...]) -> int:
-        """Return the ID of the only workflow whose name starts with `text`.
+    async def _full_name(self, text: str, projects: tuple[str, ...], user: str) -> str:
+        """Return the name that `text` is, or else the only name that it starts. Names of the user's runs come first.
 
-        Raises Refusal if there is no match or more than one. Only the name may be abbreviated: `tra` matches
-        `train.12`, but `train.1` does not.
+        Only the name may be abbreviated: `tra` matches `train.12`, but `train.1` does not.
         """
-        listings: list[Listing] = []
-        async for project, name in self._names_starting_with(text, projects):
-            query = ListQuery(project=project, name=name, limit=MAX_CANDIDATES + 1)
-            listings.extend(await self._store.list_workflows(query))
-            if len(listings) > MAX_CANDIDATES:
-                break
-        if len(listings) > 1:
-            raise _ambiguous(text, [_candidate(listing) for listing in listings])
-        if not listings:
+        if not text:
             raise self._not_found(text, projects)
-        return listings[0].workflow
+        if await self._projects_with(text, projects):
+            return text
+        own: dict[str, Listing] = {}
+        anyones: dict[str, Listing] = {}
+        async for project, name in self._names_starting_with(text, projects):
+            query = ListQuery(project=project, name=name, limit=1)
+            anyones |= {each.name: each for each in await self._store.list_workflows(query)}
+            if user and name in anyones:
+                own |= {each.name: each for each in await self._store.list_workflows(replace(query, by=user))}
+            if len(anyones) > MAX_CANDIDATES:  # A name that is not examined could be the user's too.
+                raise _ambiguous(text, [_candidate(listing) for listing in anyones.values()])
+        matches = own or anyones
+        if len(matches) > 1:
+            raise _ambiguous(text, [_candidate(listing) for listing in matches.values()])
+        if not matches:
+            raise self._not_found(text, projects)
+        return next(iter(matches))
 
     async def _names_starting_with(self, text: str, projects: tuple[str, ...]) -> AsyncIterator[tuple[str, str]]:
         """Yield (project, name) for each name ever used in these projects for which `name.` starts with `text`."""
@@ -294,9 +385,9 @@ class RefResolver:
         return Refusal(message, code="not_found", field="ref", hint=hint)
 
     def _not_found(self, text: str, projects: tuple[str, ...]) -> Refusal:
-        stem = text.partition("@")[0].rpartition(".")[0] or text
+        stem = text.partition("@")[0].rpartition(".")[0] or text.partition("@")[0]
         # A name stays known after retention has deleted its last run, but must not be suggested for itself.
-        names = [name for _, name in self._names(projects) if name != text.removesuffix(LATEST)]
+        names = [name for _, name in self._names(projects) if name != text.partition("@")[0]]
         hint = did_you_mean(stem, dict.fromkeys(names[-MAX_SUGGESTION_NAMES:]), most=3) or "list runs with `ffd ls`"
         return Refusal(f"there is no run {text[:200]!r}", code="not_found", field="ref", hint=hint)
 
@@ -313,8 +404,23 @@ def _by_age(listing: Listing) -> int:
     return listing.workflow
 
 
+def _handle(listing: Listing) -> str:
+    return f"{listing.name}.{listing.number}"
+
+
 def _candidate(listing: Listing) -> Candidate:
-    return Candidate(listing.workflow, f"{listing.name}.{listing.number}", listing.project)
+    return Candidate(listing.workflow, _handle(listing), listing.project)
+
+
+def _note_owner(text: str, owner: Owner, user: str) -> None:
+    whose = "is yours" if owner.by == user else f"belongs to {owner.by}"
+    _notes.add(f"{text} means {owner.handle}, which {whose}")
+
+
+def _not_own(text: str, newest: Listing) -> Refusal:
+    message = f"{text!r} matches no run of yours, and the newest match, {_handle(newest)}, belongs to {newest.by}"
+    hint = f"to act on that run, write {_handle(newest)}"
+    return Refusal(message, code="conflict", field="ref", hint=hint)
 
 
 def _ambiguous(text: str, candidates: list[Candidate]) -> Refusal:

@@ -191,6 +191,6 @@ declare namespace Api {
     expires_at_ms?: number; will_be_archived?: boolean; doubts?: Array<DoubtPage>; result_count?: number;
     results?: Record<string, any>; missing_results?: Record<string, string>; after?: string; after_state?: string;
     attention?: string; gpu_millis?: number; first_attempt_at_ms?: number | null; after_runs?: Array<string>;
-    after_files?: string; unranked_metrics?: Record<string, any>; command?: string; }
+    after_files?: string; unranked_metrics?: Record<string, any>; command?: string; tags?: Array<string>; }
   interface _NeededFile { task: string; path: string; role: string; python_minor?: number; may_appear?: boolean; }
 }

@@ -168,6 +168,14 @@ def not_owner_error(action: str) -> Refusal:
     return Refusal(f"only the submitter or an admin of the project may {action}", code="forbidden", field="ref")
 
 
+def refuse_if_tagged(handle: str, tags: tuple[str, ...]) -> Refusal | None:
+    """Return an error if the run that is to be deleted, or whose files are, has a tag."""
+    if not tags:
+        return None
+    hint = f"move the tag to another run, or remove it with `ffd set {handle} untag={tags[0]}`"
+    return Refusal(f"{handle} is kept, because it has the tag {tags[0]}", code="conflict", field="ref", hint=hint)
+
+
 def unfinished_error(handle: str) -> Refusal:
     hint = f"stop it first with `ffd cancel {handle}`"
     return Refusal(f"{handle} has not finished, so it cannot be deleted", code="conflict", field="ref", hint=hint)

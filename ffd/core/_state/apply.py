@@ -560,6 +560,8 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.AwaitedRunChanged: apply_after.awaited_run_changed,
     ev.WaitChanged: apply_after.wait_changed,
     ev.DescriptionChanged: apply_expiry.description_changed,
+    ev.TagAdded: apply_expiry.tag_added,
+    ev.TagRemoved: apply_expiry.tag_removed,
     ev.FilesRemoved: apply_checkpoints.files_removed,
     ev.RemovalRequested: apply_expiry.removal_requested,
     ev.ClockStepped: apply_clock.clock_stepped,

@@ -11,6 +11,17 @@ def description_changed(state: PersistentState, e: ev.DescriptionChanged, at_ms:
     _changed_row(state, e.workflow).description = e.description
 
 
+def tag_added(state: PersistentState, e: ev.TagAdded, at_ms: int) -> None:
+    row = _changed_row(state, e.workflow)
+    row.tags = tuple(sorted((*row.tags, e.tag)))
+    row.removed_at_ms = 0  # A tag cancels an earlier `ffd rm`.
+
+
+def tag_removed(state: PersistentState, e: ev.TagRemoved, at_ms: int) -> None:
+    row = _changed_row(state, e.workflow)
+    row.tags = tuple(tag for tag in row.tags if tag != e.tag)
+
+
 def ttl_changed(state: PersistentState, e: ev.TtlChanged, at_ms: int) -> None:
     row = _changed_row(state, e.workflow)
     row.periods = e.periods

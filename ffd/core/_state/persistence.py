@@ -15,6 +15,7 @@ from typing import Self
 import msgspec
 
 from ffd.core._cluster.node_health import NodeMark
+from ffd.core._document.scalars import NEVER_MS
 from ffd.core._limits import Limits
 from ffd.core._policy import Policy
 from ffd.core._quota.teams import team_of
@@ -472,7 +473,9 @@ def listing(live: LiveWorkflow) -> Listing:
     """
     row = live.row
     ended = row.state in TERMINAL
-    if row.removed_at_ms:
+    if row.tags:
+        keep_ms = NEVER_MS
+    elif row.removed_at_ms:
         # `ffd rm` makes it expire just after the removal, so that deletion waits for the removal event to be exported.
         end_to_removal_ms = max(0, row.removed_at_ms - row.ended_at_ms)
         keep_ms = end_to_removal_ms + 1

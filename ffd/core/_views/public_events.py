@@ -227,6 +227,11 @@ FORMS: Mapping[type, Form | None] = {
         "workflow.after", "A user moved or ended the workflow's wait for other runs.", "by",
         awaited=lambda event: [run.handle for run in event.runs if run.is_pending],
     ),
+    ev.TagAdded: _form(
+        "workflow.tagged", "A user tagged the workflow.", "by", "tag",
+        "previous",
+    ),
+    ev.TagRemoved: _form("workflow.untagged", "A user removed a tag, or moved it to another run.", "by", "tag"),
     ev.DescriptionChanged: _form("workflow.description", "A user set the workflow's description.", "by", "description"),
     ev.FilesRemoved: _form(
         "task.files_removed", "A user deleted the files of some items with `ffd rm --files`.", "by",
@@ -425,6 +430,8 @@ FIELDS: Mapping[str, str] = {
     "after_state": "`running`, `failed`, `cancelled` or `succeeded`; `released` if a user has ended the wait",
     "awaited": "the handles of the runs that have yet to succeed",
     "description": "the new description; empty if the submitted one applies again",
+    "tag": "the tag, such as `prod`",
+    "previous": "the handle of the run that had the tag; empty if none had",
     "artifacts": "the `uri`, `size` and `sha256` of each stored artifact, by name",
     "approvers": "the users (`user:NAME`) and groups (`group:NAME`) that may approve the task, besides administrators",
     "by": "the user who requested the change; empty if it was automatic",

@@ -17,8 +17,8 @@ from __future__ import annotations
 from ffd.core._document.scalars import NEVER_MS
 from ffd.core._text import duration_text
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core.commands import Restart, Retry, SetTtl
-from ffd.core.model import _Periods
+from ffd.core.commands import Restart, Retry, SetTag, SetTtl
+from ffd.core.model import TERMINAL, _Periods
 from ffd.core.spec import Spec
 
 
@@ -40,6 +40,21 @@ def after_extension(live: LiveWorkflow, command: SetTtl) -> _Periods:
     earlier_minimum_ms = live.row.periods.minimum_ms if live.row.periods else 0
     requested = _Periods(command.ttl_ms, command.ttl_ms)
     return _longer(_current(live), requested, command, max(command.ttl_ms, earlier_minimum_ms))
+
+
+def after_last_tag(live: LiveWorkflow, command: SetTag, now_ms: int) -> tuple[int, _Periods] | None:
+    """Return the ttl and the periods with which the retention period of a run that has lost its last tag starts again.
+
+    Moving a tag would otherwise delete the earlier model at once. Return None if no period is running.
+    """
+    row = live.row
+    default_ms = command.success_ms if row.state == "succeeded" else command.failure_ms
+    period_ms = effective_ms(own_period_ms(live, row.state), default_ms)
+    if row.tags or row.state not in TERMINAL or period_ms >= NEVER_MS:
+        return None
+    ttl_ms = period_ms + max(0, now_ms - row.ended_at_ms)
+    minimum_ms = row.periods.minimum_ms if row.periods else 0
+    return ttl_ms, _longer(_current(live), _Periods(ttl_ms, ttl_ms), command, minimum_ms)
 
 
 def after_update(live: LiveWorkflow, updated: Spec, command: Retry | Restart) -> _Periods | None:
@@ -100,7 +115,7 @@ def _written(live: LiveWorkflow, spec: Spec) -> _Periods:
     return _Periods(live.row.ttl_ms or spec.ttl_success_ms, live.row.ttl_ms or spec.ttl_failure_ms)
 
 
-def _longer(kept: _Periods, other: _Periods, command: SetTtl | Retry | Restart, minimum_ms: int) -> _Periods:
+def _longer(kept: _Periods, other: _Periods, command: SetTtl | SetTag | Retry | Restart, minimum_ms: int) -> _Periods:
     """Choose the longer period for each outcome. A tie goes to `kept`."""
     success_ms = kept.success_ms
     if effective_ms(other.success_ms, command.success_ms) > effective_ms(success_ms, command.success_ms):

@@ -79,6 +79,7 @@ CASES = {
     "preview_retry": Case(WORKFLOW),
     "set_priority": Case(WORKFLOW, {"priority": 5}),
     "set_after": Case(WORKFLOW, {"after": ""}),
+    "set_tag": Case(WORKFLOW, {"tag": "prod"}),
     "set_description": Case(WORKFLOW, {"description": "baseline"}),
     "set_ttl": Case(WORKFLOW, {"ttl": "never"}),
     "remove": Case(WORKFLOW, {"items": [0]}),

@@ -109,6 +109,10 @@ class WorkflowsBase(abc.ABC):
         pass
 
     @abc.abstractmethod
+    async def SetTag(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.workflows_pb2.SetTagRequest, ffd.proto.ffd.v1.workflows_pb2.Tagged]') -> None:
+        pass
+
+    @abc.abstractmethod
     async def Approve(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.workflows_pb2.ApproveRequest, ffd.proto.ffd.v1.pages_pb2.Done]') -> None:
         pass
 
@@ -259,6 +263,12 @@ class WorkflowsBase(abc.ABC):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 ffd.proto.ffd.v1.workflows_pb2.SetDescriptionRequest,
                 ffd.proto.ffd.v1.pages_pb2.Done,
+            ),
+            '/ffd.v1.Workflows/SetTag': grpclib.const.Handler(
+                self.SetTag,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                ffd.proto.ffd.v1.workflows_pb2.SetTagRequest,
+                ffd.proto.ffd.v1.workflows_pb2.Tagged,
             ),
             '/ffd.v1.Workflows/Approve': grpclib.const.Handler(
                 self.Approve,
@@ -421,6 +431,12 @@ class WorkflowsStub:
             '/ffd.v1.Workflows/SetDescription',
             ffd.proto.ffd.v1.workflows_pb2.SetDescriptionRequest,
             ffd.proto.ffd.v1.pages_pb2.Done,
+        )
+        self.SetTag = grpclib.client.UnaryUnaryMethod(
+            channel,
+            '/ffd.v1.Workflows/SetTag',
+            ffd.proto.ffd.v1.workflows_pb2.SetTagRequest,
+            ffd.proto.ffd.v1.workflows_pb2.Tagged,
         )
         self.Approve = grpclib.client.UnaryUnaryMethod(
             channel,

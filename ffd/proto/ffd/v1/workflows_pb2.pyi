@@ -618,6 +618,38 @@ class SetAfterRequest(_message.Message):
     after: str
     def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., after: _Optional[str] = ...) -> None: ...
 
+class SetTagRequest(_message.Message):
+    __slots__ = ("ref", "project", "key", "tag", "remove")
+    REF_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TAG_FIELD_NUMBER: _ClassVar[int]
+    REMOVE_FIELD_NUMBER: _ClassVar[int]
+    ref: str
+    project: str
+    key: str
+    tag: str
+    remove: bool
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., remove: bool = ...) -> None: ...
+
+class Tagged(_message.Message):
+    __slots__ = ("workflow", "handle", "state", "duplicate", "preemptions", "previous", "unstored")
+    WORKFLOW_FIELD_NUMBER: _ClassVar[int]
+    HANDLE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    DUPLICATE_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTIONS_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    UNSTORED_FIELD_NUMBER: _ClassVar[int]
+    workflow: int
+    handle: str
+    state: str
+    duplicate: bool
+    preemptions: _containers.RepeatedScalarFieldContainer[str]
+    previous: str
+    unstored: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, workflow: _Optional[int] = ..., handle: _Optional[str] = ..., state: _Optional[str] = ..., duplicate: bool = ..., preemptions: _Optional[_Iterable[str]] = ..., previous: _Optional[str] = ..., unstored: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class SetDescriptionRequest(_message.Message):
     __slots__ = ("ref", "project", "key", "description")
     REF_FIELD_NUMBER: _ClassVar[int]
