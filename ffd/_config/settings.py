@@ -197,7 +197,7 @@ LARGEST = 1 << 50
 CHOICES = {
     "telemetry.log_level": ("debug", "info", "warning", "error"),
     "scheduling.order": ("fair", "fifo", "sjf"),
-    "scheduling.preempt": ("all", "checkpointed", "reclaim", "off"),
+    "scheduling.preempt": ("own", "all", "checkpointed", "reclaim", "off"),
     "scheduling.recovery_preemption": ("off", "quota", "all"),
     "scheduling.placement": ("default", "fgd", "bestfit"),
 }

@@ -82,7 +82,7 @@ class TenantCalls:
             key: An idempotency key.
             max_priority: The highest priority that the tenant's workflows can have.
             max_run_ms: The longest time that one of the tenant's attempts may run, or 0 for no limit.
-            user_fair_share: Whether the users of each project get equal shares.
+            user_fair_share: Whether each user gets a tenant, so that priority orders only that user's own runs.
             implicit_subprojects: Whether users may submit to sub-projects that no administrator has configured.
         """
         changes: dict[str, Any] = {"weight": weight, "enabled": enabled, "parent": parent}

@@ -27,9 +27,9 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     project_reservations_count: int = 4
     # gangs that may overtake a gang with an unknown start time before its reservation applies
     overtakes_count: int = 16
-    # "reclaim" preempts to restore nominal quota, "all" also for priority, and "off" never. "checkpointed" is like
-    # "all", but priority stops only the tasks that have a `checkpoint` field.
-    preempt: str = "all"
+    # Which tasks a higher priority stops: "all", those with a `checkpoint` field ("checkpointed"), those and the user's
+    # own ("own"), or none ("reclaim"). Each of these also preempts to restore nominal quota, but "off" never preempts.
+    preempt: str = "own"
     patience_ms: int = 600_000  # do not preempt for a gang that is expected to start within this time anyway
     victims_count: int = 64  # maximum number of gangs stopped for one gang by priority or fair share; reclaim is exempt
     max_grace_ms: int = 3_600_000  # upper limit on the grace period of any task
@@ -69,11 +69,18 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 def preempts_by_priority(policy: Policy) -> bool:
     """Return whether a higher priority can stop any running task."""
-    return policy.preempt in ("all", "checkpointed")
+    return policy.preempt in ("all", "own", "checkpointed")
 
 
-def yields_to_priority(policy: Policy, has_checkpoint: bool) -> bool:
-    """Return whether the policy lets a higher priority stop a task, which may have a `checkpoint` field."""
+def yields_to_priority(policy: Policy, *, has_checkpoint: bool, is_own: bool) -> bool:
+    """Return whether the policy lets a higher priority stop a task. `is_own` means that one user submitted both."""
+    if policy.preempt == "own":
+        return has_checkpoint or is_own
     if policy.preempt == "checkpointed":
         return has_checkpoint
     return policy.preempt == "all"
+
+
+def stops_guests(policy: Policy) -> bool:
+    """Return whether a waiting gang can stop any of the guests on its nodes."""
+    return policy.preempt in ("all", "own")

@@ -27,10 +27,10 @@ def test_only_daemons_without_a_file_or_simulated_nodes_spare_tasks(home):
         (None, {"pretend": "1x8:H100"}),
         (None, {"runtime": "virtual"}),
     ):
-        assert settings_of(Session(), config, flags).scheduling.preempt == "all"
+        assert settings_of(Session(), config, flags).scheduling.preempt == "own"
     temporary = str(home / "state"), "unix:/ffd.sock", "local", False
     assert own_settings(*temporary).scheduling.preempt == "checkpointed"
-    assert own_settings(*temporary, pretend="1x8:H100").scheduling.preempt == "all"
+    assert own_settings(*temporary, pretend="1x8:H100").scheduling.preempt == "own"
 
 
 @pytest.mark.ci_cases(1)

@@ -107,7 +107,7 @@ NOT_STOPPABLE = [
     ),
     pytest.param({**RETRY, "preemptible": False}, {}, "all", "it is not preemptible", id="not preemptible"),
     pytest.param(RETRY, {"vision": {"gpus": (8, None)}}, "all", "its nominal quota covers it", id="cover"),
-    *[pytest.param(RETRY, {}, each, 'preempt is not "all"', id=each) for each in ("checkpointed", "reclaim", "off")],
+    *[pytest.param(RETRY, {}, each, "scheduling.preempt forbids that", id=each) for each in ("checkpointed", "reclaim", "off")],
 ]
 
 

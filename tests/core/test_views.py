@@ -150,7 +150,7 @@ def test_node_page_shows_allocated_resources(busy: Cluster) -> None:
 
 
 def test_queue_page_groups_identical_gangs(busy: Cluster) -> None:
-    busy.send(submit(spec(task("queued", gang=Gang(replicas=2))), priority=100))
+    busy.send(submit(spec(task("queued", gang=Gang(replicas=2))), priority=100, by="ann"))
     (page,) = cluster.queue_pages(busy.state)
     assert (page.position, page.gang, page.waiting_count, page.head) == (1, "2 x (1 slot)", 2, "demo.1/queued[0]")
     assert page.reason == "not enough free resources"

@@ -128,7 +128,7 @@ def tenant_get(session: Session, name: str, form: str) -> None:
     "--max-run-time", "max_run_ms", type=DurationType(), help="Longest run time of an attempt, e.g. 2d. 0 is no limit."
 )
 @click.option(
-    "--user-fair-share/--no-user-fair-share", default=None, help="Give the users of each project equal shares."
+    "--user-fair-share/--no-user-fair-share", default=None, help="Let priority order only each user's own runs."
 )
 @click.option(
     "--implicit-subprojects/--no-implicit-subprojects",

@@ -14,7 +14,7 @@ from ffd.core._text import duration_text
 
 # Why the waiting gang could not stop the item, by the result of `why_not_stoppable`.
 _NOT_STOPPABLE: Final = {
-    "policy": 'scheduling.preempt is not "all"',
+    "policy": "the setting scheduling.preempt forbids that",
     "not-preemptible": "it is not preemptible",
     "cover": "its nominal quota covers it",
     "undeclared": "it has no `checkpoint`, and no `retry` without `causes`",

@@ -26,6 +26,7 @@ WILL_PREEMPT = "it will preempt other gangs when its turn comes"
 VICTIMS_TOO_YOUNG = "not yet: some running gangs have not reached the minimum run time that protects them"
 WAITING_IS_CHEAPER = "it does not preempt yet, because that would lose far more work than waiting (costly_patience_ms)"
 NEEDS_CHECKPOINT = 'priority stops only tasks that have a checkpoint; to stop others, set scheduling.preempt = "all"'
+SPARES_COLLEAGUES = "priority stops another user's task only if that task has `checkpoint`"
 NO_VICTIMS = "the running gangs are protected from it, are already stopping, or would not free enough resources"
 
 
@@ -95,6 +96,9 @@ def _why_no_preemption(exam: Examination) -> str:
         if state.allocations.has_lower_priority(exam.live.row.priority, exam.tenant.path):
             exam.findings.note("preemption", NEEDS_CHECKPOINT)
         return f"{NO_VICTIMS}; {NEEDS_CHECKPOINT}"
+    if plan.found is None and policy.preempt == "own" and _outranks_unsaved_colleague(exam):
+        exam.findings.note("preemption", SPARES_COLLEAGUES)
+        return f"{NO_VICTIMS}; {SPARES_COLLEAGUES}"
     if plan.found is None:
         return NO_VICTIMS
     if is_too_early:
@@ -107,6 +111,16 @@ def _why_no_preemption(exam: Examination) -> str:
         return WAITING_IS_CHEAPER
     exam.findings.preempts = "in-its-turn"
     return WILL_PREEMPT
+
+
+def _outranks_unsaved_colleague(exam: Examination) -> bool:
+    """Return whether another user of the project runs a task that has a lower priority and no `checkpoint`."""
+    run = exam.live.row
+    for _, attempt, live in exam.state.allocations.of(exam.tenant.path):
+        is_outranked = live.row.by != run.by and live.row.priority < run.priority
+        if is_outranked and live.dag.tasks[attempt.task].checkpoint is None:
+            return True
+    return False
 
 
 def _why_no_victims(exam: Examination) -> str:

@@ -376,7 +376,7 @@ def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int)
 def _ahead_count_text(ahead: QueuePosition) -> str:
     """Describe the work ahead of the item in the queue, e.g. "2 gangs and the work of 1 other tenant".
 
-    Other tenants are counted instead of their gangs, because the order of tenants can change whenever a gang starts.
+    Other tenants and users are counted instead of their gangs, because their order can change whenever a gang starts.
     """
     if not ahead.is_exact:
         return "other work in a long queue"
@@ -385,6 +385,8 @@ def _ahead_count_text(ahead: QueuePosition) -> str:
     parts = []
     if gang_count:
         parts.append(counted(gang_count, "gang"))
+    if ahead.users:
+        parts.append(f"the work of {counted(len(ahead.users), 'other user')}")
     if tenant_count:
         parts.append(f"the work of {counted(tenant_count, 'other tenant')}")
     return " and ".join(parts)

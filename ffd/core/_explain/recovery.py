@@ -83,7 +83,7 @@ def _could_free_awaited(state: State, hold: RecoveryHold, setting: str, now_ms: 
     candidates = ReleaseCandidates(state, shape.ask)
     entitlement = Entitlement(state, shape, hold.live.tenant, assumed=setting)
     is_dirty = state.ready_queue.is_dirty
-    victims = entitlement.victims(hold.live.row.priority, candidates, now_ms, is_local=False)
+    victims = entitlement.victims(hold.live.row, candidates, now_ms, is_local=False)
     state.ready_queue.is_dirty = is_dirty  # An explanation must not trigger a scheduling cycle.
 
     rules = {victim[VICTIM_ATTEMPT]: victim[VICTIM_RULE] for victim in victims}

@@ -104,11 +104,11 @@ def _relaxations(state: State, it: PendingItem, now_ms: int) -> Iterator[tuple[i
 def _can_lose_its_place(state: State, it: PendingItem) -> bool:
     """Return whether a gang that is pending now could still go before the item, which is next in line.
 
-    The order between tenants changes whenever an attempt ends. Within a project, a gang with a lower priority can
+    The order between tenants and between users changes whenever an attempt ends. A gang with a lower priority can
     overtake by waiting, and any gang can start early by preempting another with a lower priority.
     """
     queue, path = state.ready_queue, it.live.tenant.path
-    if any(project not in ("", path) for project in queue.projects):
+    if any(project not in ("", path) for project in queue.projects) or queue.has_several_users(path):
         return True
     if queue.holds or state.recovering or any(reservation.victims for reservation in state.reservations.values()):
         return True

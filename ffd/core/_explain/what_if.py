@@ -574,8 +574,7 @@ def _fits(state: State, subject: PendingItem, size: int) -> bool:
 
 def _priorities(state: State, subject: PendingItem) -> list[int]:
     """Return up to two priorities that would move the task ahead of other pending work in its project, lowest first."""
-    branches = state.ready_queue.branches.get(subject.live.tenant.path, {}).values()
-    levels = {-level for branch in branches if branch.lane is not None for level in branch.lane.levels}
+    levels = {-level for lane in state.ready_queue.lanes_of(subject.live.tenant.path) for level in lane.levels}
     limit = max_priority(subject.live.tenant)
     return sorted(level + 1 for level in levels if subject.live.row.priority <= level < limit)[:2]
 

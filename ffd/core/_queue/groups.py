@@ -3,7 +3,7 @@
 Similar pending items are grouped so that one check can rule out a whole group:
 
     SHAPE                    KIND                     LANE
-    same resource request    + similar duration       + same project
+    same resource request    + similar duration       + same project and user
 
     2 replicas x 8 GPUs ──┬── about 1 hour ────────┬── research/llm      tune[0] ... tune[9999]
                           │                        └── research/vision   finetune[0]
@@ -14,7 +14,7 @@ If `tune[0]` does not fit, the scheduler skips all 10,002 items of the shape unt
 and run again have their own kinds, because they can use reserved nodes where the others cannot (`Kind.rerun`).
 
 Each kind arranges its lanes in a tree of branches that mirrors the tenant tree. A branch orders its children by fair
-share, and a lane orders its items by priority.
+share, and a lane orders its items by priority. `_scheduler.user_order` orders the lanes of one project.
 
 Entries are deleted lazily. When an item is admitted or cancelled, its entry becomes stale and usually stays in the lane
 until it reaches the head. `State.is_eligible` decides whether an entry is still valid.
@@ -59,6 +59,9 @@ QueueKey = tuple[int, ...]  # the result of `item_key`
 # The nodes that a gang avoids, wholly or in part, each with the time at which that ends, or 0 if the node decides it.
 Avoided = tuple[tuple[str, int], ...]
 
+# Who searches for preemption victims: (tenant path or lane, user, priority).
+Searcher = tuple[object, str, int]
+
 NEVER: Final = -1
 ANY_STAMP: Final = -2
 
@@ -96,16 +99,20 @@ class AgingBonus:
         so_far_count: A running count of the project's gangs that have started.
         every_count: A pending gang gains one point each time this many gangs start.
         most: The maximum number of points.
+        shared: The points of all entries with a certain rank, where several users wait (see `_scheduler.user_order`).
     """
 
-    __slots__ = ("every_count", "most", "so_far_count")
+    __slots__ = ("every_count", "most", "shared", "so_far_count")
 
     def __init__(self, so_far_count: int, every_count: int, most: int) -> None:
         self.so_far_count = so_far_count
         self.every_count = every_count
         self.most = most
+        self.shared: dict[int, int] | None = None
 
     def of(self, entry: Entry) -> int:
+        if self.shared is not None and entry[ENTRY_RANK] in self.shared:
+            return self.shared[entry[ENTRY_RANK]]
         return min(self.most, (self.so_far_count - entry[ENTRY_READY_SINCE]) // self.every_count)
 
 
@@ -140,7 +147,7 @@ class UndoLog:
 
 
 class DeferredSearch(NamedTuple):
-    """A search for preemption victims that the gangs with one tenant, request and priority have put off."""
+    """A search for preemption victims that the gangs with one searcher and request have put off."""
 
     until_ms: int
     versions: tuple[int, int]  # of the node inventory and the tenant settings
@@ -154,7 +161,7 @@ class Shape:
     the values of some change counters (versions), and it is valid until one of those counters changes.
 
     The outcome of a search for preemption victims also depends on who is searching. `failed_searches` and
-    `deferred_searches` are therefore keyed by (tenant path, priority).
+    `deferred_searches` are therefore keyed by `Searcher`.
 
     Attributes:
         ask: The resources that one replica requests, or a `RoleRequest` if the gang's roles are unequal.
@@ -219,19 +226,18 @@ class Shape:
         self.has_bottleneck = False
         self.bottleneck_at = (NEVER, NEVER)
         self.kinds_count = 0
-        self.failed_searches: dict[tuple[object, int], int] = {}
-        self.deferred_searches: dict[tuple[str, int], DeferredSearch] = {}
+        self.failed_searches: dict[Searcher, int] = {}
+        self.deferred_searches: dict[Searcher, DeferredSearch] = {}
         self.failed_search_versions = (NEVER, NEVER, NEVER)
 
-    def has_search_failed(self, who: tuple[object, int], now: tuple[int, int, int], stamp: int) -> bool:
+    def has_search_failed(self, who: Searcher, now: tuple[int, int, int], stamp: int) -> bool:
         """Return whether a search for preemption victims has already failed, and nothing relevant has changed since.
 
         Such a search would fail again, so the caller can skip it. Changes are detected by comparing counters with the
         values that were saved when the search failed.
 
         Args:
-            who: The (tenant path, priority) of the pending gang that wants to preempt, or its (lane, priority) for a
-                failure that applies to only one lane.
+            who: The pending gang that wants to preempt. It names the lane for a failure that applies only there.
             now: Three change counters, not a time. They count the changes to GPU allocations, to the node inventory and
                 to tenant settings.
             stamp: The change counter for all allocations, with or without GPUs. It is ignored if the failure did not
@@ -239,7 +245,7 @@ class Shape:
         """
         return self.failed_search_versions == now and self.failed_searches.get(who) in (ANY_STAMP, stamp)
 
-    def is_search_deferred(self, who: tuple[str, int], now: tuple[int, int, int], now_ms: int) -> bool:
+    def is_search_deferred(self, who: Searcher, now: tuple[int, int, int], now_ms: int) -> bool:
         """Return whether a search for preemption victims that `defer_search` postponed should still be skipped.
 
         `who` and `now` have the same meaning as in `has_search_failed`. `now_ms` is the current time.
@@ -247,13 +253,13 @@ class Shape:
         search = self.deferred_searches.get(who)
         return search is not None and now_ms < search.until_ms and search.versions == now[1:]
 
-    def record_failed_search(self, who: tuple[object, int], now: tuple[int, int, int], stamp: int) -> None:
+    def record_failed_search(self, who: Searcher, now: tuple[int, int, int], stamp: int) -> None:
         if self.failed_search_versions != now:
             self.failed_searches, self.failed_search_versions = {}, now
         self.failed_searches[who] = stamp
 
     def defer_search(
-        self, who: tuple[str, int], until_ms: int, now: tuple[int, int, int], *, needs_patience: bool = True
+        self, who: Searcher, until_ms: int, now: tuple[int, int, int], *, needs_patience: bool = True
     ) -> None:
         """Postpone a pending gang's search for preemption victims until `until_ms`.
 
@@ -269,9 +275,10 @@ class Shape:
 
 
 class Lane:
-    """A priority queue of one project's pending task instances (items) with equal resources and similar durations.
+    """A priority queue of pending task instances (items) with one project, user and request, and similar durations.
 
     Attributes:
+        user: Who submitted the items. Like `project`, it is "" if the queue is not ordered by fair share.
         levels: A heap of entries for each priority level.
         blocked_at: The value of `ClusterCapacity.version` when the items last failed to fit on the nodes that this lane
             may use. A node is ruled out if the project lacks quota for its GPU model, or if it leaves the cluster too
@@ -300,12 +307,16 @@ class Lane:
         "project",
         "stalled_at_count",
         "stalled_at_ms",
+        "user",
     )
 
-    def __init__(self, kind: Kind, project: str, branch: Branch, journal: UndoLog, emptied: list[Lane]) -> None:
+    def __init__(
+        self, kind: Kind, project: str, user: str, branch: Branch, journal: UndoLog, emptied: list[Lane]
+    ) -> None:
         self.journal, self.emptied = journal, emptied
         self.kind = kind
         self.project = project
+        self.user = user
         self.branch = branch
         self.levels: dict[int, list[Entry]] = {}
         self.blocked_in_cycle = NEVER
@@ -316,6 +327,11 @@ class Lane:
         self.stalled_at_count: int | None = None
         self.count = 0  # number of entries, including stale ones
         self.compact_at_count = MIN_COMPACTION_SIZE
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether the lane is still part of the ready queue, which removes empty lanes."""
+        return self.branch.lanes.get(self.user) is self
 
     def push(self, entries: list[Entry], truth: EligibilitySource) -> None:
         """Add entries that all have the same priority to this queue.
@@ -457,13 +473,13 @@ class Branch:
     A branch is "closed" when a quota blocks its gangs. The scheduler skips it until it is opened again.
 
     Attributes:
-        lane: The queue of the tenant's own pending gangs, if it has any.
+        lanes: The queues of the tenant's own pending gangs, by user.
         heap: (sort key, child) for each child with pending gangs. A pair is outdated if its key is not `child.key`.
         fresh: The children whose sort keys must be computed before the heap is used.
         is_stale: Whether the branch is in its parent's heap with a sort key that must be recomputed.
         is_known: Whether a sort key or a quota result has been cached since the tenant last changed.
         is_closed: Whether a quota blocks the gangs of this branch and of all its descendants.
-        is_own_closed: Whether a quota blocks the gangs in `lane`.
+        is_own_closed: Whether a quota blocks the gangs in `lanes`.
         closed_pool: A resource that the children cannot borrow any more of, or "" if none is known.
         refused: The descendants that this tenant's quota has blocked. They are reopened when the tenant changes.
     """
@@ -480,7 +496,7 @@ class Branch:
         "is_stale",
         "key",
         "kind",
-        "lane",
+        "lanes",
         "parent",
         "refused",
         "tenant",
@@ -493,7 +509,7 @@ class Branch:
         self.children: dict[str, Branch] = {}
         self.heap: list[tuple[Key, Branch]] = []
         self.fresh: list[Branch] = []
-        self.lane: Lane | None = None
+        self.lanes: dict[str, Lane] = {}
         self.key: Key | None = None
         self.is_queued = False  # whether the branch is in its parent's `heap` or `fresh` list
         self.is_stale = False
@@ -567,7 +583,7 @@ class Kind:
         held_at: Records when the items were last held back, i.e. they fit but would have delayed a reservation. The
             value is the pair of change counters (`ClusterCapacity.version`, `ReadyQueue.stamp`). The scheduler skips
             the group until either counter changes.
-        rerun: Whether the items may be stopped and run again. It matters only to guests, which need a known duration.
+        rerun: Whether the items may be stopped and run again. It matters only to guests.
         root: The root of the tree that arranges the group's per-project queues (lanes) by tenant.
     """
 
@@ -581,7 +597,7 @@ class Kind:
         self.shape = shape
         self.duration_ms = duration_ms
         self.held_at = (NEVER, NEVER)
-        self.lanes: dict[str, Lane] = {}  # by project
+        self.lanes: dict[tuple[str, str], Lane] = {}  # by project and user
         self.root = Branch(self, root, None)
 
 

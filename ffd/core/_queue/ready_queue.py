@@ -37,10 +37,11 @@ NO_CHECK_MS: Final = 1 << 62
 
 
 class ReadyQueue:
-    """The pending task instances (items), in one queue (lane) per resource request, expected duration and project.
+    """The pending task instances (items), in one queue (lane) per request, expected duration, project and user.
 
     Attributes:
         branches: Each tenant's parts of the queue (see `Branch`), by tenant path and then by `Kind.key`.
+        shared_points: A cache for `_scheduler.user_order`, by project, with the `stamp` for which it is valid.
         admitted: How many gangs each project has started, used for priority aging.
         admitted_count: How many gangs have started in total since the state was loaded.
         max_priority: An upper bound on the priorities of the pending gangs, if the queue is in fair-share order.
@@ -86,9 +87,10 @@ class ReadyQueue:
         self.tenancy = tenancy
         self.shapes: dict[Hashable, Shape] = {}
         self.kinds: dict[Hashable, Kind] = {}
-        self.lanes: dict[tuple[Hashable, str], Lane] = {}
+        self.lanes: dict[tuple[Hashable, str, str], Lane] = {}
         self.emptied: list[Lane] = []
-        self.projects: dict[str, int] = {}  # project -> number of lanes
+        self.projects: dict[str, dict[str, int]] = {}  # project -> user -> number of lanes
+        self.shared_points: dict[str, tuple[int, dict[int, int]]] = {}
         self.branches: dict[str, dict[Hashable, Branch]] = {}
         self.admitted: dict[str, int] = {}
         self.admitted_count = 0
@@ -135,17 +137,18 @@ class ReadyQueue:
         is_small: bool,
         duration_ms: int,
         project: str,
+        user: str,
         owner: QueueKey | None = None,
         rerun: Rerun = "undeclared",
         avoided: Avoided = (),
     ) -> Lane:
-        """Return the queue (lane) for gangs with this resource request, duration and project, creating it if needed.
+        """Return the queue (lane) for gangs with this request, duration, project and user, creating it if needed.
 
         See `Shape` for the meaning of `ask`, `follows`, `is_small`, `owner` and `avoided`.
         """
         shape_key = (ask, gang, follows, is_small, owner, avoided)
         key = (shape_key, duration_class(duration_ms), rerun)
-        lane = self.lanes.get((key, project))
+        lane = self.lanes.get((key, project, user))
         if lane is not None:
             return lane
         kind = self.kinds.get(key)
@@ -157,11 +160,21 @@ class ReadyQueue:
             kind = self.kinds[key] = Kind(key, shape, duration_ms, self.tenancy.root, rerun)
             self._register(kind.root)
         branch = self._ensure_branch(kind, project)
-        lane = Lane(kind, project, branch, self.journal, self.emptied)
-        branch.lane = kind.lanes[project] = self.lanes[key, project] = lane
+        lane = Lane(kind, project, user, branch, self.journal, self.emptied)
+        branch.lanes[user] = kind.lanes[project, user] = self.lanes[key, project, user] = lane
         self.emptied.append(lane)  # The new lane is removed again unless an entry is pushed.
-        self.projects[project] = self.projects.get(project, 0) + 1
+        counts = self.projects.setdefault(project, {})
+        counts[user] = counts.get(user, 0) + 1
         return lane
+
+    def lanes_of(self, project: str) -> list[Lane]:
+        """List the lanes of a project, without those of its sub-projects."""
+        return [lane for branch in self.branches.get(project, {}).values() for lane in branch.lanes.values()]
+
+    def has_several_users(self, project: str) -> bool:
+        """Return whether more than one user has a lane in the project."""
+        counts = self.projects.get(project)
+        return counts is not None and len(counts) > 1
 
     def raise_duration(self, kind: Kind, duration_ms: int) -> None:
         """Raise the expected duration of `kind` to that of a longer item that joins it."""
@@ -183,6 +196,8 @@ class ReadyQueue:
         lane.push(entries, truth)
         self.max_priority = max(self.max_priority, -entries[0][ENTRY_RANK])
         lane.kind.held_at = (NEVER, NEVER)  # A different item may now be first.
+        if self.shared_points:
+            self.shared_points.pop(lane.project, None)
         if self.held_lanes:
             self.held_lanes.pop(lane, None)
         self.preemption_checks[lane] = None
@@ -279,7 +294,7 @@ class ReadyQueue:
                 lane.kind.shape.failed_searches.clear()
             self.preemption_checks[lane] = None
         for lane in self.blocked_lanes:
-            if lane.kind.shape in reserved and lane.branch.lane is lane:
+            if lane.kind.shape in reserved and lane.is_queued:
                 lane.branch.offer()
         self._retry_held_back((version, self.stamp))
 
@@ -287,7 +302,7 @@ class ReadyQueue:
         """Forget the results for guests that were found with other `counters`, so that the cycle finds them again."""
         for lane in [lane for lane, held_at in self.held_lanes.items() if held_at != counters]:
             del self.held_lanes[lane]
-            if lane.branch.lane is lane:
+            if lane.is_queued:
                 lane.branch.offer()
         if self.guest_checked_at != counters and not self.journal.is_open:
             self.guest_check_ms = NO_CHECK_MS
@@ -300,7 +315,7 @@ class ReadyQueue:
         for lane in [lane for lane in self.blocked_lanes if lane.blocked_at != version]:
             if not self.journal.is_open:
                 del self.blocked_lanes[lane]
-            if lane.branch.lane is lane:
+            if lane.is_queued:
                 lane.branch.offer()
 
     def is_reviewed(self, allocations_version: int) -> bool:
@@ -323,10 +338,9 @@ class ReadyQueue:
     def recheck_preemption_for(self, tenant: Tenant) -> None:
         """Make the next cycle recheck whether a tenant's pending gangs may preempt, after a priority change."""
         self.reviewed_version = NEVER
-        for branch in self.branches.get(tenant.path, {}).values():
-            if branch.lane is not None:
-                self.preemption_checks[branch.lane] = None
-                self.is_dirty = True
+        for lane in self.lanes_of(tenant.path):
+            self.preemption_checks[lane] = None
+            self.is_dirty = True
 
     def unblock_followers(self, workflow: int, tasks: Sequence[Task]) -> None:
         """Make the scheduler reconsider `tasks`, which must run near another task that is about to start.
@@ -371,17 +385,21 @@ class ReadyQueue:
     def drop_empty(self) -> None:
         """Remove the per-project queues (lanes) that are empty, and any parent groups that become empty as a result."""
         for lane in self.emptied:
-            name = (lane.kind.key, lane.project)
+            name = (lane.kind.key, lane.project, lane.user)
             if lane.count or self.lanes.get(name) is not lane:
                 continue  # The lane was refilled or has already been removed.
             del self.lanes[name]
-            del lane.kind.lanes[lane.project]
-            self.projects[lane.project] -= 1
-            if not self.projects[lane.project]:
+            del lane.kind.lanes[lane.project, lane.user]
+            counts = self.projects[lane.project]
+            counts[lane.user] -= 1
+            if not counts[lane.user]:
+                del counts[lane.user]
+            if not counts:
                 del self.projects[lane.project]
+                self.shared_points.pop(lane.project, None)
                 self.admitted.pop(lane.project, None)  # The project has no pending items left to age.
                 self.rescued_at_ms.pop(lane.project, None)
-            lane.branch.lane = None
+            del lane.branch.lanes[lane.user]
             self._prune(lane.branch)
         self.emptied.clear()
 
@@ -401,7 +419,7 @@ class ReadyQueue:
         self.branches.setdefault(branch.tenant.path, {})[branch.kind.key] = branch
 
     def _prune(self, branch: Branch) -> None:
-        while branch.lane is None and not branch.children:
+        while not branch.lanes and not branch.children:
             by_kind = self.branches[branch.tenant.path]
             del by_kind[branch.kind.key]
             if not by_kind:
@@ -428,7 +446,7 @@ class ReadyQueue:
             self._register(kind.root)
         for lane in self.lanes.values():
             lane.branch = self._ensure_branch(lane.kind, lane.project)
-            lane.branch.lane = lane
+            lane.branch.lanes[lane.user] = lane
             lane.branch.offer()
         self.mark_dirty()
 

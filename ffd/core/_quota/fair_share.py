@@ -53,6 +53,11 @@ def share_with_billionths(tenancy: TenantTree, tenant: Tenant, change: Amounts, 
     return _dominant(tenancy, usage)[1] * 1_000 // tenant.row.weight_millis
 
 
+def dominant_share_billionths(tenancy: TenantTree, usage: Amounts) -> int:
+    """Return the largest fraction of any one resource that `usage` takes, in billionths."""
+    return _dominant(tenancy, usage)[1]
+
+
 def dominant_resource(tenancy: TenantTree, tenant: Tenant) -> str:
     """Return the resource of which the tenant uses the largest fraction, or "" if it has no usage."""
     return _dominant(tenancy, _effective_usage(tenancy, tenant))[0]

@@ -2,8 +2,9 @@
 
 A tenant's rules also bind its descendants, and the strictest value applies.
 
-Fair share between users reuses the tenant tree. Each user of the project `lab` gets an implicit child tenant, such as
-`lab/@ann`. Project names cannot contain `@`, so nobody can submit to such a tenant or configure it.
+With the rule `user_fair_share`, each user of the project `lab` gets an implicit child tenant, such as `lab/@ann`, so
+that shares go before priority. Project names cannot contain `@`, so nobody can submit to such a tenant or configure it.
+Without the rule, shares order only the gangs of equal priority (see `_scheduler.user_order`).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Start with `cycle`, which proposes the gangs to start or preempt. docs/concepts/
 
     quotas, shares and cover        `_quota`
     free and allocated resources    `_cluster.capacity`, `_state.allocations`
-    the queue and its order         `_queue`, `queue_order`
+    the queue and its order         `_queue`, `queue_order`, `user_order`
     the cycle and the review        `cycle`, `gang_admission`, `proposal`, `review`
     placement                       `fit`, starting with `placement`
     reservations                    `backfill`, `reservation_*`, `*_reservations`, `release_search`

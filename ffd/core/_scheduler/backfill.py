@@ -23,7 +23,7 @@ Reservations are not stored. The scheduler recomputes them after a restart.
 
 Terms: an *ordinary* reservation has no victims. A reservation is *enforced* once it has taken effect, so that other
 gangs must not delay it. Changes made inside a `trial()` block are simulated, and are undone when the block ends.
-A *shape* is a gang's resource request, and a *lane* is one project's queue of similar gangs of one shape.
+A *shape* is a gang's resource request, and a *lane* is one user's queue of similar gangs of one shape.
 `ask` is what a gang's replicas request, and `places` gives each replica's node and GPUs.
 A reservation's `counts_on` lists the attempts that must end before its gang can start.
 """
@@ -230,12 +230,13 @@ def can_estimate_start(state: State, reservation: Reservation) -> bool:
 
 
 def is_usable_by(reservation: Reservation, lane: Lane) -> bool:
-    """Return whether the pending gangs in `lane` belong to a project that may use the reservation.
+    """Return whether the pending gangs in `lane` may use the reservation.
 
-    Capacity freed by preemption is available only to the project that preempted. The caller must check that the gangs
-    have the resource request for which the reservation was made.
+    Capacity freed by preemption is available only to the project and user that preempted. The caller must check that
+    the gangs have the resource request for which the reservation was made.
     """
-    return reservation.lane is None or reservation.lane.project == lane.project
+    preemptor = reservation.lane
+    return preemptor is None or (preemptor.project == lane.project and preemptor.user == lane.user)
 
 
 def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:

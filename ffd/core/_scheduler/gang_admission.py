@@ -10,7 +10,7 @@ A gang must pass these checks. If an elastic gang fails one and may already shri
 
 A gang that is held back may still start as a guest (see `guest_admission`).
 
-A *shape* is a resource request, a *lane* is one project's queue of similar gangs of one shape, and a *candidate* is a
+A *shape* is a resource request, a *lane* is one user's queue of similar gangs of one shape, and a *candidate* is a
 pending gang with its lane. `shape.ask` is what each replica needs. A `size` is a number of replicas. `models` lists the
 GPU models for which the tenant has enough quota, or is None if any model will do.
 """

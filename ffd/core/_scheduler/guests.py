@@ -11,6 +11,7 @@ never as a guest. A stopped guest has no quota cover, so it cannot reclaim those
 
 from __future__ import annotations
 
+from ffd.core._policy import stops_guests
 from ffd.core._queue.groups import Rerun, Shape
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import Amounts
@@ -48,7 +49,7 @@ def why_not_stoppable(state: State, rerun: Rerun, tenant: Tenant, usage: Amounts
 
     A stopped guest runs again, so it must expect that: its task declares a way to recover, or it borrows.
     """
-    if state.policy.preempt != "all":
+    if not stops_guests(state.policy):
         return "policy"
     if rerun == "refused":
         return "not-preemptible"

@@ -18,6 +18,7 @@ from bisect import bisect_right
 from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW
 from ffd.core._scheduler.queue_order import head_of
 from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveTask
 
 
 def restore_overtakes(state: State) -> None:
@@ -38,8 +39,10 @@ def restore_overtakes(state: State) -> None:
 
         live = state.workflows[workflow_id]
         task_name = live.dag.names[head.entry[ENTRY_TASK]]
-        queued_at_ms = live.waits_since_ms(task_name, head.entry[ENTRY_ITEM]) or 0
-        started_count = _count_above(start_times_ms, queued_at_ms)
+        stalled_at_ms = live.waits_since_ms(task_name, head.entry[ENTRY_ITEM]) or 0
+        if not live.dag.tasks[task_name].request_fields:  # The task's other items started from the same lane.
+            stalled_at_ms = max([stalled_at_ms, *_start_times_ms(live.tasks[task_name])])
+        started_count = _count_above(start_times_ms, stalled_at_ms)
 
         lane.stalled_at_count = queue.admitted_count - finished_count - started_count
 
@@ -49,12 +52,18 @@ def _sorted_start_times_ms(state: State) -> list[int]:
     times_ms: list[int] = []
     for live in state.workflows.values():
         for task in live.tasks.values():
-            for item in task.items:
-                if item.live is not None:
-                    times_ms.append(item.live.admitted_at_ms)
-                elif item.number > 0:
-                    times_ms.append(item.since_at_ms - item.ran_ms)
+            times_ms += _start_times_ms(task)
     return sorted(times_ms)
+
+
+def _start_times_ms(task: LiveTask) -> list[int]:
+    times_ms: list[int] = []
+    for item in task.items:
+        if item.live is not None:
+            times_ms.append(item.live.admitted_at_ms)
+        elif item.number > 0:
+            times_ms.append(item.since_at_ms - item.ran_ms)
+    return times_ms
 
 
 def _count_above(sorted_values: list[int], limit: int) -> int:

@@ -5,7 +5,7 @@ whole grace period, a sweep of 64 gangs within its nominal quota would wait for 
 victims have been stopping for a second, further gangs therefore preempt too. Each of their reservations is stored under
 its own copy of the shape. Whichever gang is first in the lane when the victims have ended uses the reservation.
 
-A *lane* is one project's queue of similar gangs. If the queue is not ordered by fair share (`state.is_fair`), projects
+A *lane* is one user's queue of similar gangs. If the queue is not ordered by fair share (`state.is_fair`), projects
 share their lanes and no further gangs preempt.
 """
 

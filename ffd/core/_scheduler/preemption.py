@@ -21,7 +21,7 @@ Terms:
 * To *reclaim* is to preempt a gang with a weaker guarantee. The rule that allows this is called `LENT`.
 * A `Solution` is (victims, placement of the pending gang).
 * A `simulation` is a dry run for one pending gang, in which running attempts can be ended to see whether it would fit.
-* `shape` is a gang's size and resource request (`ask`). A *lane* is one project's queue of similar gangs.
+* `shape` is a gang's size and resource request (`ask`). A *lane* is one user's queue of similar gangs.
 * `domains` are the racks or zones that the gang must run in. An empty set allows all.
 * `runs_count` is how often the pending gang has run before.
 """
@@ -113,7 +113,7 @@ def choose_victims(
         with SimulatedEviction(state, shape, live.tenant, domains, models, keeping_nodes) as simulation:
             if simulation.fits() is not None:
                 return None  # The attempts that are already stopping will free enough resources.
-            victims = simulation.entitlement.victims(live.row.priority, worth_ending, now_ms, is_local=own_project_only)
+            victims = simulation.entitlement.victims(live.row, worth_ending, now_ms, is_local=own_project_only)
             solution = _search_unguaranteed_first(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])
             if solution is not None:
                 solutions.append(solution)
@@ -733,11 +733,11 @@ def _has_stronger_claim(state: State, branch: Branch, ancestor: Tenant, guarante
     counts at its minimum size, which it will eventually accept.
     """
     shape = branch.kind.shape
-    lane = branch.lane  # the tenant's own pending gangs, without those of its descendants
-    if lane is not None and branch.tenant.has_quota:
+    lanes = branch.lanes.values()  # the tenant's own pending gangs, without those of its descendants
+    if branch.lanes and branch.tenant.has_quota:
         min_replicas = shape.gang.min_replicas or shape.gang.replicas
         claims = best_claims(state, shape, branch.tenant, min_replicas)
         # A lane has no head if all of its entries are outdated, for example after a cancellation.
-        if claims.get(ancestor, NONE) > guarantee and lane.head(state, None) is not None:
+        if claims.get(ancestor, NONE) > guarantee and any(lane.head(state, None) is not None for lane in lanes):
             return True
     return any(_has_stronger_claim(state, child, ancestor, guarantee) for child in branch.children.values())

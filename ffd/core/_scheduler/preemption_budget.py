@@ -1,7 +1,7 @@
 """Limit the searches for preemption victims, in each scheduling cycle and in each second.
 
 A search is expensive and usually fails. A cycle therefore runs only a few searches, and at most one for each
-combination of tenant, resource request and priority. It skips searches that are known to fail. A failure that may
+combination of tenant, user, request and priority. It skips searches that are known to fail. A failure that may
 depend on the gang's duration, such as one caused by a reservation, counts only for the gang's own lane.
 
 For example, if six different gangs could preempt, the first four get a search and the other two wait for the next
@@ -31,7 +31,7 @@ from collections.abc import Container, Iterable
 from operator import attrgetter
 
 from ffd.core._policy import preempts_by_priority
-from ffd.core._queue.groups import ANY_STAMP, NEVER, DeferredSearch, Entry, Lane, Shape
+from ffd.core._queue.groups import ANY_STAMP, NEVER, DeferredSearch, Entry, Lane, Searcher, Shape
 from ffd.core._quota.admission import QuotaBlock, possible_usages
 from ffd.core._quota.guarantee import NONE, Claims, claims_of
 from ffd.core._quota.tenant_tree import Tenant
@@ -61,8 +61,8 @@ class VictimSearchBudget:
         self._rate = state.ready_queue.front_search_rate  # the rate limit in force, until the checks begin
         self._was_rate_limited = False
         self._checks_count = 0
-        # For the (tenant, request, priority) of each search in this cycle, until when its gang chose to wait, or 0.
-        self._searched: dict[tuple[Tenant, Shape, int], int] = {}
+        # For the request and searcher of each search in this cycle, until when its gang chose to wait, or 0.
+        self._searched: dict[tuple[Shape, Searcher], int] = {}
         self._postponed: dict[Lane, None] = {}  # lanes skipped because the budget ran out
 
     def begin(self, lane: Lane, live: LiveWorkflow, now_ms: int, entry: Entry | None = None) -> bool:
@@ -101,7 +101,7 @@ class VictimSearchBudget:
         If another gang has chosen to wait until 10:10, a gang whose patience ends at 10:05 decides for itself.
         """
         shape = lane.kind.shape
-        waits_until_ms = self._searched.get((live.tenant, shape, live.row.priority))
+        waits_until_ms = self._searched.get((shape, _searcher(live)))
         if waits_until_ms is None:
             search = self._deferred_search(shape, live, now_ms)
             if search is None:
@@ -125,7 +125,7 @@ class VictimSearchBudget:
 
     def _deferred_search(self, shape: Shape, live: LiveWorkflow, now_ms: int) -> DeferredSearch | None:
         """Return the search for this tenant, request and priority that is not due yet, or None."""
-        key = live.tenant.path, live.row.priority
+        key = _searcher(live)
         if self._is_dry_run or not shape.is_search_deferred(key, self._change_counters(), now_ms):
             return None
         return shape.deferred_searches[key]
@@ -143,7 +143,7 @@ class VictimSearchBudget:
 
     def _deduct_search(self, lane: Lane, live: LiveWorkflow, now_ms: int) -> None:
         """Count a search against the budget and the rate limit. It counts as unsuccessful until `record_success`."""
-        self._searched[live.tenant, lane.kind.shape, live.row.priority] = 0
+        self._searched[lane.kind.shape, _searcher(live)] = 0
         self.left_count -= 1
         if not self._is_dry_run:
             self._rate.charge(now_ms)
@@ -155,12 +155,11 @@ class VictimSearchBudget:
         A failure is cached either for all of the tenant's gangs with this request and priority, or for one lane.
         """
         shape = lane.kind.shape
-        priority = live.row.priority
         counters = self._change_counters()
         allocations_version = self._state.allocations.version  # also counts tasks without GPUs
-        if shape.has_search_failed((live.tenant.path, priority), counters, allocations_version):
+        if shape.has_search_failed(_searcher(live), counters, allocations_version):
             return True
-        return shape.has_search_failed((lane, priority), counters, allocations_version)
+        return shape.has_search_failed(_lane_searcher(lane, live), counters, allocations_version)
 
     def record_success(self, lane: Lane) -> None:
         """Record that the last search led to a preemption, so that it does not count against the rate limit."""
@@ -224,13 +223,13 @@ class VictimSearchBudget:
         has no choice: no attempt is old enough to be preempted before then.
         """
         shape = lane.kind.shape
-        priority = live.row.priority
-        if needs_patience and (live.tenant, shape, priority) in self._searched:
-            self._searched[live.tenant, shape, priority] = until_ms
+        searcher = _searcher(live)
+        if needs_patience and (shape, searcher) in self._searched:
+            self._searched[shape, searcher] = until_ms
         if not self._is_dry_run:
             self._state.ready_queue.preemption_deferred[lane] = until_ms
             versions = self._change_counters()
-            shape.defer_search((live.tenant.path, priority), until_ms, versions, needs_patience=needs_patience)
+            shape.defer_search(searcher, until_ms, versions, needs_patience=needs_patience)
 
     def check_again(self, lane: Lane, live: LiveWorkflow, at_ms: int) -> None:
         """Request a preemption check for a lane at `at_ms` if its gangs may be entitled to preempt. 0 means never."""
@@ -296,11 +295,11 @@ class VictimSearchBudget:
         The same request could succeed in another lane, for example one whose gangs end before a reservation starts.
         """
         shape = lane.kind.shape
-        priority = live.row.priority
-        self.failed.add(live.tenant, shape, priority)
-        self._searched.pop((live.tenant, shape, priority), None)  # Other lanes may still search in this cycle.
+        self.failed.add(live.tenant, shape, live.row.priority)
+        self._searched.pop((shape, _searcher(live)), None)  # Other lanes may still search in this cycle.
         if not self._is_dry_run:
-            shape.record_failed_search((lane, priority), self._change_counters(), self._state.allocations.version)
+            searcher = _lane_searcher(lane, live)
+            shape.record_failed_search(searcher, self._change_counters(), self._state.allocations.version)
 
     def record_yield(self, lane: Lane) -> None:
         """Record that only a reservation keeps a gang from preempting, so that it tries again if the queue changes."""
@@ -319,8 +318,7 @@ class VictimSearchBudget:
 
         postponed: dict[Lane, None] = {}  # an ordered set
         for lane in (*news, *self._postponed):
-            is_still_queued = lane.branch.lane is lane
-            if is_still_queued:
+            if lane.is_queued:
                 postponed[lane] = None
         return postponed
 
@@ -344,7 +342,16 @@ class VictimSearchBudget:
             # The cached failure expires when `allocations.version` changes, which is when any task starts or ends.
             # `ANY_STAMP` matches every version, so only `_change_counters` can then make the failure expire.
             stamp = state.allocations.version if cpu_tasks_matter else ANY_STAMP
-            shape.record_failed_search((live.tenant.path, live.row.priority), self._change_counters(), stamp)
+            shape.record_failed_search(_searcher(live), self._change_counters(), stamp)
+
+
+def _searcher(live: LiveWorkflow) -> Searcher:
+    """Return what decides, besides its request, which victims a gang of the workflow `live` may stop."""
+    return live.tenant.path, live.row.by, live.row.priority
+
+
+def _lane_searcher(lane: Lane, live: LiveWorkflow) -> Searcher:
+    return lane, live.row.by, live.row.priority
 
 
 class FailedVictimSearches:

@@ -9,7 +9,7 @@ project `b`, which is later in the queue, submits an urgent task that could pree
 The rule does not apply to quota reclaim, to a gang with a hold, or to a reservation without a start time. Nor does it
 apply if a late reservation keeps several placements, and the victims vacate one that the urgent task does not use.
 
-A *lane* is one project's queue of similar gangs. A reservation is *late*, or postponed, if the tasks on its nodes
+A *lane* is one user's queue of similar gangs. A reservation is *late*, or postponed, if the tasks on its nodes
 overran their estimates. If it then moves to other nodes, its earlier placements stay reserved too (`also_kept`).
 """
 
@@ -25,6 +25,7 @@ from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes
 from ffd.core._scheduler.precedence import choose_victims_around_holds
 from ffd.core._scheduler.queue_order import Candidate, Urgency, head_of, path_of
 from ffd.core._scheduler.release_search import allocation_of
+from ffd.core._scheduler.user_order import turn_of
 from ffd.core._scheduler.victim_rules import LENT
 from ffd.core._state.apply import State
 from ffd.core.model import AttemptId, Place
@@ -147,9 +148,8 @@ def _gangs_first_in_line(state: State, shape: Shape, reservation: Reservation, e
     project = live.tenant.path if state.is_fair else ""  # Without fair share, all lanes belong to the root tenant.
 
     gangs: list[Candidate] = []
-    for branch in state.ready_queue.branches.get(project, {}).values():
-        lane = branch.lane
-        if lane is None or lane is excluded or branch.kind.shape is not shape:
+    for lane in state.ready_queue.lanes_of(project):
+        if lane is excluded or lane.kind.shape is not shape:
             continue
         first_gang = head_of(state, lane)
         if first_gang is not None:
@@ -160,10 +160,10 @@ def _gangs_first_in_line(state: State, shape: Shape, reservation: Reservation, e
 def _queue_sort_key(state: State, gang: Candidate) -> Urgency:
     """Return a key that compares pending gangs of any projects. The gang with the smaller key is ahead in the queue.
 
-    The fair-share order of their tenants decides first, then priority (`rank`), and then submission order (`entry`).
+    The fair-share order of their tenants decides first, then priority (`rank`), the user's turn and submission order.
     """
     tenant_order = path_of(state, gang.lane.branch)
-    return tenant_order, gang.rank, gang.entry
+    return tenant_order, gang.rank, turn_of(state, gang.lane), gang.entry
 
 
 def _delayed_reservations(

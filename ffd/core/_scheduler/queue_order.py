@@ -12,16 +12,16 @@ share wins, and then the least recently served tenant. For example, without quot
 
 `research/vision` has the lowest share, but `teaching` goes first because only siblings are compared.
 
-Within a project, gangs are ordered by priority, including any priority gained by waiting. Ties go to the earlier
-submission, and then to the longest remaining path through the workflow.
+Within a project, gangs are ordered by priority, including any priority gained by waiting. Ties go to the user with
+the lowest share (`user_order`), then to the earlier submission, and then to the longest remaining path in the workflow.
 
 Pending gangs with the same resource request and a similar duration form a group, called a kind (see `_queue.groups`).
 `peek` finds the first gang of one group, and `Heads` finds the first gang across all groups.
 
-A *lane* holds one project's gangs of a kind. A *branch* is one tenant's part of a kind: it has the tenant's own lane
+A *lane* holds one user's gangs of a kind in a project. A *branch* is one tenant's part of a kind: it has its own lanes
 and the branches of its child tenants. A branch is *closed* while a quota blocks its gangs. A gang's *rank* is its first
 sort key within a lane, normally the negated priority. Its *path* holds the sort key of each tenant from the top of the
-tree down to its project. Gangs compare by path, then by rank, and then by their queue entries.
+tree down to its project. Gangs compare by path, rank, the *turn* of their user, and queue entry.
 
 Sort keys and closed branches are cached. Code that caches a result sets `Branch.is_known`, which tells `refresh` to
 discard the result when the tenant's usage or settings change.
@@ -29,7 +29,7 @@ discard the result when the tenant's usage or settings change.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final
 
@@ -49,31 +49,35 @@ from ffd.core._queue.groups import (
 from ffd.core._quota.admission import QuotaBlock
 from ffd.core._quota.fair_share import own_share_billionths, share_billionths
 from ffd.core._quota.tenant_tree import UNKNOWN, Tenant
+from ffd.core._scheduler.user_order import ONLY_USER, shared_points, turn_of
 from ffd.core._state.apply import State
 from ffd.core.model import Item
 
 SPARE_COUNT: Final = 16  # A heap is rebuilt when it has this many entries more than twice the number of children.
 
-# (branch keys from the root down, rank after aging, entry, index of the kind). The index makes each value unique.
+# (branch keys from the root down, rank after aging, turn, entry, index of the kind). The index makes each value unique.
 Urgency = tuple[object, ...]
 
 
 class Candidate:
     """A pending gang that the scheduler could try next. The candidate with the smallest `urgency` goes first."""
 
-    __slots__ = ("entry", "lane", "order", "rank", "urgency")
+    __slots__ = ("entry", "lane", "order", "rank", "turn", "urgency")
 
-    def __init__(self, path: tuple[Key, ...], rank: int, entry: Entry, order: int, lane: Lane) -> None:
+    def __init__(
+        self, path: tuple[Key, ...], rank: int, entry: Entry, order: int, lane: Lane, turn: Key = ONLY_USER
+    ) -> None:
         """Describe the gang that waits as `entry` in `lane`.
 
-        The first four arguments form its sort key, `urgency`: its tenants' fair-share order (`path`), its priority
-        (`rank`), its submission order (`entry`), and the index of its kind (`order`), which only breaks ties.
+        Its sort key, `urgency`, consists of its tenants' fair-share order (`path`), its priority (`rank`), its user's
+        fair-share order (`turn`), its submission order (`entry`), and the index of its kind (`order`) to break ties.
         """
         self.rank = rank
         self.entry = entry
         self.order = order
         self.lane = lane
-        self.urgency: Urgency = (path, rank, entry, order)
+        self.turn = turn
+        self.urgency: Urgency = (path, rank, turn, entry, order)
 
 
 def peek(state: State, kind: Kind, order: int) -> Candidate | None:
@@ -82,19 +86,13 @@ def peek(state: State, kind: Kind, order: int) -> Candidate | None:
     `order` is the group's index among all groups, which serves as the last tie-breaker. Queue entries that are no
     longer valid are removed along the way.
     """
-    if _is_single_project(state):
-        # The kind has at most one lane, so there are no tenants to compare.
-        for lane in kind.lanes.values():
-            head = _first_in_lane(state, lane)
-            if head is None:
-                return None
-            rank, entry = head
-            return Candidate(path=(), rank=rank, entry=entry, order=order, lane=lane)
+    if _is_single_project(state):  # There are no tenants to compare.
+        return _first_in_lanes(state, kind.lanes.values(), path=(), kind_index=order)
     return _first_in_subtree(state, kind.root, path=(), kind_index=order)
 
 
 def head_of(state: State, lane: Lane) -> Candidate | None:
-    """Return the first eligible gang in one project's queue of similar gangs (`lane`), or None.
+    """Return the first eligible gang in one user's queue of similar gangs (`lane`), or None.
 
     Unlike `peek`, this does not compare tenants, and it returns the gang even if it is known not to fit.
     """
@@ -103,7 +101,7 @@ def head_of(state: State, lane: Lane) -> Candidate | None:
         return None
     rank, entry = head
     # `path` and `order` only rank gangs of different lanes, so they are left empty.
-    return Candidate(path=(), rank=rank, entry=entry, order=0, lane=lane)
+    return Candidate(path=(), rank=rank, entry=entry, order=0, lane=lane, turn=turn_of(state, lane))
 
 
 def _is_single_project(state: State) -> bool:
@@ -125,11 +123,10 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], kind_
     if branch.fresh:  # Some children are new or have changed.
         _update_child_heap(state, branch)
 
-    own_lane = branch.lane
-    own_gang: tuple[int, Entry] | None = None
-    if own_lane is not None and not branch.is_own_closed:
-        own_gang = _first_in_lane(state, own_lane)
-    if own_lane is None or own_gang is None:
+    own_gang: Candidate | None = None
+    if branch.lanes and not branch.is_own_closed:
+        own_gang = _first_in_lanes(state, branch.lanes.values(), path, kind_index)
+    if own_gang is None:
         return _first_in_children(state, branch, path, kind_index, ahead_of=None)
 
     own_key: Key | None = None
@@ -141,10 +138,23 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], kind_
         if child_gang is not None:
             return child_gang
 
-    if own_key is not None:
-        path = (*path, own_key)
-    rank, entry = own_gang
-    return Candidate(path, rank, entry, kind_index, own_lane)
+    if own_key is None:
+        return own_gang
+    return Candidate((*path, own_key), own_gang.rank, own_gang.entry, kind_index, own_gang.lane, own_gang.turn)
+
+
+def _first_in_lanes(state: State, lanes: Iterable[Lane], path: tuple[Key, ...], kind_index: int) -> Candidate | None:
+    """Return the next gang to schedule from the lanes of one project's users, or None."""
+    first: Candidate | None = None
+    for lane in lanes:
+        head = _first_in_lane(state, lane)
+        if head is None:
+            continue
+        rank, entry = head
+        candidate = Candidate(path, rank, entry, kind_index, lane, turn_of(state, lane))
+        if first is None or candidate.urgency < first.urgency:
+            first = candidate
+    return first
 
 
 def _first_in_children(
@@ -208,7 +218,11 @@ def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     policy = state.policy
     if not state.is_fair or not policy.aging_points_count:
         return None
-    return state.ready_queue.bonus(lane, policy.aging_admissions_count, policy.aging_points_count)
+    queue = state.ready_queue
+    bonus = queue.bonus(lane, policy.aging_admissions_count, policy.aging_points_count)
+    if bonus.so_far_count >= bonus.every_count and queue.has_several_users(lane.project):
+        bonus.shared = shared_points(state, lane.project, bonus)
+    return bonus
 
 
 def _update_child_heap(state: State, branch: Branch) -> None:
@@ -310,7 +324,7 @@ def refresh(state: State) -> None:
 def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
     """Make the scheduler skip the pending gangs that a quota is known to block, instead of checking each one.
 
-    The quota `block` has just blocked a gang in `lane`, one project's queue of similar gangs. The same quota can block
+    The quota `block` has just blocked a gang in `lane`, one user's queue of similar gangs. The same quota can block
     that request in other projects too. For example, if `research` has used up its GPU quota, similar gangs in both
     `research/llm` and `research/vision` are skipped. They are considered again when the usage or settings of `research`
     change.
@@ -353,7 +367,7 @@ def _close_below(parent: Branch, child: Branch, lane: Lane, resource: str) -> No
     """
     unlent_idle_quota = child.tenant.reserve.get(resource)
     if unlent_idle_quota:
-        # A project under `child` keeps this quota for itself and may still use it, so skip only the refused lane.
+        # A project under `child` keeps this quota for itself and may still use it, so skip only the refused project.
         lane.branch.is_own_closed = True
         parent.refused.append(lane.branch)
         return
@@ -393,11 +407,11 @@ def in_order(state: State) -> Iterator[list[Lane]]:
     while heap:
         path, scope, branches = heappop(heap)
         if scope == own_lanes:
-            yield [branch.lane for branch in branches if branch.lane is not None]
+            yield [lane for branch in branches for lane in branch.lanes.values()]
             continue
 
         # Split the subtrees into the tenant's own lanes and its children, which compete for the next turn.
-        branches_with_lane = [branch for branch in branches if branch.lane is not None]
+        branches_with_lane = [branch for branch in branches if branch.lanes]
         if branches_with_lane:
             tenant = branches_with_lane[0].tenant
             own_path = path

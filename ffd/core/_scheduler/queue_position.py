@@ -1,7 +1,7 @@
-"""Compute a pending gang's queue position for `ffd why`, and explain which tenants and gangs are ahead of it.
+"""Compute a pending gang's queue position for `ffd why`, and explain which tenants, users and gangs are ahead of it.
 
 The order is defined in `_scheduler.queue_order`. Only a limited number of tenants and gangs are examined, so the result
-can be a lower bound.
+can be a lower bound. Gangs that can never start are not counted, because the scheduler passes over them.
 """
 
 from __future__ import annotations
@@ -11,10 +11,14 @@ from itertools import islice
 from typing import NamedTuple
 
 from ffd.core._queue.groups import (
+    ENTRY_ITEM,
     ENTRY_RANK,
     ENTRY_READY_SINCE,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
     KEY_BORROWS,
     KEY_SHARE,
+    AgingBonus,
     Branch,
     Entry,
     Key,
@@ -23,8 +27,10 @@ from ffd.core._queue.groups import (
 )
 from ffd.core._quota.fair_share import BILLION
 from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._scheduler.fit.feasibility import unschedulable_reason
 from ffd.core._scheduler.pending_item import PendingItem, Visibility, entry_of
 from ffd.core._scheduler.queue_order import bonus_of, key_of, own_key_of
+from ffd.core._scheduler.user_order import TURN_SHARE, turn_of
 from ffd.core._state.apply import State
 from ffd.core._text import counted, some
 
@@ -52,11 +58,20 @@ class TenantAhead(NamedTuple):
     own_share: int
 
 
+class UserAhead(NamedTuple):
+    """Another user of the project, whose gangs of the same priority go first. The shares are in billionths."""
+
+    user: str
+    share: int
+    own_share: int
+
+
 class QueuePosition(NamedTuple):
-    """The tenants, and the gangs in the same project, that are ahead of a pending gang."""
+    """The tenants, and the users and gangs in the same project, that are ahead of a pending gang."""
 
     tenants: tuple[TenantAhead, ...]
     hidden_count: int  # tenants that the user may not see
+    users: tuple[UserAhead, ...]
     urgent: int  # gangs with a higher priority
     older: int  # gangs with the same priority that were submitted earlier
     aged: int  # gangs with a lower priority that are ahead because of aging
@@ -64,11 +79,11 @@ class QueuePosition(NamedTuple):
 
     @property
     def before_count(self) -> int:
-        return len(self.tenants) + self.hidden_count + self.urgent + self.older + self.aged
+        return len(self.tenants) + self.hidden_count + len(self.users) + self.urgent + self.older + self.aged
 
     @property
     def position(self) -> int:
-        """The queue position, starting at 1, or 0 if it is unknown. Each tenant ahead counts as one position."""
+        """The queue position, starting at 1, or 0 if it is unknown. Each tenant or user ahead counts once."""
         return self.before_count + 1 if self.is_exact else 0
 
     def facts(self) -> dict[str, object]:
@@ -78,6 +93,7 @@ class QueuePosition(NamedTuple):
                 for rival in self.tenants[:20]
             ],
             "tenant_count": len(self.tenants) + self.hidden_count,
+            "user_count": len(self.users),
             "higher_priority_count": self.urgent,
             "submitted_before_count": self.older,
             "waited_longer_count": self.aged,
@@ -91,8 +107,9 @@ def ahead_of(state: State, lane: Lane, it: PendingItem, sight: Visibility) -> Qu
     `lane` is the queue in which the instance waits. Tenants that `sight` hides from the user are only counted.
     """
     tenants, hidden, has_all_tenants = _tenants_ahead(state, lane, sight)
-    urgent, older, aged, has_all_gangs = _gangs_ahead(state, lane, it)
-    return QueuePosition(tuple(tenants), hidden, urgent, older, aged, has_all_gangs and has_all_tenants)
+    in_project = _ahead_in_project(state, lane, it)
+    is_exact = in_project.is_exact and has_all_tenants
+    return in_project._replace(tenants=tuple(tenants), hidden_count=hidden, is_exact=is_exact)
 
 
 def _tenants_ahead(state: State, lane: Lane, visibility: Visibility) -> tuple[list[TenantAhead], int, bool]:
@@ -125,8 +142,7 @@ def _competitors(state: State, parent: Tenant) -> Iterator[tuple[Tenant, Key]]:
         keys = [key_of(state, branch) for branch in branches.get(tenant.path, {}).values() if has_work(state, branch)]
         if keys:
             yield tenant, min(keys)
-    lanes = (branch.lane for branch in branches.get(parent.path, {}).values())
-    if parent.children and any(lane is not None and lane.head(state, None) is not None for lane in lanes):
+    if parent.children and any(_competes(state, lane) for lane in state.ready_queue.lanes_of(parent.path)):
         yield parent, own_key_of(state, parent)
 
 
@@ -137,22 +153,31 @@ def _compare_tenants(tenant: str, own: str, key: Key, own_key: Key) -> TenantAhe
 
 def has_work(state: State, branch: Branch) -> bool:
     """Return whether `branch`, a tenant's subtree of the ready queue, contains a gang that is eligible to start."""
-    if branch.lane is not None and branch.lane.head(state, None) is not None:
+    if any(_competes(state, lane) for lane in branch.lanes.values()):
         return True
     return any(has_work(state, child) for child in branch.children.values())
 
 
-def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int, int, bool]:
-    """Count the gangs in the same project that are ahead of a pending task instance.
+def _competes(state: State, lane: Lane) -> bool:
+    """Return whether a lane has a gang that others may have to wait for."""
+    head = lane.head(state, None)
+    if head is None:
+        return False
+    if not state.is_fair or not state.policy.backfill:
+        return True  # Even a gang that can never start may block those behind it.
+    _rank, entry = head
+    live = state.workflows[entry[ENTRY_WORKFLOW]]
+    task = live.spec_of(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
+    return not unschedulable_reason(state, live.tenant, task)
 
-    Return three counts: gangs with a higher priority, earlier gangs with the same priority, and gangs that moved ahead
-    by waiting longer. A fourth value is False if counting stopped at `MAX_GANGS_EXAMINED`.
-    """
+
+def _ahead_in_project(state: State, lane: Lane, item: PendingItem) -> QueuePosition:
+    """Find the users and gangs of the same project that are ahead of a pending task instance."""
     entry = entry_of(state, item, lane)
     bonus = bonus_of(state, lane)
     queued_entry = _find_entry(lane, entry, item.key)
     if queued_entry is None:
-        return 0, MAX_GANGS_EXAMINED, 0, False
+        return QueuePosition((), 0, (), urgent=0, older=MAX_GANGS_EXAMINED, aged=0, is_exact=False)
     rank = queued_entry[ENTRY_RANK]
     urgency = (rank - bonus.of(queued_entry) if bonus else rank, queued_entry)
     # Aging does not reorder a lane, so the gang is also behind everything that precedes an earlier gang of its lane.
@@ -162,16 +187,31 @@ def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int,
             urgency = max(urgency, (rank - bonus.of(earlier), just_behind))
     by_priority = by_order = by_aging = 0
     budget = MAX_GANGS_EXAMINED
-    for branch in state.ready_queue.branches.get(lane.branch.tenant.path, {}).values():
-        project_lane = branch.lane
-        for other in project_lane.ahead(urgency, bonus, budget) if project_lane is not None and budget else ():
+    own_turn = turn_of(state, lane)
+    users: dict[str, UserAhead] = {}
+    for project_lane in state.ready_queue.lanes_of(lane.project):
+        if project_lane is not lane and not _competes(state, project_lane):
+            continue
+        limit = urgency
+        turn = turn_of(state, project_lane)
+        if turn != own_turn:  # Fair share, and not the order of submission, decides between gangs of equal rank.
+            limit = (urgency[0], ())
+        if turn < own_turn and _has_rank(project_lane, urgency[0], bonus):
+            users[project_lane.user] = UserAhead(project_lane.user, turn[TURN_SHARE], own_turn[TURN_SHARE])
+        for other in project_lane.ahead(limit, bonus, budget):
             budget -= 1
             is_behind = project_lane is lane and other[ENTRY_RANK] == rank and other >= queued_entry
-            if project_lane is not None and not is_behind and state.is_eligible(other, project_lane):
+            if not is_behind and state.is_eligible(other, project_lane):
                 by_priority += other[ENTRY_RANK] < rank
                 by_order += other[ENTRY_RANK] == rank
                 by_aging += other[ENTRY_RANK] > rank
-    return by_priority, by_order, by_aging, budget > 0
+    return QueuePosition((), 0, tuple(users.values()), by_priority, by_order, by_aging, is_exact=budget > 0)
+
+
+def _has_rank(lane: Lane, rank: int, bonus: AgingBonus | None) -> bool:
+    """Return whether the first gang of one of the lane's priorities has this rank after aging."""
+    heads = (heap[0] for heap in lane.levels.values() if heap)
+    return any(head[ENTRY_RANK] - (bonus.of(head) if bonus else 0) == rank for head in heads)
 
 
 def current_entry(state: State, lane: Lane, it: PendingItem) -> Entry:
@@ -204,6 +244,9 @@ def ahead_text(ahead: QueuePosition) -> str:
         parts.append(f"{len(ahead.tenants) - 3} more tenants")
     if ahead.hidden_count:
         parts.append(f"{counted(ahead.hidden_count, 'other tenant')} with a lower share or unused nominal quota")
+    parts += [_user_text(rival) for rival in ahead.users[:3]]
+    if len(ahead.users) > 3:
+        parts.append(counted(len(ahead.users) - 3, "more user"))
     for count, reason in (
         (ahead.urgent, "with a higher priority"),
         (ahead.older, "with the same priority, submitted earlier"),
@@ -212,6 +255,13 @@ def ahead_text(ahead: QueuePosition) -> str:
         if count:
             parts.append(f"{counted(count, 'gang')} in this project {reason}")
     return "ahead in the queue: " + some(parts, most=6) if parts else "next in line"
+
+
+def _user_text(rival: UserAhead) -> str:
+    if rival.share == rival.own_share:
+        return f"user {rival.user} (same share of {rival.share / BILLION:.1%}, but started a task less recently)"
+    shares = f"{rival.share / BILLION:.1%}, compared with {rival.own_share / BILLION:.1%} for this run's user"
+    return f"user {rival.user} (share of {shares})"
 
 
 def _tenant_text(rival: TenantAhead) -> str:

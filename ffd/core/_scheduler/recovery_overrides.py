@@ -7,7 +7,7 @@
 Overriding is the last resort, which a cycle tries after it has gone through the queue. The pending gang first uses free
 resources, and preempts other gangs if it may.
 
-A *lane* is one project's queue of similar gangs, a *candidate* is its first gang, and a *shape* is their resource
+A *lane* is one user's queue of similar gangs, a *candidate* is its first gang, and a *shape* is their resource
 request. `live` is always the pending gang's workflow. A recovering gang has its own hold and overrides no others.
 """
 
@@ -133,8 +133,10 @@ def _could_preempt_by_priority(state: State, hold: RecoveryHold, live: LiveWorkf
 
     A task with `preemptible: false` is protected, but only if its gang alone fits in its project's nominal quota.
     """
-    is_same_project = hold.live.tenant is live.tenant
-    if not yields_to_priority(state.policy, hold.task.checkpoint is not None) or not is_same_project:
+    if hold.live.tenant is not live.tenant:
+        return False
+    has_checkpoint = hold.task.checkpoint is not None
+    if not yields_to_priority(state.policy, has_checkpoint=has_checkpoint, is_own=hold.live.row.by == live.row.by):
         return False
     if not hold.task.preemptible:
         project = state.tenancy.tenant(hold.live.row.project)

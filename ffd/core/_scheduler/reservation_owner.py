@@ -5,6 +5,7 @@ from __future__ import annotations
 from ffd.core._queue.groups import ENTRY_RANK, Entry, Lane, Shape
 from ffd.core._scheduler.backfill import Reservation
 from ffd.core._scheduler.queue_order import Candidate, bonus_of, head_of, path_of
+from ffd.core._scheduler.user_order import turn_of
 from ffd.core._state.apply import State
 
 MAX_LANES = 1_000  # maximum number of sub-queues (lanes) searched for the gang that will use a reservation
@@ -37,4 +38,4 @@ def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
     rank = entry[ENTRY_RANK]
     if bonus:
         rank -= bonus.of(entry)
-    return Candidate(path_of(state, lane.branch), rank, entry, 0, lane)
+    return Candidate(path_of(state, lane.branch), rank, entry, 0, lane, turn_of(state, lane))

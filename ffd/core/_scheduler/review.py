@@ -11,7 +11,7 @@ a search only make it happen sooner. For example, on a cluster with one node:
 The review also finds the starving gangs. It costs time for each lane, so it does not run in every step, and it sets no
 timer while nothing changes.
 
-A *lane* is one project's queue of similar pending gangs. A *search* looks for attempts that its first gang can preempt.
+A *lane* is one user's queue of similar pending gangs. A *search* looks for attempts that its first gang can preempt.
 The review requests one by adding the lane to `preemption_checks`, and the next scheduling cycle carries it out.
 """
 
@@ -79,6 +79,7 @@ def _forget_ended_work(state: State) -> None:
     # the attempts that started through a starvation hold
     queue.rescued = {attempt: None for attempt in queue.rescued if attempt in state.allocations}
     queue.avoiding = {key: nodes for key, nodes in queue.avoiding.items() if key[0] in state.workflows}
+    state.allocations.users.drop_idle(queue.projects)
     # why each item was last preempted, by (workflow ID, task name, item index)
     queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
     queue.has_preempted = {key: value for key, value in queue.has_preempted.items() if key[0] in state.workflows}
@@ -151,11 +152,7 @@ def _lanes_above_running_work(state: State) -> dict[Lane, None]:
         if not state.allocations.has_lower_priority(queue.max_priority, project):
             continue  # Not even the highest priority in the whole queue exceeds any of this project's attempts.
         lowest_running_priority = min([live.row.priority for _, _, live in state.allocations.of(project)])
-        # The queue is a tree in which a project's lanes hang from its branches.
-        for branch in queue.branches.get(project, {}).values():
-            lane = branch.lane
-            if lane is None:
-                continue
+        for lane in queue.lanes_of(project):
             for negated_priority in lane.levels:
                 pending_priority = -negated_priority
                 if pending_priority > lowest_running_priority:

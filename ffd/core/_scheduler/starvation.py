@@ -1,7 +1,7 @@
 """Protect gangs from starvation by holding nodes and quota for them, whatever the queue order (invariant L8).
 
 A reservation binds only the gangs behind it, and covers no quota. A stream of small gangs that come first, or
-that share a quota with a large gang, could therefore delay it forever. A lane (one project's queue of similar gangs) is
+that share a quota with a large gang, could therefore delay it forever. A lane (one user's queue of similar gangs) is
 starving once it has started nothing for `starvation_ms` while at least `overtakes_count` other gangs have started. Its
 first gang then gets a hold, which binds the gangs ahead of it too, and it is tried first in every cycle.
 
@@ -227,10 +227,8 @@ def is_outranked(state: State, lane: Lane, priority: int) -> bool:
     Its priority must exceed `priority`, that of the starving gang, by more than waiting can add (`aging_points_count`).
     Only the first gang of each of the project's lanes is checked, and gangs that can never be scheduled do not count.
     """
-    for branch in state.ready_queue.branches.get(lane.project, {}).values():
-        if branch.lane is None:
-            continue  # This part of the queue has only gangs of sub-projects.
-        head = head_of(state, branch.lane)
+    for other in state.ready_queue.lanes_of(lane.project):
+        head = head_of(state, other)
         if head is not None:
             live, task = _task_of(state, head)
             is_higher = live.row.priority > priority + state.policy.aging_points_count

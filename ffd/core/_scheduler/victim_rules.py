@@ -4,8 +4,8 @@ There are five rules. Victims under an earlier rule are preferred.
 
     GUEST            The victim is a guest on the pending gang's nodes (see `guests`), and no other rule applies to it.
     LENT             The victim has a weaker quota guarantee than the pending gang (see `_quota.guarantee`).
-    LOWER_PRIORITY   The victim has a lower priority in the same project. Needs `preempt = "all"`, or "checkpointed" and
-                     a victim with a `checkpoint` field.
+    LOWER_PRIORITY   The victim has a lower priority in the same project. By default, it must also have a
+                     `checkpoint` field or the same user (see `yields_to_priority`).
     FAIR_SHARE       The victim has no guarantee, and its tenant keeps at least the share that the pending gang's tenant
                      will have. Needs `fair_share_preemption`.
     RECOVERY         The pending gang has a recovery hold. The victim has at most a quarter of its GPUs, no stronger
@@ -43,7 +43,7 @@ from ffd.core._scheduler.release_search import ReleaseCandidates
 from ffd.core._state.allocations import AllocationEntry
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core.model import Attempt, AttemptId, Place
+from ffd.core.model import Attempt, AttemptId, Place, Workflow
 
 GUEST: Final = -1
 LENT: Final = 0
@@ -144,15 +144,16 @@ class Entitlement:
         victim_share_now = share_with_billionths(tenancy, victim_side, change={}, sign=1)
         return own_share_after < victim_share_now
 
-    def victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int, *, is_local: bool) -> list[Victim]:
+    def victims(self, run: Workflow, candidates: ReleaseCandidates, now_ms: int, *, is_local: bool) -> list[Victim]:
         """List the attempts that the gang may preempt. With `is_local`, consider only its own project.
 
-        `priority` is the pending gang's priority, and `candidates` supplies the running attempts to examine.
+        `run` is the pending gang's workflow, and `candidates` supplies the running attempts to examine.
         """
         state = self._state
+        priority = run.priority
         victims: list[Victim] = []
         if preempts_by_priority(state.policy):
-            victims += self._lower_priority_victims(priority, candidates, now_ms)
+            victims += self._lower_priority_victims(run, candidates, now_ms)
         if self._may_use_recovery_rule:
             victims += self._recovery_victims(priority, candidates, victims, now_ms)
         paths = [self._tenant.path] if is_local else list(state.allocations.tenants())
@@ -190,8 +191,8 @@ class Entitlement:
         rerun = rerun_of(workflow.spec_of(guest.task, guest.item))
         return not why_not_stoppable(state, rerun, tenant, usage, has_cover=has_cover)
 
-    def _lower_priority_victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int) -> list[Victim]:
-        """List the victims in the gang's own project whose priority is below `priority`.
+    def _lower_priority_victims(self, run: Workflow, candidates: ReleaseCandidates, now_ms: int) -> list[Victim]:
+        """List the victims in the gang's own project whose priority is below that of its workflow, `run`.
 
         An attempt that was starving before it started (`rescued`) keeps the priority that it gained by waiting.
         """
@@ -203,9 +204,10 @@ class Entitlement:
             victim_priority = live.row.priority
             if attempt in rescued:
                 victim_priority += state.policy.aging_points_count
-            if victim_priority >= priority:
+            if victim_priority >= run.priority:
                 continue
-            if yields_to_priority(state.policy, live.dag.tasks[attempt.task].checkpoint is not None):
+            has_checkpoint = live.dag.tasks[attempt.task].checkpoint is not None
+            if yields_to_priority(state.policy, has_checkpoint=has_checkpoint, is_own=live.row.by == run.by):
                 lower.append((LOWER_PRIORITY, allocation))
         return _unprotected_victims(state, lower, now_ms)
 

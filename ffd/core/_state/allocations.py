@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
+from ffd.core._state.user_usage import UserUsage
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import AttemptId, _Guest
 
@@ -69,6 +70,7 @@ class Allocations:
         with_gpus: The attempts that hold GPUs or MIG slices.
         stopping: The attempts that have been asked to stop.
         guests: For each host, its guests and whether it may stop each of them (see `_scheduler.guests`).
+        users: What each user holds in each project.
         version: A counter that increases with every change, so that the scheduler can detect outdated caches.
         gpu_version: A counter that increases with every change to an attempt with GPUs.
         ends: The estimated end times of all attempts.
@@ -86,6 +88,7 @@ class Allocations:
         "gpu_version",
         "guests",
         "stopping",
+        "users",
         "version",
         "with_gpus",
     )
@@ -102,6 +105,7 @@ class Allocations:
         self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
         self.stopping: dict[AttemptId, None] = {}
         self.guests: dict[AttemptId, dict[AttemptId, bool]] = {}
+        self.users = UserUsage()
         self.version = 0
         self.gpu_version = 0
 
@@ -118,7 +122,14 @@ class Allocations:
             for host in guest.hosts:
                 self.guests.setdefault(host, {})[attempt] = guest.is_stoppable
 
-        request = live.spec_of(attempt.task, attempt.item).resources
+        task = live.tasks[attempt.task]
+        vertex = task.vertex_of(attempt.item)
+        running = task.items[attempt.item].live
+        assert running is not None
+        usage = vertex.held(len(running.places), running.models)
+        self.users.charge(attempt, live.row.by, live.tenant.path, usage, self._last_sequence)
+
+        request = vertex.spec.resources
         if request.gpu_count or request.mig_count:
             self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = entry
             self.with_gpus.add(attempt)
@@ -163,6 +174,7 @@ class Allocations:
             self.stopping.pop(attempt, None)
         if self.guests:
             self._remove_guest(attempt)
+        self.users.discharge(attempt)
         self.version += 1
 
         _drop(self._by_tenant, tenant, attempt)
@@ -208,18 +220,20 @@ class Allocations:
 
     @contextmanager
     def trial(self) -> Iterator[None]:
-        """Undo the `with` block's changes to the estimated end times and the sequence counter.
+        """Undo the `with` block's changes to the estimated end times and the sequence numbers.
 
         This keeps a dry run, such as `ffd why`, from affecting real decisions. The allocations themselves are not
         restored, so the caller must remove any attempts that it adds.
         """
         last_sequence = self._last_sequence
+        user_sequences = self.users.last_sequences()
         saved_ends = self.ends.copy()
         saved_gpu_ends = self.gpu_ends.copy()
         try:
             yield
         finally:
             self._last_sequence = last_sequence
+            self.users.restore_sequences(user_sequences)
             self.ends.restore(saved_ends)
             self.gpu_ends.restore(saved_gpu_ends)
 
@@ -235,6 +249,7 @@ class Allocations:
             self.guests,
         ):
             index.clear()
+        self.users.clear()
 
     def __contains__(self, attempt: AttemptId) -> bool:
         return attempt in self._by_attempt

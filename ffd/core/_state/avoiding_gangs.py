@@ -19,7 +19,7 @@ def separate_avoiding(state: IndexedState, entry: Entry, lane: Lane, avoided: Av
     queue = state.ready_queue
     kind = lane.kind
     request = kind.shape.task_resources, kind.shape.gang, kind.shape.follows, kind.shape.is_small
-    separate = queue.lane(*request, kind.duration_ms, lane.project, rerun=kind.rerun, avoided=avoided)
+    separate = queue.lane(*request, kind.duration_ms, lane.project, lane.user, rerun=kind.rerun, avoided=avoided)
     queue.raise_duration(separate.kind, max(kind.duration_ms, separate.kind.duration_ms))
 
     queue.avoiding[item_key(entry)] = avoided  # This makes the entry in `lane` stale.

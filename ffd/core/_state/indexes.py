@@ -510,7 +510,7 @@ class IndexedState(EligibilitySource):
     ) -> Lane:
         """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
 
-        Tasks share a lane if they have the same project, equal resource requests and similar durations. A task that
+        Tasks share a lane if they have the same project, user and request, and similar durations. A task that
         must be placed near another task (`topology_with`) shares a lane only within its own workflow.
 
         Args:
@@ -523,9 +523,10 @@ class IndexedState(EligibilitySource):
         duration_ms = self._backfill_duration_ms(live, task)
         only_workflow = live.row.id if task.gang.topology_with else ANY_WORKFLOW
         project = live.tenant.path if self.is_fair else ALL_PROJECTS
+        user = live.row.by if self.is_fair else ""
         rerun = rerun_of(task) if duration_ms else "undeclared"
         lane = self.ready_queue.lane(
-            task.resources, task.gang, only_workflow, is_small, duration_ms, project, owner, rerun, avoided
+            task.resources, task.gang, only_workflow, is_small, duration_ms, project, user, owner, rerun, avoided
         )
         if joins and duration_ms > lane.kind.duration_ms:
             self.ready_queue.raise_duration(lane.kind, duration_ms)

@@ -43,7 +43,7 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
-    order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
+    order         pass    next in line
     cluster       fail    will never run here: every node has H100
     space         wait    needs 8 B200, but no node has enough free resources
 
@@ -63,6 +63,6 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
-    order         wait    ahead in the queue: 2 gangs in this project with the same priority, submitted earlier
+    order         pass    next in line
     cluster       fail    will never run here: the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
     space         wait    needs 20000 x (8 GPUs): 2 of 20000 replicas fit now; short by 19998 replicas (159984 GPUs)

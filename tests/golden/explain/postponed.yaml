@@ -53,7 +53,7 @@ expected:
     - wide.1/t (due to start in 3m) has already been delayed, so only short tasks may use its reserved nodes
     - in that gang's way: jobs.1/job[0] and 2 other tasks
     - it usually takes 1m, and could use the idle nodes if it took 33s
-    - a task of up to 4m may use those nodes if that gang can stop it, but scheduling.preempt is not "all"
+    - a task of up to 4m may use those nodes if that gang can stop it, but the setting scheduling.preempt forbids that
     - ahead in the queue: 1 gang in this project with the same priority, submitted earlier
 
     CHECK         RESULT  DETAIL

@@ -1,0 +1,218 @@
+"""The users of one project share it fairly, and a priority does not destroy a colleague's unsaved work."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from typing import Any
+
+import pytest
+from support import effort
+
+from ffd._cli.viewing.why import text
+from ffd.core import events as ev
+from ffd.core._policy import Policy
+from ffd.core._views.cluster import queue_pages
+from ffd.core._views.why import explain
+from ffd.core.commands import SetQuota
+from ffd.core.pages import Explain
+from ffd.core.spec import Checkpoint, Timeouts
+from ffd.testing._builders import gpus, nodes, spec, submit, task
+from ffd.testing._cluster import Behaviour, Cluster
+
+MINUTE_MS = 60_000
+HOUR_MS = 60 * MINUTE_MS
+
+
+class Lab(Cluster):
+    """A cluster of 4-GPU nodes, on which each run has its own duration."""
+
+    def __init__(self, nodes_count: int = 1, *, is_checked: bool = True, **policy: Any) -> None:
+        self.by_workflow: dict[int, Behaviour] = {}
+        super().__init__(
+            nodes(nodes_count, gpu_count=4),
+            lambda attempt, rank: self.by_workflow[attempt.workflow],
+            policy=Policy(**policy),
+            is_checked=is_checked,
+        )
+
+
+def start(
+    cluster: Lab,
+    user: str,
+    gpu_count: int = 1,
+    *,
+    items_count: int = 0,
+    priority: int = 500,
+    project: str = "lab",
+    run_ms: int = HOUR_MS,
+    **fields: Any,
+) -> int:
+    """Submit a run as `user`, and return its ID."""
+    workflow = cluster.state.next_workflow
+    cluster.by_workflow[workflow] = Behaviour(run_ms=run_ms)
+    job = task("t", resources=gpus(gpu_count), foreach=tuple(range(items_count)) or None, **fields)
+    cluster.send(submit(spec(job, name=f"run{workflow}"), project=project, by=user, priority=priority))
+    return workflow
+
+
+def running_by_user(cluster: Cluster) -> Counter[str]:
+    return Counter(live.row.by for _, live in cluster.state.allocations.items())
+
+
+def started(cluster: Cluster) -> list[int]:
+    return [event.attempt.workflow for event in cluster.of(ev.ItemAdmitted)]
+
+
+def preempted(cluster: Cluster) -> list[int]:
+    return [event.attempt.workflow for event in cluster.of(ev.AttemptStopping) if event.cause.kind == "preempted"]
+
+
+def why_page(cluster: Cluster, workflow: int, item: int = 0) -> Explain:
+    return explain(cluster.state, workflow, "t", item, cluster.now_ms)
+
+
+def why(cluster: Cluster, workflow: int, item: int = 0) -> str:
+    return " ".join(text(why_page(cluster, workflow, item), is_whole=False).split())
+
+
+# ------------------------------------------------------------------------------------------------------------ priority
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize(
+    ("user", "checkpoint", "policy", "is_stopped"),
+    [
+        ("bob", None, {}, False),
+        ("bob", Checkpoint(), {}, True),
+        ("ann", None, {}, True),
+        ("bob", None, {"preempt": "all"}, True),
+    ],
+)
+def test_priority_stops_a_colleague_only_with_a_checkpoint(
+    user: str, checkpoint: Checkpoint | None, policy: dict[str, str], is_stopped: bool
+) -> None:
+    cluster = Lab(**policy)
+    training = start(cluster, "ann", 4, checkpoint=checkpoint)
+    cluster.run(MINUTE_MS)
+    urgent = start(cluster, user, priority=501)
+    cluster.run(2 * MINUTE_MS)
+    assert preempted(cluster) == ([training] if is_stopped else [])
+    if not is_stopped:
+        assert "only if that task has `checkpoint`" in why(cluster, urgent)
+        assert "priority=" not in why(cluster, urgent)
+
+
+@pytest.mark.safety
+def test_room_that_a_user_makes_among_own_tasks_goes_to_that_user() -> None:
+    cluster = Lab()
+    own = start(cluster, "ann", 4)
+    cluster.run(MINUTE_MS)
+    start(cluster, "bob", 4, priority=900)
+    urgent = start(cluster, "ann", 4, priority=600)
+    cluster.run(2 * MINUTE_MS)
+    assert preempted(cluster) == [own] and started(cluster) == [own, urgent]
+
+
+def test_reclaim_still_stops_an_unsaved_task_of_another_user() -> None:
+    cluster = Lab()
+    cluster.send(SetQuota(tenant="owner", changes={"gpus": {"nominal": 4_000}}))
+    borrower = start(cluster, "ann", 4)
+    cluster.run(MINUTE_MS)
+    start(cluster, "bob", 4, project="owner")
+    assert preempted(cluster) == [borrower]
+
+
+# ---------------------------------------------------------------------------------------------------------- fair share
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["one daemon", "restart"])
+@pytest.mark.parametrize("has_aged", [False, True], ids=["new", "aged"])
+@pytest.mark.parametrize("gpu_count", [1, 4], ids=["four at a time", "one at a time"])
+@pytest.mark.parametrize("is_sweep", [True, False], ids=["one sweep", "500 runs"])
+def test_one_job_waits_for_at_most_one_of_500(is_sweep: bool, gpu_count: int, has_aged: bool, restarts: bool) -> None:
+    cluster = Lab(is_checked=False, aging_admissions_count=4)
+    for _ in range(1 if is_sweep else 500):
+        start(cluster, "ann", gpu_count, items_count=500 if is_sweep else 0)
+    cluster.run(10 * HOUR_MS + MINUTE_MS if has_aged else MINUTE_MS)
+    job = start(cluster, "bob", gpu_count)
+    if restarts:
+        cluster.restart()
+    before_count = len(started(cluster))
+    cluster.run(HOUR_MS)
+    assert started(cluster)[before_count] == job
+
+
+def test_two_sweeps_get_half_each_and_priority_counts_across_users() -> None:
+    cluster = Lab()
+    start(cluster, "ann", items_count=20)
+    start(cluster, "bob", items_count=20)
+    assert [page.head for page in queue_pages(cluster.state)] == ["run2.1/t[0]", "run1.1/t[4]"]
+    cluster.run(HOUR_MS + MINUTE_MS)
+    assert running_by_user(cluster) == {"ann": 2, "bob": 2}
+    start(cluster, "cy", items_count=8, priority=501)
+    cluster.run(HOUR_MS)
+    assert running_by_user(cluster) == {"cy": 4} and not preempted(cluster)
+    assert [path for path in cluster.state.tenancy.nodes if path] == ["lab"]
+
+
+def test_low_priorities_of_several_users_still_age() -> None:
+    cluster = Lab(aging_admissions_count=2, starvation_ms=0)
+    start(cluster, "cy", 4, priority=502)
+    low = [start(cluster, "ann", 4), start(cluster, "bob", 4)]
+    for _ in range(10):
+        start(cluster, "cy", 4, priority=502)
+        cluster.run(HOUR_MS + MINUTE_MS)
+    assert set(low) <= set(started(cluster))
+
+
+def test_why_names_the_user_who_goes_first() -> None:
+    cluster = Lab()
+    sweep = start(cluster, "ann", items_count=20)
+    job = start(cluster, "bob")
+    assert "user bob (share of 0.0%, compared with 100.0% for this run's user)" in why(cluster, sweep, 4)
+    assert [why_page(cluster, job).position, why_page(cluster, sweep, 4).position] == [1, 2]
+
+
+@pytest.mark.parametrize(("user", "project"), [("ann", "lab"), ("bob", "lab"), ("bob", "other")])
+def test_task_that_can_never_run_is_not_ahead_in_the_queue(user: str, project: str) -> None:
+    cluster = Lab()
+    start(cluster, "ann", 4)
+    start(cluster, user, 16, project=project)
+    assert why_page(cluster, start(cluster, "ann")).position == 1
+
+
+@pytest.mark.safety
+@effort.each_seed(range(6), fresh=100)
+def test_random_users_lose_no_unsaved_work_to_each_other_and_all_finish(seed: int) -> None:
+    rng = Random(seed)
+    cluster = Lab(rng.randint(1, 3), aging_admissions_count=rng.choice((2, 100)))
+    runs: dict[int, tuple[str, bool]] = {}
+    for _ in range(30):
+        user = rng.choice(("ann", "bob", "cy"))
+        saves = rng.random() < 0.3
+        run_ms = rng.randint(MINUTE_MS, 3 * HOUR_MS)
+        workflow = start(
+            cluster,
+            user,
+            rng.choice((1, 1, 2, 4)),
+            items_count=rng.choice((0, 0, 5)),
+            priority=rng.choice((500, 500, 501, 700)),
+            project=rng.choice(("lab", "lab", "lab/x")),
+            run_ms=run_ms,
+            checkpoint=Checkpoint() if saves else None,
+            timeouts=Timeouts(run_ms=rng.choice((0, run_ms + MINUTE_MS))),
+        )
+        runs[workflow] = user, saves
+        cluster.run(rng.randint(1, HOUR_MS // 2))
+        if workflow in cluster.state.workflows:
+            why(cluster, workflow)
+        if rng.random() < 0.1:
+            cluster.restart()
+    cluster.run(500 * HOUR_MS)
+
+    assert all(cluster.final_states[workflow][""] == "succeeded" for workflow in runs)
+    for event in cluster.of(ev.AttemptStopping):
+        user, saves = runs[event.attempt.workflow]
+        own_runs = [f"run{other}.1/" for other in runs if runs[other][0] == user]
+        assert saves or any(name in event.cause.message for name in own_runs), event
