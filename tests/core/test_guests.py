@@ -1,4 +1,4 @@
-"""Short tasks use the nodes that wait for a gang, and the gang stops only those that are safe to run again."""
+"""Other tasks use the nodes that wait for a gang, and the gang stops only those that are safe to run again."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, Quotas, Refere
 from ffd._cli.viewing.why import text
 from ffd.core import events as ev
 from ffd.core._policy import Policy
+from ffd.core._scheduler import backfill
 from ffd.core._views.why import explain
 from ffd.core._views.workflows import event_page
 from ffd.core.commands import Cancel, Restart, SetPriority, SetQuota
-from ffd.core.spec import Gang, Retry, Timeouts
+from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
 from ffd.testing._builders import gpus, spec, submit, task
 from ffd.testing._cluster import Behaviour
 
@@ -107,7 +108,10 @@ NOT_STOPPABLE = [
     ),
     pytest.param({**RETRY, "preemptible": False}, {}, "all", "it is not preemptible", id="not preemptible"),
     pytest.param(RETRY, {"vision": {"gpus": (8, None)}}, "all", "its nominal quota covers it", id="cover"),
-    *[pytest.param(RETRY, {}, each, "scheduling.preempt forbids that", id=each) for each in ("checkpointed", "reclaim", "off")],
+    *[
+        pytest.param(RETRY, {}, each, "scheduling.preempt forbids that", id=each)
+        for each in ("checkpointed", "reclaim", "off")
+    ],
 ]
 
 
@@ -201,11 +205,66 @@ def test_guest_is_an_ordinary_task_once_its_host_is_cancelled() -> None:
     assert not guest.stops and later.starts == [guest.ended_ms]
 
 
-def test_task_without_an_estimate_waits() -> None:
+def test_task_without_an_estimate_starts_only_if_the_gang_may_stop_it() -> None:
     cluster, gang = blocked_cluster()
-    job = cluster.submit(BEGIN, Job("vision", run_ms=MINUTE, fields=RETRY))
+    plain = cluster.submit(BEGIN, Job("vision", run_ms=MINUTE))
+    saving = cluster.submit(BEGIN, Job("vision", run_ms=9 * HOUR, grace_ms=1_000))
     cluster.run(2 * DAY)
-    assert job.starts == [gang.ended_ms]
+    assert plain.starts == [gang.ended_ms] and saving.starts == [BEGIN, gang.ended_ms]
+    assert saving.stops == [(21 * HOUR + 1, GUEST_STOP)] and gang.starts[0] <= 21 * HOUR + MINUTE
+
+
+@pytest.mark.parametrize(("timeout_ms", "starts"), [(0, True), (HOUR, True), (5 * MINUTE, False)])
+def test_task_without_an_estimate_waits_only_for_a_gang_that_is_about_to_start(timeout_ms: int, starts: bool) -> None:
+    cluster = Busy(4, overtakes_count=0)
+    cluster.start(1, "apps", gpu_count=1, timeouts=Timeouts(run_ms=timeout_ms))
+    cluster.start(4, "llm")
+    job = cluster.start(gpu_count=1)
+    assert bool(cluster.running([job])) == starts
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("restarts", [False, True], ids=["one daemon", "restart"])
+@pytest.mark.parametrize("guest_ms", [0, 29 * MINUTE], ids=["no estimate", "nearly done"])
+def test_guest_does_not_use_up_the_queue_timeout_of_its_gang(guest_ms: int, restarts: bool) -> None:
+    cluster = Busy(4, overtakes_count=0)
+    cluster.start(1, "apps", BEGIN + 20 * MINUTE, gpu_count=1)
+    gang = cluster.start(4, "llm", MINUTE, timeouts=Timeouts(queue_ms=BEGIN + 22 * MINUTE))
+    cluster.run(BEGIN)
+    slow = Behaviour(run_ms=DAY, stop_ms=14 * MINUTE)
+    guest = cluster.start(
+        behavior=slow, checkpoint=Checkpoint(grace_ms=15 * MINUTE), timeouts=Timeouts(run_ms=guest_ms)
+    )
+    cluster.run(21 * MINUTE)
+    assert cluster.preempted() == [guest]
+    if restarts:
+        cluster.restart()
+    cluster.run(HOUR)
+    assert cluster.final_states[gang][""] == "succeeded"
+
+
+def test_starting_guests_simulates_the_end_of_as_few_tasks_as_backfill(monkeypatch: pytest.MonkeyPatch) -> None:
+    simulated = []
+    allocation_of = backfill.allocation_of
+    monkeypatch.setattr(backfill, "allocation_of", lambda *args: simulated.append(args) or allocation_of(*args))
+    if not backfill.__file__.endswith(".py"):
+        pytest.skip("the compiled core ignores the patch")
+
+    def count_per_start(nodes_count: int, service_timeout_ms: int) -> float:
+        cluster = Busy(nodes_count, overtakes_count=0)
+        cluster.start(1, "apps", gpu_count=1, timeouts=Timeouts(run_ms=service_timeout_ms))
+        cluster.start(nodes_count, "llm")
+        cluster.run(5 * HOUR)
+        simulated.clear()
+        tasks_count = 8 * nodes_count - 1
+        cluster.start(gpu_count=1, foreach=tuple(range(tasks_count)), timeouts=Timeouts(run_ms=20 * MINUTE))
+        assert len(cluster.state.allocations.guest_nodes) == (0 if service_timeout_ms else tasks_count)
+        assert len(cluster.state.allocations) == tasks_count + 1
+        return len(simulated) / tasks_count
+
+    as_backfill = count_per_start(32, 60 * HOUR)
+    guests_per_node = 8
+    assert 0 < count_per_start(32, 0) <= as_backfill + guests_per_node
 
 
 def test_task_starts_without_any_input_once_the_blocker_is_old_enough() -> None:
@@ -317,12 +376,17 @@ def test_gang_without_a_hold_spares_a_guest_that_would_preempt_it_in_return() ->
 def test_why_says_what_lets_a_task_start_and_its_advice_works() -> None:
     cluster, _ = blocked_cluster()
     plain = cluster.submit(BEGIN, Job("vision"))
-    declared = cluster.submit(BEGIN, Job("vision", fields=RETRY))
+    declared = cluster.submit(BEGIN, Job("vision", declared_ms=DAY, fields=RETRY))
     cluster.run(BEGIN + 1)
-    assert "add `retry` or `checkpoint` if it is safe to run twice, and a timeout.run of 3h59m" in why(cluster, plain)
+    assert "add `retry` or `checkpoint` if it is safe to run twice" in why(cluster, plain)
+    assert "3h59m" not in why(cluster, plain)
     assert "a timeout.run of 29m or less would also let it start" in why(cluster, plain)
     assert "a timeout.run of 3h59m or less lets it use the idle nodes now" in why(cluster, declared)
-    advised = [Job("vision", declared_ms=30 * MINUTE), Job("vision", declared_ms=4 * HOUR, fields=RETRY)]
+    advised = [
+        Job("vision", declared_ms=30 * MINUTE),
+        Job("vision", declared_ms=4 * HOUR, fields=RETRY),
+        Job("vision", fields=RETRY),
+    ]
     for job in advised:
         cluster.submit(BEGIN + 2, job)
     cluster.run(BEGIN + 2)
@@ -359,7 +423,7 @@ def may_be_stopped(cluster: SharedCluster, job: Job) -> bool:
     retry = job.fields.get("retry")
     declares = job.grace_ms or (retry is not None and not retry.causes)
     borrows = any(tenant not in ancestry(job.project) for tenant in cluster.quotas)
-    is_allowed = cluster.world.state.policy.preempt == "all" and job.fields.get("preemptible", True)
+    is_allowed = cluster.world.state.policy.preempt in ("own", "all") and job.fields.get("preemptible", True)
     return bool(is_allowed and not has_cover and (declares or borrows))
 
 
@@ -368,7 +432,7 @@ def check_random_cluster(seed: int) -> tuple[int, int]:
     rng = Random(seed)
     nodes_count = rng.choice((2, 4, 6))
     quotas: Quotas = rng.choice(({}, {}, {"owner": {"gpus": (8, None)}}, {"a": {"gpus": (4, None)}}))
-    policy = Policy(preempt=rng.choice(("all", "all", "all", "checkpointed", "off")))
+    policy = Policy(preempt=rng.choice(("own", "own", "all", "checkpointed", "off")))
     cluster = SharedCluster(pool(nodes_count), quotas, policy, check=13, has_faults=True)
     for _ in range(rng.randint(1, 2)):
         cluster.submit(1, Job("apps", rng.choice((1, 8)), run_ms=rng.randint(RUN // 2, RUN)))

@@ -49,18 +49,19 @@ def note_guest_advice(exam: Examination, rules: GuestRules, hosts: list[Reservat
         own_limit = ""
     if own_limit:
         findings.guest_advice = f"a timeout.run of {own_limit} or less lets it use the idle nodes now"
-    if stoppable == _limit_text(unstoppable_ms):
+    needs_no_estimate = not exam.lane.kind.duration_ms and rules.window(hosts).admits_unknown
+    if stoppable == _limit_text(unstoppable_ms) and not needs_no_estimate:
         return  # Ordinary backfill allows as much.
     if not obstacle:
         findings.note("reservation", "as a guest on those nodes, it is stopped and queued again if that gang can start")
         return
+    guest = "it" if needs_no_estimate else f"a task of up to {stoppable}"
     findings.note(
-        "reservation",
-        f"a task of up to {stoppable} may use those nodes if that gang can stop it, but {_NOT_STOPPABLE[obstacle]}",
+        "reservation", f"{guest} may use those nodes if that gang can stop it, but {_NOT_STOPPABLE[obstacle]}"
     )
     if obstacle == "undeclared":
         advice = "add `retry` or `checkpoint` if it is safe to run twice"
-        if not 0 < exam.lane.kind.duration_ms <= stoppable_ms:
+        if not needs_no_estimate and not 0 < exam.lane.kind.duration_ms <= stoppable_ms:
             if usual_ms > _safe_limit_ms(stoppable_ms):
                 return
             advice += f", and a timeout.run of {stoppable} or less"

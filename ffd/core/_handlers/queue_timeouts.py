@@ -6,6 +6,8 @@
 A task that can never run with the current nodes and quotas is exempt from `max_parallel`, so that it does not block
 other tasks. The limit applies again if the task becomes able to run. `timers` handles expired timers.
 
+`timeout.queue` does not fail a gang while its guests or other victims use their grace period.
+
 A scheduled task can still wait for a quota of the runtime. That wait gets what is left of `timeout.queue`.
 
 To *watch* an item is to set these timers. A task is *open* from when its items are created until it ends, and an item
@@ -15,17 +17,24 @@ is `ready` while it is pending. `live` is a workflow in memory, and `name` is th
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core._handlers.step_context import StepContext
+from ffd.core._queue.groups import Shape, item_key
 from ffd.core._scheduler.fit.feasibility import unschedulable_reason
+from ffd.core._scheduler.guests import has_stopping_guests
+from ffd.core._scheduler.pending_item import subject_of
+from ffd.core._state.apply import State
 from ffd.core._text import duration_text
 from ffd.core._workflow.dag import has_queue_timer
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import Attempt, AttemptId, Cause, Timer
 from ffd.core.reports import NodePoolsReported, QuotaAwaited, _BatchPoolsReported
 from ffd.core.spec import Task
+
+VICTIMS_CHECK_MS: Final = 60_000  # how often an overdue gang checks whether its victims are still stopping
 
 
 def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
@@ -87,6 +96,17 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
             work.effect(effects.SetTimer(Timer("queue", attempt), since_ms + task.timeouts.queue_ms))
         if task.gang.min_replicas:  # an elastic gang
             work.effect(effects.SetTimer(Timer("wait", attempt), since_ms + task.gang.wait_ms))
+
+
+def awaits_victims(state: State, live: LiveWorkflow, attempt: AttemptId) -> bool:
+    """Return whether other gangs are being stopped to make room for a pending item.
+
+    A restart of the daemon loses the reservation that names the victims, but a guest stores its hosts.
+    """
+    subject = subject_of(state, live, attempt.task, attempt.item)
+    if any(each.victims and item_key(each.entry) == subject.key for each in state.reservations.values()):
+        return True
+    return has_stopping_guests(state, Shape(subject.task.resources, subject.task.gang, 0, subject.is_small))
 
 
 def mark_queued_items(work: StepContext) -> None:

@@ -14,6 +14,7 @@ from ffd.core._cluster.node_health import end_at_ms
 from ffd.core._handlers.attention import check_first_step
 from ffd.core._handlers.cluster.drain import drain_timer_fired
 from ffd.core._handlers.cluster.quarantine import node_timer_fired
+from ffd.core._handlers.queue_timeouts import VICTIMS_CHECK_MS, awaits_victims
 from ffd.core._handlers.roles.role_start import start_timeout_cause
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._handlers.waits.delays import excused_ms
@@ -30,7 +31,7 @@ def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
-    """Fail an item that is still pending after `timeout.queue`."""
+    """Fail an item that is still pending after `timeout.queue`, unless it only waits for other gangs to stop."""
     attempt = report.timer.attempt
     current = work.state.find(attempt)
     if current is None:
@@ -43,7 +44,10 @@ def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is None:
         return
-    if _due_or_rearm(work, report.timer, since_ms + queue_ms + excused_ms(work, live, since_ms)):
+    due_at_ms = since_ms + queue_ms + excused_ms(work, live, since_ms)
+    if due_at_ms <= work.now_ms and awaits_victims(work.state, live, attempt):
+        due_at_ms = work.now_ms + VICTIMS_CHECK_MS
+    if _due_or_rearm(work, report.timer, due_at_ms):
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
         work.emit(ev.ItemEnded(attempt, "failed", cause))
 

@@ -41,7 +41,7 @@ from ffd.core._role_request import on_nodes
 from ffd.core._scheduler.end_times import FOREVER_MS, sorted_end_times
 from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes, places_on_same_nodes
-from ffd.core._scheduler.guests import guests_of
+from ffd.core._scheduler.guests import guests_on
 from ffd.core._scheduler.recovery_holds import holds_against, quota_set_aside, set_aside
 from ffd.core._scheduler.release_search import ReleaseCandidates, allocation_of, shortest_sufficient_prefix
 from ffd.core._state.apply import State
@@ -322,11 +322,13 @@ def _displaced(
     """Return the reservations in `group` that no longer fit if a new gang with the request `ask` runs at `places`.
 
     Simulate the moment when the attempts that the group waits for have ended, and its guests too.
-    `nodes` names the nodes of `places`.
+    `nodes` names the nodes of `places`. Guests on other nodes make no difference, and there may be thousands.
     """
     awaited = _awaited_attempts(group)
     if state.allocations.guests and group[0].shape is not None:  # Only preemptions form larger groups.
-        awaited.update(dict.fromkeys(guests_of(state, group[0].shape)))
+        guest_nodes = state.allocations.guest_nodes
+        awaited = {each: None for each in awaited if each not in guest_nodes or not nodes.isdisjoint(guest_nodes[each])}
+        awaited.update(guests_on(state, group[0].shape, sorted(nodes)))
     active_attempts, held_nodes = _successors(state, awaited)
     if held_nodes and not ask.has_gpus:  # A crashed gang keeps these nodes, whether or not the new one starts.
         nodes = nodes.difference(held_nodes)

@@ -221,10 +221,10 @@ class GangAdmitter:
         options = self._held_back_at
         lane = candidate.lane
         duration_ms = lane.kind.duration_ms
-        if options is None or not duration_ms or self.needed_rests:
+        rules = self._guest_rules
+        if options is None or self.needed_rests or not rules.may_be_guest(lane):
             return HELD_BACK
 
-        rules = self._guest_rules
         workflow, task_name = task_of(self._state, candidate)
         hosts = rules.hosts(options.conflicting, lane)
         terms = rules.terms(hosts, lane, workflow.tenant, options.places)
@@ -233,7 +233,7 @@ class GangAdmitter:
 
         window = rules.window(hosts)
         rules.check_again_later(window, duration_ms)
-        may_suit_others = self._state.tenancy.has_quotas and duration_ms <= window.stoppable_ms
+        may_suit_others = self._state.tenancy.has_quotas and window.admits_stoppable(duration_ms)
         return LANE_HELD_BACK if may_suit_others else HELD_BACK
 
     def _record_no_fit(self, candidate: Candidate, models: tuple[str, ...] | None) -> None:

@@ -1,4 +1,4 @@
-"""Let short gangs use the idle nodes of a gang that cannot start for a long time anyway.
+"""Let other gangs use the idle nodes of a gang that cannot start for a long time anyway.
 
 Backfill ends when a reservation is late or has no start time. A gang that is then held back may still start as a
 *guest* (see `guests`), if it should end before the attempts in the waiting gang's way do (see `blockers`).
@@ -9,7 +9,9 @@ is expected to run for four more hours. These gangs fit on the idle nodes:
     3 hours, with `retry`      starts. If the service ends first, the waiting gang stops it.
     3 hours, without `retry`   is held back, because it might not be safe to run twice.
     30 minutes, any task       starts, because it takes 1/32 of the service's age. The waiting gang never stops it.
-    no estimate                is held back.
+    no estimate                starts only if the waiting gang may stop it.
+
+A guest without an estimate is not worth starting if the waiting gang has a start time and is due within `patience_ms`.
 
 An estimate is only a mean, so the limit for a guest that cannot be stopped is much lower. With 1/16 instead of 1/32,
 a gang behind a five-day job waited a quarter longer. A gang whose run has a `timeout` or `timeout.queue` gets no such
@@ -21,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from ffd.core._policy import stops_guests
 from ffd.core._queue.groups import ENTRY_ATTEMPT, ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Lane, Rerun, Shape
 from ffd.core._quota.admission import check_quota
 from ffd.core._quota.tenant_tree import Tenant
@@ -44,14 +47,20 @@ class Window(NamedTuple):
         stoppable_ms: The limit for a guest that its hosts may stop.
         unstoppable_ms: The limit for any other guest.
         age_ms: The age of the oldest blocker, for the host at which that is least. 0 means that no guest can start.
+        admits_unknown: Whether a guest that its hosts may stop needs no estimate.
     """
 
     stoppable_ms: int
     unstoppable_ms: int
     age_ms: int
+    admits_unknown: bool
+
+    def admits_stoppable(self, duration_ms: int) -> bool:
+        """Return whether a guest that its hosts may stop can start. `duration_ms` is 0 if it has no estimate."""
+        return duration_ms <= self.stoppable_ms if duration_ms else self.admits_unknown
 
 
-CLOSED: Final = Window(0, 0, 0)
+CLOSED: Final = Window(0, 0, 0, admits_unknown=False)
 
 
 class GuestRules:
@@ -70,14 +79,20 @@ class GuestRules:
 
     def window(self, hosts: Sequence[Reservation]) -> Window:
         """Return how long a guest of all these reservations may be expected to run."""
-        window = Window(FOREVER_MS, FOREVER_MS, FOREVER_MS)
+        window = Window(FOREVER_MS, FOREVER_MS, FOREVER_MS, admits_unknown=True)
         for host in hosts:
             if host.victims:
                 return CLOSED  # What a preemption frees belongs to the gang that preempted.
             key = host.shape, host.entry, host.counts_on, host.blocked_since_ms
             if key not in self._windows:
                 self._windows[key] = self._window_of(host)
-            window = Window(*map(min, window, self._windows[key]))
+            other = self._windows[key]
+            window = Window(
+                min(window.stoppable_ms, other.stoppable_ms),
+                min(window.unstoppable_ms, other.unstoppable_ms),
+                min(window.age_ms, other.age_ms),
+                window.admits_unknown and other.admits_unknown,
+            )
         return window
 
     def _window_of(self, host: Reservation) -> Window:
@@ -86,7 +101,8 @@ class GuestRules:
         unstoppable_ms = min(original.left_ms, original.age_ms // AGE_DIVISOR)
         if self._has_time_limit(host):
             unstoppable_ms = 0
-        return Window(every.left_ms, unstoppable_ms, every.age_ms)
+        is_due_soon = host.start_at_ms < FOREVER_MS and every.left_ms <= self._state.policy.patience_ms
+        return Window(every.left_ms, unstoppable_ms, every.age_ms, admits_unknown=every.left_ms > 0 and not is_due_soon)
 
     def _has_time_limit(self, host: Reservation) -> bool:
         """Return whether waiting can fail the run for which a reservation was made, or the run that will use it."""
@@ -94,6 +110,14 @@ class GuestRules:
         entries = [host.entry, reserved_for(state, host, host.shape) if host.shape is not None else None]
         runs = [state.workflows.get(entry[ENTRY_WORKFLOW]) for entry in entries if entry is not None]
         return any(run is not None and run.dag.has_wait_limit for run in runs)
+
+    def may_be_guest(self, lane: Lane) -> bool:
+        """Check cheaply whether gangs of this kind could be guests, which need an estimate or must be stoppable."""
+        if lane.kind.duration_ms:
+            return True
+        rerun = lane.kind.rerun
+        may_borrow = rerun == "undeclared" and self._state.tenancy.has_quotas
+        return stops_guests(self._state.policy) and (rerun == "declared" or may_borrow)
 
     def why_not_stoppable(self, shape: Shape, rerun: Rerun, tenant: Tenant) -> str:
         """Return why a host could not stop a pending gang of `tenant` once it had started, or "" if it could."""
@@ -107,10 +131,10 @@ class GuestRules:
         state = self._state
         duration_ms = lane.kind.duration_ms
         window = self.window(hosts)
-        if not 0 < duration_ms <= window.stoppable_ms:
+        if not window.admits_stoppable(duration_ms):
             return None
         is_stoppable = not self.why_not_stoppable(lane.kind.shape, lane.kind.rerun, tenant)
-        if not is_stoppable and duration_ms > window.unstoppable_ms:
+        if not is_stoppable and not 0 < duration_ms <= window.unstoppable_ms:
             return None
         if any(self.takes_quota(host, lane, tenant, places) for host in hosts):
             return None
@@ -150,6 +174,10 @@ class GuestRules:
         queue = state.ready_queue
         if not window.stoppable_ms or queue.journal.is_open:
             return
+        if not duration_ms:
+            if window.admits_unknown:
+                return  # The hosts may not stop this gang, and time does not change that.
+            duration_ms = max(state.policy.patience_ms, window.stoppable_ms) + 1
         divisor = AGE_DIVISOR if duration_ms <= window.stoppable_ms else OVERDUE_DIVISOR
         wait_ms = duration_ms * divisor - window.age_ms
         if wait_ms <= 0:  # Age is not the obstacle, so look again now and then.

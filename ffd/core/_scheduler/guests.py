@@ -1,4 +1,4 @@
-"""Track the guests: short gangs that run on nodes that are reserved or held for a waiting gang, their *host*.
+"""Track the guests: gangs that run on nodes that are reserved or held for a waiting gang, their *host*.
 
 `guest_admission` decides which gangs become guests. This module answers which running guests a host may stop.
 
@@ -11,6 +11,8 @@ never as a guest. A stopped guest has no quota cover, so it cannot reclaim those
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from ffd.core._policy import stops_guests
 from ffd.core._queue.groups import Rerun, Shape
 from ffd.core._quota.tenant_tree import Tenant
@@ -22,14 +24,33 @@ from ffd.core.model import AttemptId
 def guests_of(state: State, shape: Shape) -> dict[AttemptId, bool]:
     """Map the running guests of the gangs with the request `shape` to whether they were admitted as stoppable."""
     guests: dict[AttemptId, bool] = {}
-    for host, its_guests in state.allocations.guests.items():
-        if _waits_with(state, host, shape):
-            guests.update(its_guests)
+    for of_host in _guests_by_host(state, shape):
+        guests.update(of_host)
+    return guests
+
+
+def guests_on(state: State, shape: Shape, nodes: Iterable[str]) -> dict[AttemptId, None]:
+    """Return those guests of the gangs with the request `shape` that run on the `nodes`, as an ordered set."""
+    by_host = _guests_by_host(state, shape)
+    guests: dict[AttemptId, None] = {}
+    for node in nodes:
+        for guest in state.allocations.guests_by_node.get(node, ()):
+            if any(guest in of_host for of_host in by_host):
+                guests[guest] = None
     return guests
 
 
 def has_stoppable_guests(state: State, shape: Shape) -> bool:
-    return bool(state.allocations.guests) and any(guests_of(state, shape).values())
+    return bool(state.allocations.guests) and any(True in each.values() for each in _guests_by_host(state, shape))
+
+
+def has_stopping_guests(state: State, shape: Shape) -> bool:
+    """Return whether a guest of the gangs with the request `shape` has been told to stop, and has yet to end."""
+    return any(guest in of_host for of_host in _guests_by_host(state, shape) for guest in state.allocations.stopping)
+
+
+def _guests_by_host(state: State, shape: Shape) -> list[dict[AttemptId, bool]]:
+    return [guests for host, guests in state.allocations.guests.items() if _waits_with(state, host, shape)]
 
 
 def _waits_with(state: State, host: AttemptId, shape: Shape) -> bool:

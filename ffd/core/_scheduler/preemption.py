@@ -554,6 +554,8 @@ def patience_deadline_ms(state: State, lane: Lane, entry: Entry, now_ms: int) ->
         return now_ms  # The nodes that it has kept since its failure would be idle while it waited.
 
     workflow = state.workflows[entry[ENTRY_WORKFLOW]]
+    if workflow.dag.has_wait_limit and has_stoppable_guests(state, lane.kind.shape):
+        return now_ms  # Waiting for its guests could fail the run.
     task_name = workflow.dag.names[entry[ENTRY_TASK]]
     queued_at_ms = workflow.waits_since_ms(task_name, entry[ENTRY_ITEM]) or 0
     entitled_at_ms = lane.entitled_at_ms

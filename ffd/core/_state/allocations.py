@@ -1,7 +1,7 @@
 """An index of the attempts that currently hold resources, grouped by tenant and ordered oldest first.
 
-`State.apply` and `State.load` maintain the index, and the scheduler reads it. The index does not record which nodes and
-GPUs an attempt uses. See `Attempt.places` for those.
+`State.apply` and `State.load` maintain the index, and the scheduler reads it. The index records nodes only for
+guests. See `Attempt.places` for the nodes and GPUs of any attempt.
 
 To plan reservations, the scheduler keeps sorted lists of when the attempts are expected to end. This module only tracks
 which of those end times are outdated. The scheduler recomputes them when it next needs them.
@@ -70,6 +70,8 @@ class Allocations:
         with_gpus: The attempts that hold GPUs or MIG slices.
         stopping: The attempts that have been asked to stop.
         guests: For each host, its guests and whether it may stop each of them (see `_scheduler.guests`).
+        guest_nodes: The nodes of each guest.
+        guests_by_node: The guests on each node, as an ordered set.
         users: What each user holds in each project.
         version: A counter that increases with every change, so that the scheduler can detect outdated caches.
         gpu_version: A counter that increases with every change to an attempt with GPUs.
@@ -86,7 +88,9 @@ class Allocations:
         "ends",
         "gpu_ends",
         "gpu_version",
+        "guest_nodes",
         "guests",
+        "guests_by_node",
         "stopping",
         "users",
         "version",
@@ -105,6 +109,8 @@ class Allocations:
         self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
         self.stopping: dict[AttemptId, None] = {}
         self.guests: dict[AttemptId, dict[AttemptId, bool]] = {}
+        self.guest_nodes: dict[AttemptId, list[str]] = {}
+        self.guests_by_node: dict[str, dict[AttemptId, None]] = {}
         self.users = UserUsage()
         self.version = 0
         self.gpu_version = 0
@@ -121,6 +127,7 @@ class Allocations:
         if guest is not None:
             for host in guest.hosts:
                 self.guests.setdefault(host, {})[attempt] = guest.is_stoppable
+            self._index_guest_nodes(attempt, live)
 
         task = live.tasks[attempt.task]
         vertex = task.vertex_of(attempt.item)
@@ -159,6 +166,10 @@ class Allocations:
 
     def changed(self, attempt: AttemptId) -> None:
         """Invalidate the scheduler's caches after an attempt has changed placement or become preemptible."""
+        if attempt in self.guest_nodes:
+            _sequence, _attempt, live = self._by_attempt[attempt]
+            self._drop_guest_nodes(attempt)
+            self._index_guest_nodes(attempt, live)
         self.version += 1
         if attempt in self.with_gpus:
             self.gpu_version += 1
@@ -172,7 +183,7 @@ class Allocations:
         tenant = live.tenant.path
         if self.stopping:
             self.stopping.pop(attempt, None)
-        if self.guests:
+        if attempt in self.guest_nodes:
             self._remove_guest(attempt)
         self.users.discharge(attempt)
         self.version += 1
@@ -185,7 +196,21 @@ class Allocations:
             self.with_gpus.remove(attempt)
             self.gpu_version += 1
 
+    def _index_guest_nodes(self, attempt: AttemptId, live: LiveWorkflow) -> None:
+        running = live.tasks[attempt.task].items[attempt.item].live
+        assert running is not None
+        nodes = self.guest_nodes[attempt] = list(dict.fromkeys([place.node for place in running.places]))
+        for node in nodes:
+            self.guests_by_node.setdefault(node, {})[attempt] = None
+
+    def _drop_guest_nodes(self, attempt: AttemptId) -> None:
+        for node in self.guest_nodes.pop(attempt):
+            del self.guests_by_node[node][attempt]
+            if not self.guests_by_node[node]:
+                del self.guests_by_node[node]
+
     def _remove_guest(self, attempt: AttemptId) -> None:
+        self._drop_guest_nodes(attempt)
         for host, guests in list(self.guests.items()):
             guests.pop(attempt, None)
             if not guests:
@@ -247,6 +272,8 @@ class Allocations:
             self.with_gpus,
             self.stopping,
             self.guests,
+            self.guest_nodes,
+            self.guests_by_node,
         ):
             index.clear()
         self.users.clear()
