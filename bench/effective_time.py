@@ -27,6 +27,7 @@ The model assumes that:
 * The program takes 5 minutes to start, and saves every 30 minutes and when it is stopped. Saves cost 0.5% of its time.
 * After an hour without a step, the engineer drains the broken nodes or runs `ffd restart`, and starts a failed run
   again from its checkpoint.
+* The gang has `checkpoint`, no `retry`, and a `timeout.idle` of 10 minutes unless the row says "only `checkpoint`".
 * Health checks, which ffd does not supply, cordon 70% of the broken nodes at once.
 * The check at each start takes a minute, and finds 90% of the broken nodes.
 * The other jobs take a median of 3 hours and at most a day, and long jobs a median of 24 hours and at most eight days.
@@ -49,13 +50,14 @@ from typing import Any, NamedTuple
 from bench.table import show, verdict
 from ffd._simulate.engine import UNBOUNDED
 from ffd.core import effects
+from ffd.core._document.tasks import IMPLIED_RETRY
 from ffd.core._policy import Policy
 from ffd.core._state.apply import State
 from ffd.core._step import step
 from ffd.core.commands import Cordon, Drain, Restart, SetQuota, Uncordon
 from ffd.core.model import AttemptId, Node, Timer
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited, ReplicaStarted, TimerFired, _CheckpointFound
-from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
+from ffd.core.spec import Checkpoint, Gang, Timeouts
 from ffd.testing._builders import gpus, spec, submit, task
 
 MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000
@@ -67,7 +69,6 @@ MIXES: dict[str, dict[str, float]] = {
     "Llama 3": {"lost": 48, "gpu": 128, "link": 42, "crash": 182, "stall": 7, "slow": 6, "nan": 6, "drain": 47},
 }  # fmt: skip
 FIRST_SEED = 101
-RETRY = Retry(window_ms=6 * HOUR_MS)
 UNPLANNED_EVERY_MS = 7.9 * HOUR_MS
 START_MS = 5 * MINUTE_MS  # from a launch to the first step
 FAILED_START_MS = 2 * MINUTE_MS  # from a launch to the first use of the GPUs, the network and the storage
@@ -107,6 +108,8 @@ class Setup(NamedTuple):
     has_quota: bool = False  # only the gang's project has a nominal quota
     seed_count: int = 6
     worst_target: float = 0  # percent, for the worst seed
+    has_idle_timeout: bool = True
+    first_seed: int = FIRST_SEED
 
 
 class Outage(NamedTuple):
@@ -133,10 +136,11 @@ SETUPS = (
     PREEMPTING,
     CHECKED,
     GUIDE,
+    LONG_JOBS._replace(name="only `checkpoint`, beside long jobs", target=84, has_idle_timeout=False, first_seed=201),
 )
 OUTAGES = (
     Outage("30 minutes, from minute 23", 23 * MINUTE_MS, OUTAGE_MS),  # longer than the gang has trained
-    Outage("8 hours, after two days", 2 * DAY_MS, 8 * HOUR_MS),  # longer than `retry.window`
+    Outage("8 hours, after two days", 2 * DAY_MS, 8 * HOUR_MS),  # longer than the window of the implied retry
 )
 OUTAGE_SEED_COUNT = 3
 MAX_WAIT_MS = 30 * DAY_MS  # A longer wait after an outage counts as infinite.
@@ -154,7 +158,7 @@ class Cluster:
     """Runs the core, the nodes and the other project's jobs. `on_gang` gets the effects for the gang."""
 
     def __init__(self, setup: Setup, seed: int, on_gang: Callable[[Any], None]) -> None:
-        policy = Policy(recovery_preemption=setup.recovery_preemption, gpu_error_patterns=(START_CHECK_MESSAGE,))
+        policy = Policy(recovery_preemption=setup.recovery_preemption)
         self.state = State(UNBOUNDED, policy)
         self.failed_count = 0
         self.outage_until_ms = 0
@@ -285,7 +289,8 @@ class Training:
         self._activity_since_ms = self.cluster.now_ms
 
     def _submit(self) -> None:
-        fields = {"checkpoint": Checkpoint(), "retry": RETRY, "timeouts": Timeouts(idle_ms=TIMEOUT_MS)}
+        timeouts = Timeouts(idle_ms=TIMEOUT_MS) if self.setup.has_idle_timeout else Timeouts()
+        fields = {"checkpoint": Checkpoint(), "retry": IMPLIED_RETRY, "timeouts": timeouts}
         train = task("train", resources=gpus(8), gang=Gang(self.setup.gang_nodes), **fields)
         self.workflow = self.cluster.state.next_workflow
         self.cluster.send(submit(spec(train, name="train"), project="llm"))
@@ -394,6 +399,8 @@ class Training:
                 cluster.after(70_000, cluster.exit, attempt, 1, rank, "node-lost")
             case "nan":
                 self._is_stuck, self._silent_from_ms = True, math.inf
+            case "hang":
+                self._is_stuck = True
             case "change":
                 cluster.send(Restart(workflow=self.workflow, task="train"))
             case "slow" | "drain":
@@ -454,7 +461,7 @@ def report_outage(number: int, outage: Outage) -> None:
 
 
 def report(number: int, setup: Setup, mix: str, days: float) -> None:
-    seeds = range(FIRST_SEED, FIRST_SEED + setup.seed_count)
+    seeds = range(setup.first_seed, setup.first_seed + setup.seed_count)
     results = [simulate(setup, MIXES[mix], seed, round(days * DAY_MS)) for seed in seeds]
     shares = [result.effective for result in results]
     outcome = verdict(fmean(shares), setup.target) if setup.target else "no target"

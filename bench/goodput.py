@@ -5,7 +5,7 @@ cluster and never finishes. Another project always has one-node jobs pending. No
 gives the gang a mean time to failure of 7.9 hours, and are repaired after 4 hours. Each row is also run without
 recovery holds (`recovery_ms = 0`), with the same failures, as the baseline.
 
-Rows 15 to 28 measure the training that is kept under published mixes of incidents, and rows 29 and 30 the cost of one
+Rows 15 to 30 measure the training that is kept under published mixes of incidents, and rows 31 and 32 the cost of one
 storage outage (see `effective_time`).
 
 `goodput 3` simulates 3 days instead of 14, and `goodput 14 2 5` runs only rows 2 and 5.

@@ -128,7 +128,7 @@ def test_cache_hit_still_requires_approval() -> None:
 
 SWEEP = compile_spec("""
 fail_fast: false
-tasks: {t: {run: a, foreach: "${{ range(9) }}", approve: [user:anna], checkpoint: true}}
+tasks: {t: {run: a, foreach: "${{ range(9) }}", approve: [user:anna], checkpoint: true, retry: 0}}
 """)
 FAILS = {"t[2]#1": Behaviour(exit_code=1, checkpoint={"step": 7}), "t[7]#1": Behaviour(exit_code=1)}
 

@@ -85,7 +85,7 @@ def test_plain_retry_asks_about_edited_files_and_a_later_update_reruns_the_task(
 
 # ---------------------------------------------------------------------------------------------------------- checkpoints
 
-TRAIN = "params: {lr: 1}\ntasks: {t: {run: 'typo ${{ params.lr }}', checkpoint: true, cache: true}}"
+TRAIN = "params: {lr: 1}\ntasks: {t: {run: 'typo ${{ params.lr }}', checkpoint: true, retry: 0, cache: true}}"
 SAVES_AND_FAILS = {"t#1": Behaviour(exit_code=1, checkpoint={"step": 9})}
 
 

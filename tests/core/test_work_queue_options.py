@@ -53,7 +53,7 @@ class TolerantRun(Run):
 
 
 def test_bad_values_stop_no_others_and_a_retry_runs_only_them():
-    run = TolerantRun(retry=None, fail_fast=True)
+    run = TolerantRun(retry=0, fail_fast=True)
     assert run.advance(1) == 0
     assert run.work(0, bad={1, 2, 4, 5}) == [1, 2, 3, 4, 5]
     assert run.page().counts == {"failed": 1, "running": 1, "skipped": 1}
@@ -72,7 +72,7 @@ def test_three_untried_failures_in_a_row_end_the_attempt():
 
 
 def test_cause_has_the_counts_the_gpu_and_the_last_exception():
-    run = TolerantRun(200, retry=None, foreach=[0], resources={"gpus": 1})
+    run = TolerantRun(200, retry=0, foreach=[0], resources={"gpus": 1})
     while run.advance(0, bad=range(40, 60)) >= 0:
         pass
     for _ in range(2):
@@ -265,7 +265,7 @@ def test_gang_outlasts_a_node_that_crashes_after_each_value(nodes_count, retry, 
 SPARES = {
     "loading": ({}, lambda run: None),
     "pending": ({"max_parallel": 1}, lambda run: None),
-    "failed": ({"retry": None}, lambda run: run.exit(1, 1)),
+    "failed": ({"retry": 0}, lambda run: run.exit(1, 1)),
     "backoff": ({"retry": {"max": 1, "backoff": "1m"}}, lambda run: run.exit(1, 1)),
     "cancelled": ({}, lambda run: run.ask(CancelItem, task="infer", item=1)),
 }
@@ -283,7 +283,7 @@ def test_spare_worker_holds_nothing_up(fields, trouble):
 
 @pytest.mark.parametrize("exits_first", [False, True])
 def test_worker_with_other_values_is_not_spare(exits_first):
-    run = TolerantRun(retry=None)
+    run = TolerantRun(retry=0)
     run.advance(0)
     run.request(1, count=7)
     steps = [lambda: run.work(0), lambda: run.exit(1, 1)]
@@ -294,7 +294,7 @@ def test_worker_with_other_values_is_not_spare(exits_first):
 
 
 def test_worker_that_finds_no_values_skips_no_others():
-    run = TolerantRun(0, retry=None, fail_fast=True)
+    run = TolerantRun(0, retry=0, fail_fast=True)
     run.work(0)
     run.request(1, count=6)
     run.exit(1, 1)
@@ -302,7 +302,7 @@ def test_worker_that_finds_no_values_skips_no_others():
 
 
 def test_skipped_worker_is_not_the_cause_of_a_failure():
-    run = TolerantRun(retry=None, fail_fast=True)
+    run = TolerantRun(retry=0, fail_fast=True)
     run.advance(0)
     run.exit(1, 7)
     run.work(0, bad={2})
@@ -312,7 +312,7 @@ def test_skipped_worker_is_not_the_cause_of_a_failure():
 
 @pytest.mark.parametrize("count", [0, 6])
 def test_worker_that_fails_after_its_values_fails_the_task(count):
-    run = TolerantRun(count, retry=None, fail_fast=True)
+    run = TolerantRun(count, retry=0, fail_fast=True)
     list(iter(lambda: run.advance(0), -1))
     run.exit(0, 1)
     assert run.states()[""] == "failed"
@@ -360,7 +360,7 @@ def test_every_good_value_is_done_unless_its_worker_has_failed_for_good(seed):
     count = random.choice([1, 12, 40])
     bad = set(random.sample(range(count), random.choice([0, count // 4])))
     bad_for = [bad, bad, random.choice([bad, range(count)])]
-    retry = random.choice([None, {"max": 2, "backoff": "1ms"}, {"window": "1h", "backoff": "1ms"}])
+    retry = random.choice([0, None, {"max": 2, "backoff": "1ms"}, {"window": "1h", "backoff": "1ms"}])
     run = TolerantRun(count, foreach=[0, 1, 2, 3], retry=retry, max_parallel=random.choice([None, 3]))
     troubles_left = random.choice([0, 6])
     is_disturbed = troubles_left > 0

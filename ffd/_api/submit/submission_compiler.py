@@ -302,6 +302,7 @@ def _adjusted_to_runtime(spec: Spec, project: str, capabilities: Capabilities) -
     spec = tenant_policy.with_adjusted_tasks(spec, project, capabilities)
     spec = tenant_policy.with_templates(spec, capabilities)
     spec = tenant_policy.with_private_scratch(spec, capabilities)
+    spec = tenant_policy.with_unwatched_checkpoints(spec, capabilities)
     return tenant_policy.with_adjusted_resources(spec, project, capabilities)
 
 

@@ -19,5 +19,6 @@ else:
     Reason = str  # A client must decode the reasons that a later release adds.
 
 HANGS = frozenset({"idle", "step", "idle-gpus"})  # the timeouts that stop a program that has ceased to work
+RUN_TIME_LIMITS = frozenset({"run-time", "max-run-time"})
 RESTARTS = frozenset({"restart", "nan"})
 DISPLACEMENTS = frozenset({"priority", "fair-share", "reclaim", "recovery", "guest"})  # preemptions for another task

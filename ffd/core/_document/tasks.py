@@ -57,6 +57,7 @@ from ffd.core.spec import (
 )
 
 _EMPTY: dict[str, Any] = {}
+IMPLIED_RETRY = Retry(window_ms=6 * 3_600_000, is_implied=True)  # of a task with `checkpoint` but no `retry`
 _ACTIONS = ("run", "command", "call", "sbatch", "use")
 _SECRET_HINT = (
     "a secret's name has only lowercase letters, digits, dots and dashes, and no underscores; "
@@ -126,7 +127,9 @@ class TaskReader:
 
         # How it is retried, cached and scheduled.
         checkpoint = None if raw.checkpoint is UNSET else self._checkpoint(name, raw.checkpoint, (*path, "checkpoint"))
-        retry = _DEFAULT_RETRY if raw.retry is UNSET else self._retry(name, raw.retry, checkpoint, (*path, "retry"))
+        retry = _DEFAULT_RETRY if checkpoint is None else IMPLIED_RETRY
+        if raw.retry is not UNSET:
+            retry = self._retry(name, raw.retry, checkpoint, (*path, "retry"))
         cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
         if foreach is not None or matrix:
             self._check_item_count(foreach, matrix, path)

@@ -304,7 +304,8 @@ def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, it
         if not will_retry(
             spec, item, failed_attempt, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms
         ):
-            work.emit(ev.ItemEnded(attempt, "failed", with_window_note(spec, failed_attempt, cause, left_ms)))
+            cause = with_window_note(spec, item, failed_attempt, cause, last_progress, state.now_ms)
+            work.emit(ev.ItemEnded(attempt, "failed", cause))
             return
 
     assess_attempt(work, attempt, spec, item, cause)  # Record its progress, and the nodes that the retry should avoid.

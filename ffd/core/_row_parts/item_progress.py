@@ -24,6 +24,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     holds_count: int = 0  # the stall's recovery holds
     paused_at_ms: int = 0  # the start of a wait for a budget, whose length is then added to `failed_at_ms`
     has_done_values: bool = False  # the item has durably done a value of its work queue
+    short_since_ms: int = 0  # with an implied retry, the program's first failure since an attempt lasted an hour
 
     @property
     def has_saved(self) -> bool:

@@ -23,10 +23,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ffd.core._causes.reasons import RUN_TIME_LIMITS
 from ffd.core._policy import Policy
 from ffd.core._row_parts.item_progress import Progress
-from ffd.core._workflow.retries.retry_rules import PROGRESS_MS, has_worked_long
-from ffd.core.model import REQUEUED_CAUSES, Attempt, Cause, Item
+from ffd.core._workflow.retries.retry_rules import LONG_ATTEMPT_MS, PROGRESS_MS, has_worked_long
+from ffd.core.model import INFRASTRUCTURE_CAUSES, REQUEUED_CAUSES, Attempt, Cause, Item
 from ffd.core.spec import Task
 
 NO_PROGRESS: Final = Progress()
@@ -70,7 +71,20 @@ def progress_after(
         progress = Progress(trained_ms, interval_ms, now_ms, has_done_values=has_done_values)
     if progress is not None and not progress.failed_at_ms and cause.kind not in REQUEUED_CAUSES:
         progress = replace(progress, failed_at_ms=now_ms)
+    if progress is not None and task.retry.is_implied:
+        progress = replace(progress, short_since_ms=_short_since_ms(item, attempt, cause, now_ms))
     return progress
+
+
+def _short_since_ms(item: Item, attempt: Attempt, cause: Cause, now_ms: int) -> int:
+    """Return `Progress.short_since_ms` after an attempt. One that used all of its `timeout` counts as long."""
+    is_long = 0 < attempt.running_at_ms <= attempt._worked_until_ms(now_ms) - LONG_ATTEMPT_MS
+    since_ms = (item.last_progress or NO_PROGRESS).short_since_ms
+    if is_long or cause.reason in RUN_TIME_LIMITS:
+        since_ms = 0
+    if since_ms or cause.kind in REQUEUED_CAUSES or cause.kind in INFRASTRUCTURE_CAUSES:
+        return since_ms
+    return now_ms
 
 
 def stalled_ms(item: Item, now_ms: int) -> int:

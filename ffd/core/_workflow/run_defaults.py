@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ffd.core.spec import Spec
+from ffd.core.spec import Retry, Spec, Task
 
 
 def with_defaults_of(stored: Spec, spec: Spec) -> Spec:
@@ -13,6 +13,17 @@ def with_defaults_of(stored: Spec, spec: Spec) -> Spec:
     A run keeps the meaning that it was submitted with. Its unchanged file must still count as the same definition,
     for `ffd restart --with` and for an idempotency key.
     """
+    if stored.is_fail_fast_unset:  # Only a release with today's defaults sets this.
+        return spec
     if spec.is_fail_fast_unset:
-        spec = replace(spec, fail_fast=stored.fail_fast, is_fail_fast_unset=stored.is_fail_fast_unset)
-    return spec
+        spec = replace(spec, fail_fast=stored.fail_fast, is_fail_fast_unset=False)
+    without_retry = {task.name for task in (*stored.tasks, *stored.finally_tasks) if task.retry == Retry()}
+
+    def with_stored_retry(task: Task) -> Task:
+        return replace(task, retry=Retry()) if task.retry.is_implied and task.name in without_retry else task
+
+    return replace(
+        spec,
+        tasks=tuple(map(with_stored_retry, spec.tasks)),
+        finally_tasks=tuple(map(with_stored_retry, spec.finally_tasks)),
+    )

@@ -108,6 +108,27 @@ def with_private_scratch(spec: Spec, capabilities: Capabilities) -> Spec:
     return replace(spec, tasks=marked(spec.tasks), finally_tasks=marked(spec.finally_tasks))
 
 
+def with_unwatched_checkpoints(spec: Spec, capabilities: Capabilities) -> Spec:
+    """Keep an implied retry from adding the task wrapper where it may not work. Return `spec` if no task changes.
+
+    The wrapper watches the checkpoint directory, and needs Python in the task's image.
+    """
+
+    def marked(task: Task) -> Task:
+        if not task.retry.is_implied:
+            return task
+        unwatched = replace(task, retry=replace(task.retry, is_unwatched=True))
+        needs_python = spec.code is not None or task.kind == "call" or unwatched.is_staged
+        has_image = capabilities.runs_images and (bool(task.image) or not capabilities.has_files)
+        return task if capabilities.stages_tasks and (needs_python or not has_image) else unwatched
+
+    tasks = tuple(map(marked, spec.tasks))
+    finally_tasks = tuple(map(marked, spec.finally_tasks))
+    if not any(task.retry.is_unwatched for task in (*tasks, *finally_tasks)):
+        return spec
+    return replace(spec, tasks=tasks, finally_tasks=finally_tasks)
+
+
 def with_adjusted_resources(spec: Spec, project: str, capabilities: Capabilities) -> Spec:
     """Apply the runtime's `adjust_resources` function to each task. Return `spec` itself if no request changes."""
     adjust = capabilities.adjust_resources

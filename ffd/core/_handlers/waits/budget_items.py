@@ -47,6 +47,8 @@ def item_admitted(work: StepContext, attempt: AttemptId) -> None:
     if progress is not None and progress.paused_at_ms:
         waited_ms = max(0, work.now_ms - progress.paused_at_ms)
         resumed = replace(progress, failed_at_ms=progress.failed_at_ms + waited_ms, paused_at_ms=0)
+        if progress.short_since_ms:
+            resumed = replace(resumed, short_since_ms=progress.short_since_ms + waited_ms)
         work.emit(ev.AttemptAssessed(attempt, resumed, item.avoided))
     if work.state.tenancy.with_budgets:
         _update_warning(work, live, attempt, item, _warning_for(live.tenant))

@@ -8,6 +8,12 @@ resets the counts if it worked for 10 minutes and, if its item has ever reported
     backoff exponent          yes
     infrastructure retries    only for a task with `checkpoint`, because any other task starts again from zero
     `retry.max_count`         no
+
+A task with `checkpoint` but no `retry` has an *implied retry*. It is a window of six hours, with three differences:
+
+* It does not cover a limit on the run time, unless the task has `checkpoint.resume_after_timeout`.
+* It ends after a day in which no attempt lasted an hour. A bug that strikes after each save would otherwise loop.
+* It needs no Python. If ffd cannot watch the checkpoint directory, a program that ran for a minute gets ten retries.
 """
 
 from __future__ import annotations
@@ -16,6 +22,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ffd.core._causes.reasons import RUN_TIME_LIMITS
 from ffd.core._limits import Limits
 from ffd.core._row_parts.item_progress import Progress
 from ffd.core._text import duration_text
@@ -30,6 +37,10 @@ LIFETIME_FACTOR: Final = 100
 MAX_WINDOW_RETRIES: Final = 10_000  # in all, for a program that saves checkpoints but never resumes from them
 # With `retry.window`, before the first checkpoint. A gang that gave up its nodes could wait days to get them back.
 EARLY_GANG_RETRIES: Final = 2
+LONG_ATTEMPT_MS: Final = 3_600_000
+MAX_SHORT_ATTEMPTS_MS: Final = 86_400_000  # how long an implied retry lasts without an attempt of `LONG_ATTEMPT_MS`
+UNWATCHED_RETRIES: Final = 10
+UNWATCHED_MIN_RUN_MS: Final = 60_000
 # Retrying cannot help after these causes. For example, the same expression would fail again on the same values.
 # After "output", the program has already succeeded.
 FINAL_CAUSES: Final = frozenset({"item-cancelled", "queue-timeout", "input", "output", "expression"})
@@ -55,13 +66,20 @@ def window_left_ms(task: Task, progress: Progress | None, now_ms: int) -> int | 
     """Return what is left of `retry.window`, or None if the task has none or it has not opened yet."""
     if not task.retry.window_ms or progress is None or not progress.opens_window:
         return None
+    if has_only_short_attempts(progress, progress.paused_at_ms or now_ms):
+        return 0
     return max(0, (progress.failed_at_ms or now_ms) + task.retry.window_ms - (progress.paused_at_ms or now_ms))
+
+
+def has_only_short_attempts(progress: Progress, now_ms: int) -> bool:
+    """Return whether an implied retry is over, because no attempt of the last day has lasted an hour."""
+    return 0 < progress.short_since_ms <= now_ms - MAX_SHORT_ATTEMPTS_MS
 
 
 def is_retryable(task: Task, cause: Cause) -> bool:
     """Return whether the task retries this kind of failure, apart from the limits on its retries."""
     causes = task.retry.causes
-    if cause.kind in FINAL_CAUSES:
+    if cause.kind in FINAL_CAUSES or _is_final_timeout(task, cause):
         return False
     if not causes:
         return True
@@ -70,6 +88,13 @@ def is_retryable(task: Task, cause: Cause) -> bool:
     if cause.kind == "gpu-error" and code > 0 and "error" in causes:
         return True
     return cause.kind in causes or str(code) in causes
+
+
+def _is_final_timeout(task: Task, cause: Cause) -> bool:
+    """Return whether the attempt has reached a limit on its run time, which an implied retry must not lift."""
+    if not task.retry.is_implied or cause.reason not in RUN_TIME_LIMITS:
+        return False
+    return task.checkpoint is None or not task.checkpoint.resume_after_timeout
 
 
 def will_retry(
@@ -96,6 +121,8 @@ def will_retry(
     if cause.kind not in INFRASTRUCTURE_CAUSES:
         if retry.max_count:
             return item.user_failures < retry.max_count and left_ms != 0
+        if _is_presumed_to_save(task, item, attempt):
+            return item.user_failures < UNWATCHED_RETRIES
         if retry.window_ms and left_ms is None:
             return attempt._is_multi_node and item.user_failures < EARLY_GANG_RETRIES
         return is_in_window
@@ -106,14 +133,34 @@ def will_retry(
     return (has_progressed or failures_in_a_row(item, cause) < bound) and item.infra_failures < LIFETIME_FACTOR * bound
 
 
+def _is_presumed_to_save(task: Task, item: Item, attempt: Attempt) -> bool:
+    """Return whether an item may have saved a checkpoint that ffd could not see."""
+    progress = item.last_progress
+    if not task.retry.is_unwatched or attempt.saves is not None or (progress is not None and progress.opens_window):
+        return False
+    has_run = 0 < attempt.running_at_ms <= attempt.exited_at_ms - UNWATCHED_MIN_RUN_MS
+    return has_run or item.user_failures > 0
+
+
 def _has_only_failed_again(attempt: Attempt, cause: Cause) -> bool:
     """Return whether a worker did nothing but fail values that had failed before."""
     return bool(attempt.has_only_failed_values) and not attempt.value_done_at_ms and cause.kind in VALUE_FAILURE_CAUSES
 
 
-def with_window_note(task: Task, attempt: Attempt, cause: Cause, left_ms: int | None) -> Cause:
+def with_window_note(
+    task: Task, item: Item, attempt: Attempt, cause: Cause, progress: Progress | None, now_ms: int
+) -> Cause:
     """Add to an item's last failure why `retry.window` did not retry it."""
-    if not task.retry.window_ms or cause.kind in FINAL_CAUSES:
+    if not task.retry.window_ms or cause.kind in FINAL_CAUSES or _is_final_timeout(task, cause):
+        return cause
+    if progress is not None and has_only_short_attempts(progress, now_ms):
+        note = "no attempt has lasted an hour for a day; to keep retrying, set `retry.window`"
+        return replace(cause, message=f"{cause.message}; {note}")
+    if _is_presumed_to_save(task, item, attempt):
+        note = "ffd does not watch this image's checkpoints; if it has Python, set `retry.window` for more retries"
+        return replace(cause, message=f"{cause.message}; {note}")
+    left_ms = window_left_ms(task, progress, now_ms)
+    if task.retry.is_implied and left_ms is None:  # The user has not asked for a retry, and expects none.
         return cause
     if attempt.saves is None and _has_only_failed_again(attempt, cause):
         return replace(cause, message=f"{cause.message}; `retry.window` does not retry values that only fail again")

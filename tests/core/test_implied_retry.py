@@ -1,0 +1,150 @@
+"""A task with `checkpoint` but no `retry` is retried while it makes progress, and a bug does not loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core._workflow.run_defaults import with_defaults_of
+from ffd.core.model import AttemptId
+from ffd.core.spec import Retry, Spec
+from ffd.plugins._support.tenant_policy import with_unwatched_checkpoints
+from ffd.plugins.ports import Capabilities
+from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.testing._cluster import Behaviour, Cluster
+
+MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000
+HOST = Capabilities(stages_tasks=True)
+CONTAINERS = Capabilities(stages_tasks=True, runs_images=True)
+PODS = Capabilities(stages_tasks=True, runs_images=True, has_files=False)
+
+
+def training(fields: str = "", checkpoint: str = "{path: out}") -> Spec:
+    return from_yaml(f"tasks: {{t: {{run: x, checkpoint: {checkpoint}, {fields}}}}}")
+
+
+def run(spec: Spec, behave: Callable[[int], Behaviour]) -> Cluster:
+    """Run a workflow for up to 100 days. `behave` gets the number of each attempt."""
+
+    def script(attempt: AttemptId, rank: int) -> Behaviour:
+        return behave(attempt.attempt)
+
+    cluster = Cluster(nodes(), script)
+    cluster.send(submit(spec))
+    cluster.run(100 * DAY_MS)
+    return cluster
+
+
+def crash(run_ms: int, step: int | None = None) -> Behaviour:
+    return Behaviour(run_ms=run_ms, exit_code=1, checkpoint=None if step is None else {"step": step})
+
+
+def result(cluster: Cluster) -> tuple[str, int]:
+    return cluster.states()[""], len(cluster.of(ev.AttemptEnded))
+
+
+def ended_at_ms(cluster: Cluster) -> int:
+    return next(at_ms for at_ms, event in cluster.event_log if isinstance(event, ev.WorkflowEnded))
+
+
+@pytest.mark.parametrize(("fields", "expected"), [("", ("succeeded", 2)), ("retry: 0", ("failed", 1))])
+def test_a_crash_after_a_checkpoint_is_retried(fields: str, expected: tuple[str, int]) -> None:
+    cluster = run(training(fields), lambda number: crash(1_000, step=1) if number == 1 else Behaviour())
+    assert result(cluster) == expected
+
+
+def test_a_crash_before_any_checkpoint_is_final() -> None:
+    cluster = run(training(), lambda number: crash(3 * HOUR_MS))
+    assert result(cluster) == ("failed", 1)
+    assert cluster.of(ev.WorkflowEnded)[0].cause.message == "exit code 1"
+
+
+@pytest.mark.parametrize(
+    ("timeout", "checkpoint", "expected"),
+    [
+        ("timeout: 30m", "{path: out}", ("failed", 1)),
+        ("timeout: {idle: 30m}", "{path: out}", ("succeeded", 2)),
+        ("timeout: 30m, retry: {window: 6h}", "{path: out}", ("succeeded", 2)),
+    ],
+)
+def test_a_limit_on_the_run_time_holds(timeout: str, checkpoint: str, expected: tuple[str, int]) -> None:
+    slow = Behaviour(run_ms=50 * MINUTE_MS, checkpoint={"step": 1})
+    assert result(run(training(timeout, checkpoint), lambda number: slow if number == 1 else Behaviour())) == expected
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_bug_does_not_loop(seed: int) -> None:
+    """After some healthy attempts, each one crashes within an hour, with or without saving a new checkpoint."""
+    random = Random(seed)
+    healthy_count = random.randint(0, 3)
+    saving_share = random.choice([0, 0.1, 0.5, 1])
+    spec = with_unwatched_checkpoints(training(random.choice(["", "gang: 2"])), random.choice([HOST, PODS]))
+
+    def behave(number: int) -> Behaviour:
+        if number <= healthy_count:
+            return crash(DAY_MS, step=number)
+        saves = random.random() < saving_share
+        return crash(random.randint(10, 59) * MINUTE_MS, step=number if saves else None)
+
+    cluster = run(spec, behave)
+    assert cluster.states()[""] == "failed"
+    assert ended_at_ms(cluster) < healthy_count * DAY_MS + DAY_MS + 3 * HOUR_MS
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_training_that_makes_progress_finishes(seed: int) -> None:
+    random = Random(seed)
+
+    def behave(number: int) -> Behaviour:
+        if number == 60:
+            return Behaviour()
+        if number % 5 == 1:
+            return crash(random.randint(61, 2_000) * MINUTE_MS, step=number)
+        return crash(random.randint(1, 59) * MINUTE_MS, step=random.choice([number, None]))
+
+    assert result(run(training(), behave)) == ("succeeded", 60)
+
+
+def test_only_an_implied_retry_ends_after_a_day_of_short_attempts() -> None:
+    def behave(number: int) -> Behaviour:
+        return Behaviour() if number == 100 else crash(30 * MINUTE_MS, step=number)
+
+    implied = run(training(), behave)
+    assert result(implied) == ("failed", 49)
+    assert "no attempt has lasted an hour for a day" in implied.of(ev.WorkflowEnded)[0].cause.message
+    assert result(run(training("retry: {window: 6h}"), behave)) == ("succeeded", 100)
+
+
+@pytest.mark.parametrize(
+    ("capabilities", "fields", "has_wrapper"),
+    [
+        (HOST, "image: busybox", True),
+        (CONTAINERS, "", True),
+        (CONTAINERS, "image: busybox", False),
+        (PODS, "", False),
+        (PODS, "metrics: {tensorboard: logs}", True),
+        (PODS, "retry: {window: 1h}", True),
+        (Capabilities(), "", False),
+    ],
+)
+def test_an_implied_retry_needs_no_python(capabilities: Capabilities, fields: str, has_wrapper: bool) -> None:
+    (task,) = with_unwatched_checkpoints(training(fields), capabilities).tasks
+    assert task.is_staged == has_wrapper
+    assert task.retry.is_unwatched != has_wrapper
+
+
+@pytest.mark.parametrize(("run_ms", "attempts_count"), [(10_000, 1), (2 * MINUTE_MS, 11), (2 * HOUR_MS, 11)])
+def test_an_unwatched_program_that_ran_for_a_minute_gets_ten_retries(run_ms: int, attempts_count: int) -> None:
+    cluster = run(with_unwatched_checkpoints(training(), PODS), lambda number: crash(run_ms))
+    assert result(cluster) == ("failed", attempts_count)
+
+
+def test_the_file_of_an_earlier_release_still_matches_its_run() -> None:
+    spec = training()
+    stored = replace(spec, tasks=(replace(spec.tasks[0], retry=Retry()),), fail_fast=True, is_fail_fast_unset=False)
+    assert with_defaults_of(stored, spec) == stored
+    assert with_defaults_of(training("retry: 0"), spec) == spec
