@@ -110,9 +110,7 @@ async def run(settings: Settings) -> int:
 
 
 @asynccontextmanager
-async def serving(
-    settings: Settings, lifetime: Lifetime, *, is_personal: bool = False, change: Change | None = None
-) -> AsyncIterator[Running]:
+async def serving(settings: Settings, lifetime: Lifetime, *, change: Change | None = None) -> AsyncIterator[Running]:
     """Set up this process for a daemon, and run the daemon during the block.
 
     Schedules run only if `lifetime` is "lasting", which means that the daemon runs until someone stops it.
@@ -127,7 +125,7 @@ async def serving(
     log = LazyLog(settings.telemetry.log_level)
     logging.basicConfig(handlers=[LibraryLogHandler(log, clock)], force=True)
     async with (
-        running(settings, change, runs_schedules=is_lasting, lifetime=lifetime, is_personal=is_personal) as daemon,
+        running(settings, change, runs_schedules=is_lasting, lifetime=lifetime) as daemon,
         anyio.create_task_group() as group,
     ):
         group.start_soon(watch_loop, clock, log)
@@ -178,7 +176,6 @@ async def running(
     *,
     runs_schedules: bool = False,
     lifetime: Lifetime = "lasting",
-    is_personal: bool = False,
 ) -> AsyncIterator[Running]:
     """Run a daemon for the duration of the `async with` block.
 
@@ -196,7 +193,7 @@ async def running(
     runtime_type = _registry.find("runtime", settings.daemon.runtime)
     async with _shielded_exit_stack() as stack:
         deps, tokens = await _open(settings, capabilities, stack)
-        deps = msgspec.structs.replace(deps, lifetime=lifetime, is_personal=is_personal, runtime_type=runtime_type)
+        deps = msgspec.structs.replace(deps, lifetime=lifetime, runtime_type=runtime_type)
         stack.enter_context(slow_imports.preloading_later())
         deps, notices = _with_sink_types(deps)
         if change is not None:
@@ -484,7 +481,8 @@ def _capabilities(settings: Settings) -> Capabilities:
     capabilities = optional.capabilities_of(_registry.find("runtime", name), own_settings)
     if images := _images(settings):
         capabilities = msgspec.structs.replace(capabilities, runs_images=True, identify_image=images.identity)
-    return msgspec.structs.replace(capabilities, replaces_sbatch=True) if name == "slurm" else capabilities
+    inherits_terminal = capabilities.inherits_env and not settings._is_shared()
+    return msgspec.structs.replace(capabilities, inherits_terminal=inherits_terminal)
 
 
 def _images(settings: Settings) -> Any:

@@ -50,7 +50,6 @@ class Dependencies(msgspec.Struct, frozen=True):
         runtime_type: The runtime's class, which may declare a work directory.
         variables_dir: Where the environment variables of submitters are kept, or None if they are ignored.
         lifetime: How long the daemon stays (see `ffd._cli.lifecycle`). A maintenance daemon starts no tasks.
-        is_personal: Whether `ffd daemon start` started the daemon without a settings file or a network address.
         credential_variables: The variables from which the daemon may take its credentials. No task inherits them.
         first_commands: Returns the commands that a new leader applies before it starts any task.
         lasting_variables: The basic variables, such as PATH, of each run that a lasting daemon left to a temporary one.
@@ -79,7 +78,6 @@ class Dependencies(msgspec.Struct, frozen=True):
     runtime_type: type[Runtime] | None = None
     lifetime: Lifetime = "lasting"
     variables_dir: Path | None = None
-    is_personal: bool = False
     credential_variables: tuple[str, ...] = ()
     first_commands: Callable[[State], list[AnyCommand]] | None = None
     lasting_variables: Mapping[int, Mapping[str, str]] = {}

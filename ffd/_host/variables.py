@@ -7,24 +7,21 @@ import re
 from collections.abc import Mapping
 
 GPU_LIST = "CUDA_VISIBLE_DEVICES"
-# What a task inherits without `inherit_env`.
+# What every task inherits.
 BASIC_VARIABLES = (
     "HOME", "LANG", "LC_ALL", "LC_CTYPE", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "PYTHONPATH", "SHELL", "TERM", "TMPDIR",
     "TZ", "USER", "VIRTUAL_ENV",
 )  # fmt: skip
-# Libraries read these to decide where data goes. A submission names those that a task does not inherit.
-DATA_VARIABLES = (
+# What a cached task also inherits from a terminal. Libraries read these to find their data or to reach a service.
+LISTED_VARIABLES = (
     "HF_HOME", "HF_HUB_CACHE", "HF_DATASETS_CACHE", "TRANSFORMERS_CACHE", "TORCH_HOME",
     "HF_HUB_OFFLINE", "HF_DATASETS_OFFLINE", "TRANSFORMERS_OFFLINE",
     "WANDB_MODE", "WANDB_DIR", "WANDB_PROJECT", "WANDB_ENTITY", "WANDB_BASE_URL", "MLFLOW_TRACKING_URI",
-)  # fmt: skip
-# Libraries read these to reach a service. They are named only after a task has failed without them.
-ACCESS_VARIABLES = (
     "HF_TOKEN", "HUGGING_FACE_HUB_TOKEN", "WANDB_API_KEY", "HF_ENDPOINT",
-    "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy",
+    "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy", "NO_PROXY", "no_proxy",
     "SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE",
 )  # fmt: skip
-# What `inherit_env` leaves out. One Slurm job serves many tasks, so its description would be wrong for each of them.
+# What no task inherits. One Slurm job serves many tasks, so its description would be wrong for each of them.
 WITHHELD = re.compile(
     r"_?FFD_.*"
     r"|SLURM_(?!CONF|TMPDIR$).*|(SLURMD|SRUN|PMI)_.*|PMIX_(?!MCA_).*"

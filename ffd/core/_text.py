@@ -14,7 +14,6 @@ LOST_PROGRESS = "a restart loses progress"  # also the label with which the warn
 LOST_DIRECTORY = "lost checkpoint directory"  # an attempt's key for that warning, if no SDK checkpoint cancels it
 NO_NVLINK = "no NVLink between nodes"  # likewise
 DRIVER_PROBLEM = "GPU driver problem"  # likewise
-DROPPED_VARIABLES = "dropped variables"  # what a failed attempt did not inherit from its submitter
 SERVICE_RESTART = "restart of gang role "  # followed by the role
 EARLIER_SERVICE_RESTART = "earlier restart of gang role "  # the same, once the attempt has ended without success
 SHORTLY_BEFORE = "; shortly before, "  # in a cause's message, followed by the replica of a service that had failed

@@ -70,6 +70,7 @@ class Submit(Command, frozen=True, kw_only=True):
     checkpoint_aliases: dict[str, tuple[str, ...]] = {}
     personal_secrets: tuple[str, ...] = ()  # as in `Workflow`
     withholds_personal_secrets: bool = False  # as in `Workflow`
+    inherits_terminal: bool = False  # as in `Workflow`
 
 
 class Cancel(Command, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -134,6 +134,10 @@ class _Recording(msgspec.Struct, frozen=True, gc=False):
     includes_snapshot: bool = False  # the key does not cover the whole code snapshot
     ignores_code: bool = False  # the task has `cache.version` or `cache.key`
     run_outputs: tuple[str, ...] = ()  # the paths that the run will write, which do not change a listed directory
+
+
+# The variables that a task inherits: `BASIC_VARIABLES`, those and `LISTED_VARIABLES`, or all that are inheritable.
+_Inheritance = Literal["basic", "listed", "all"]
 
 
 class _RoleLaunch(msgspec.Struct, frozen=True, gc=False):
@@ -270,6 +274,7 @@ class Launch(Effect, frozen=True, gc=False):
     is_scratch_private: bool = False  # the runtime has that capability; otherwise they are directories of the host
     submitted: _Submitted | None = None  # set like `secret_values` if the task runs in the user's directory
     artifact_directories: dict[str, _ArtifactDirectory] = {}  # by artifact; they are added like `secret_values`
+    inheritance: _Inheritance = "basic"  # what the task inherits (`Capabilities.inherits_env`)
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, with a leading $FFD_RUN_DIR replaced by `run_dir`."""

@@ -102,6 +102,7 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
     submit_dir: str = ""
     personal_secrets: tuple[str, ...] = ()
     withholds_personal_secrets: bool = False
+    inherits_terminal: bool = False
 
 
 class PersonalSecretsAdded(Event, frozen=True, gc=False):

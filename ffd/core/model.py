@@ -679,6 +679,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     personal_secrets: tuple[str, ...] = ()  # each NAME/KEY for which its tasks have or had the submitter's own value
     withholds_personal_secrets: bool = False  # another user has chosen what it runs, so its tasks get none from now on
     tags: tuple[str, ...] = ()  # sorted; a run with a tag does not expire
+    inherits_terminal: bool = False  # its tasks inherit their submitter's variables by default (`inheritance_of`)
 
     @property
     def handle(self) -> str:

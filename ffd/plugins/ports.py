@@ -500,8 +500,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
         keeps_checkpoints: The default $FFD_CHECKPOINT_DIR survives a retry.
         runs_gang_roles: The runtime starts each replica from `Launch.for_rank`, and implements the ports, readiness
             probes and restarts of `Launch.roles`. If False, a workflow with `roles` is rejected.
-        inherits_env: The runtime implements `inherit_env`. If False, the field is removed at submission.
-        replaces_sbatch: Users expect the environment of a batch job, so a workflow without `inherit_env` gets a hint.
+        inherits_env: The runtime implements `Launch.inheritance`. If False, `inherit_env` is removed at submission.
+        inherits_terminal: Tasks inherit their submitter's variables by default. Only the daemon sets this.
         identify_image: A blocking function that ffd calls at submission with each `image`. Its result becomes part
             of the task's cache key.
         adjust_task: Like `adjust_resources`, but it returns the whole task and is called before templates are applied,
@@ -532,7 +532,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     keeps_checkpoints: bool = True
     runs_gang_roles: bool = False
     inherits_env: bool = False
-    replaces_sbatch: bool = False
+    inherits_terminal: bool = False
     identify_image: Callable[[str], str] | None = None
     adjust_task: Callable[[Task, str], Task] | None = None
     runs_sbatch: bool = False

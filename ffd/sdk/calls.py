@@ -42,6 +42,7 @@ CALL_S = 60.0  # timeout for a single try of a request
 AWAY_S = 30.0  # how long a request is retried after its first failure; streams retry indefinitely
 OUTAGE_NOTICE_S = 5.0
 _REDIRECT_CONNECT_S = 5.0  # a client outside a proxy may have no route to the leader
+_NOT_UTF8 = re.compile("[\ud800-\udfff]")
 _END: Any = object()
 
 
@@ -61,6 +62,18 @@ class Calls:
         self._owner_pid = 0  # the process that owns the connections; a forked child must open new ones
         self._reached = False
         self._config: _contexts.Config | None = None  # the configuration that the arguments come from
+
+    def variables(self) -> dict[str, Any]:
+        """Return the request field with this process's environment variables. Only the user's own daemon gets it."""
+        if self._token or not self.address.startswith("unix:"):
+            return {}
+        try:
+            if os.stat(self.address[len("unix:") :]).st_uid != os.getuid():
+                return {}
+        except OSError:
+            return {}
+        variables = {name: value for name, value in os.environ.items() if not _NOT_UTF8.search(name + value)}
+        return {"submitter_env": variables}
 
     async def ask(self, method: str, path: str, body: Any = None, **query: Any) -> Any:
         """Send a request with retries, and return the decoded JSON response.

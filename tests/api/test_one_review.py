@@ -42,9 +42,7 @@ WARNED = [
     Fault({"run": "true", "image": "python:3.12"}, "`image` is ignored"),
     Fault({"run": "bash job.sh"}, "#SBATCH lines in job.sh"),
     Fault({"run": "#SBATCH -N 2\ntrue"}, "#SBATCH lines in `run`"),
-    Fault({"run": "bash clean.sh"}, "could delete the wrong files"),
-    Fault({"run": "echo ${SEED:-0}"}, "the script reads SEED"),
-    Fault({"run": "bash seed.sh"}, "seed.sh reads SEED"),
+    Fault({"run": "bash clean.sh", "inherit_env": False}, "could delete the wrong files"),
     Fault({"run": "true", "resources": {"cpus": 4000}}, "will never run here"),
     Fault({"run": "true", "secrets": {"KEY": "no/KEY"}}, "no/KEY"),
     Fault({"run": "python resume.py", "foreach": [1, 2]}, "has last.ckpt", ("snapshot",)),
@@ -52,8 +50,10 @@ WARNED = [
     Fault({"run": "true", "cache": {"files": ["train.py"]}}, "no `base_dir`", ("nowhere",)),
 ]
 REFUSED = [
+    Fault({"run": "echo ${SEED:-0}", "cache": True}, "the script reads SEED"),
+    Fault({"run": "bash seed.sh", "cache": True}, "seed.sh reads SEED"),
     Fault({"run": "true", "foreach": [1, 2], "checkpoint": {"path": "own"}}, "items share", ("directory",)),
-    Fault({"run": "bash clean.sh", "inherit_env": True}, "could delete the wrong files"),
+    Fault({"run": "bash clean.sh"}, "could delete the wrong files"),
     Fault({"run": "true", "retries": 1}, "retries"),
     Fault({"sbatch": ["job.sh"]}, "does not support `sbatch`"),
     Fault({"run": "true", "inputs": {"x": ARTIFACT}}, "of the project other"),

@@ -222,28 +222,6 @@ async def test_the_daemon_checks_the_snapshot_of_a_retry(tmp_path, project):
 
 
 @pytest.mark.anyio
-@pytest.mark.safety
-@pytest.mark.parametrize(
-    ("task", "at_submission", "after_failure"),
-    [
-        ({"run": "false"}, True, True),
-        ({"run": "true"}, True, False),
-        ({"run": "false", "env": {"HF_HOME": "a", "HF_TOKEN": "b"}}, False, False),
-        ({"run": "false", "inherit_env": False}, False, False),
-    ],
-)
-async def test_dropped_variables_are_named_without_their_values(tmp_path, task, at_submission, after_failure):
-    async with daemon(tmp_path) as client:
-        client._submitter_env = lambda: {**TERMINAL, "HF_HOME": "private-value", "HF_TOKEN": "private-value"}
-        submitted = " ".join((await client.submit(document(task))).warnings)
-        item = await ended(client, "w")
-    assert ("HF_HOME" in submitted) == at_submission and "HF_TOKEN" not in submitted
-    assert ("HF_TOKEN" in item.warning) == after_failure
-    stored = b"".join(path.read_bytes() for path in (tmp_path / "state").rglob("*") if path.is_file())
-    assert "private-value" not in submitted + item.warning and b"private-value" not in stored
-
-
-@pytest.mark.anyio
 async def test_a_stalled_file_does_not_hold_up_a_submission(tmp_path, project, monkeypatch):
     released = threading.Event()
     monkeypatch.setattr(review, "START_CHECK_TIMEOUT_S", 0.05)

@@ -217,14 +217,27 @@ def test_a_remote_daemon_gets_the_project_and_stores_the_files(user, project):
 
 
 @pytest.mark.full
-def test_a_command_gets_the_activated_python_and_a_file_gets_a_warning(user):
-    user._start(["daemon", "run"])
-    user.write("python.yaml", "tasks: {t: {run: python -V}}")
+def test_a_task_gets_the_activated_python_or_a_warning_on_a_shared_daemon(user):
+    token = add_token(user.home / "tokens.toml", "colleague", ["*"], True)
+    (user.home / "ffd.toml").write_text(f'[daemon]\ntokens_file = "{user.home}/tokens.toml"\n')
+    user.write("python.yaml", "tasks: {t: {run: \"python -c 'import sys; print(sys.prefix)'\"}}")
     user.write("shell.yaml", "tasks: {t: {run: echo}}")
-    user.environment["VIRTUAL_ENV"] = sys.prefix
-    assert "warning" not in user.ffd("submit", "python.yaml")
     venv.create(other := user.home / "other", symlinks=True)
-    user.environment |= {"VIRTUAL_ENV": str(other), "PATH": f"{other}/bin:{user.environment['PATH']}"}
+    activated = {"VIRTUAL_ENV": str(other), "PATH": f"{other}/bin:{user.environment['PATH']}"}
+    before = dict(user.environment)
+    user.ffd("daemon", "start")
+    try:
+        user.environment |= activated
+        output = user.ffd("run", "python.yaml")
+        assert f"{other}\n" in output and "warning" not in output
+    finally:
+        user.ffd("daemon", "stop")
+
+    user.environment = before
+    user._start(["daemon", "run", "--config", f"{user.home}/ffd.toml"])
+    user.environment |= {"VIRTUAL_ENV": sys.prefix, "FFD_TOKEN": token}
+    assert "warning" not in user.ffd("submit", "python.yaml")
+    user.environment |= activated
     assert f"task t gets the daemon's Python, {sys.prefix}/bin/python3" in user.ffd("submit", "python.yaml")
     assert "warning" not in user.ffd("submit", "--wait", "shell.yaml")
     user.write("shell.yaml", "tasks: {t: {run: python -V}}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -13,6 +14,8 @@ import pytest
 from support.doc_pages import PageRunner
 from support.forked_cli import run_ffd
 from support.waiting import eventually
+
+from ffd.plugins._auth.tokens import add_token
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.safety]
 SHOW = ("--", "sh", "-c", 'echo "saw $TAG,$ONLY_FIRST"; test "$TAG" != bad')
@@ -59,7 +62,7 @@ def test_a_run_and_its_retries_inherit_from_their_own_terminals(user):
             ffd(user, "retry", "--yes", target, TAG=tag)
             ffd(user, "wait", "sh")
             assert f"saw {tag},\n" in ffd(user, "logs", "sh")
-        assert "saw second,,\n" in ffd(user, "run", "w.yaml", TZ="second", TAG="needs inherit_env")
+        assert "saw second,,mine\n" in ffd(user, "run", "w.yaml", TZ="second", TAG="mine")
     assert not list(user.home.glob("state/**/variables/*"))
 
 
@@ -105,9 +108,20 @@ def test_variables_survive_a_crash_in_one_private_file_until_the_run_ends(user):
     assert not files_with_key(user)
 
 
-def test_a_lasting_daemon_keeps_its_variables_and_names_those_that_differ(user):
+def start_shared_daemon(user):
+    """Start a daemon with tokens, and return the token of an administrator."""
+    token = add_token(user.home / "tokens.toml", "colleague", ["*"], True)
+    (user.home / "ffd.toml").write_text(f'[daemon]\ntokens_file = "{user.home}/tokens.toml"\n')
+    user._start(["daemon", "run", "--config", f"{user.home}/ffd.toml"])
+    return token
+
+
+def test_a_shared_daemon_keeps_its_variables_and_names_those_that_differ(user):
     user.environment |= {"TAG": "daemon", "ONLY_FIRST": "1"}
-    user._start(["daemon", "run"])
+    start_shared_daemon(user)
+    (user.home / "work/w.yaml").write_text("tasks: {t: {run: 'echo seed ${SEED:-0}'}}")
+    output = ffd(user, "run", "w.yaml", SEED="7")
+    assert "seed 0\n" in output and "the script reads SEED" in output
     assert "differ" not in ffd(user, "run", "--env", "TAG", *SHOW, TAG="passed", SSH_TTY="/dev/pts/9", PWD="/")
     del user.environment["ONLY_FIRST"]
     output = ffd(user, "run", *SHOW, TAG="mine", KEY=KEY)
@@ -121,9 +135,9 @@ def test_a_personal_daemon_lays_a_one_line_jobs_variables_over_its_own(user):
     try:
         output = " ".join(ffd(user, "run", *SHOW, TAG="mine", KEY=KEY).split())
         assert "saw mine,1 " in output and KEY not in output
-        assert "override the running daemon's: TAG " in output and "only the running daemon has: ONLY_FIRST " in output
+        assert "only the running daemon has: ONLY_FIRST " in output
         assert "warning" not in ffd(user, "run", *SHOW, TAG="daemon", ONLY_FIRST="1", KEY=KEY)
-        assert "saw daemon\n" in ffd(user, "run", "w.yaml", TAG="mine")
+        assert "saw mine\n" in ffd(user, "run", "w.yaml", TAG="mine")
         eventually(lambda: not files_with_key(user))
     finally:
         ffd(user, "daemon", "stop")
@@ -145,21 +159,82 @@ def test_a_retry_names_the_variables_that_differ_and_doubts_a_result_without_one
     assert "the retry ran without" not in ffd(user, "get", "sh", "-o", "json")
 
 
-def test_a_workflow_that_reads_a_variable_of_the_terminal_has_a_doubt(user):
-    (user.home / "work/w.yaml").write_text("name: w\ntasks: {t: {run: 'echo seed ${SEED:-0}'}}")
-    assert "warning" not in ffd(user, "run", "w.yaml")
-    assert "the script reads SEED" in ffd(user, "run", "w.yaml", SEED="7")
-    assert "missing_variable" in ffd(user, "get", "w.2", "-o", "json")
-    (user.home / "work/train.sh").write_text("echo seed ${SEED:-0}")
+def test_each_kind_of_task_inherits_its_part_of_the_terminal(user):
+    show = {"run": 'echo "$FFD_TASK saw $(printenv SEED ONLY_FIRST HF_HOME TZ | xargs)."'}
+    tasks = {
+        "plain": show,
+        "wrapped": {"run": "touch out; module", "artifacts": {"out": {"path": "out"}}},
+        "cached": show | {"cache": True},
+        "off": show | {"inherit_env": False},
+        "roles": {"roles": {"a": show, "b": show}},
+        "cached_roles": {"cache": True, "roles": {"a": show, "b": show}},
+    }
+    (user.home / "work/w.json").write_text(json.dumps({"tasks": tasks, "finally": {"last": show}}))
+    user.environment["ONLY_FIRST"] = "daemon"
+    user._start(["daemon", "run"])
+    del user.environment["ONLY_FIRST"]
+    terminal = {"SEED": "7", "HF_HOME": "/hf", "TZ": "UTC", "KEY": KEY, "BASH_FUNC_module%%": "() { echo loaded; }"}
+    output = ffd(user, "run", "--logs", "w.json", **terminal)
+    assert "warning" not in output and "loaded" in output
+    seen = dict(re.findall(r"(\w+) saw (.*)\.", output))
+    assert seen == {
+        **dict.fromkeys(("plain", "roles", "last"), "7 /hf UTC"),
+        **dict.fromkeys(("cached", "cached_roles"), "/hf UTC"),
+        "off": "UTC",
+    }
+    eventually(lambda: not files_with_key(user))
+
+
+def test_a_cached_task_that_reads_a_variable_of_the_terminal_is_refused(user):
+    work = user.home / "work"
+    (work / "train.sh").write_text("echo seed ${SEED:-0} $HF_HOME")
+    user.environment["HF_HOME"] = "/hf"
     for header in ("", "code: .\n"):
-        (user.home / "work/w.yaml").write_text(header + "tasks: {t: {run: timeout 1h bash train.sh}}")
-        assert "train.sh reads SEED" in ffd(user, "run", "w.yaml", SEED="7")
+        (work / "w.yaml").write_text(header + "tasks: {t: {cache: true, run: timeout 1h bash train.sh}}")
+        output = " ".join(ffd(user, "run", "w.yaml", SEED="7").split())
+        assert "error: " in output and "train.sh reads SEED, which a cached task does not inherit" in output
+    assert "seed 0 /hf\n" in ffd(user, "run", "w.yaml")
+
+
+def test_python_sends_its_variables_and_other_requests_get_the_daemons(user):
+    (user.home / "work/w.yaml").write_text("name: w\ntasks: {t: {run: 'echo saw ${TAG-nothing}; false'}}")
+    user.environment["TAG"] = "daemon"
+    user._start(["daemon", "run"])
+
+    def saw(ref, program="", **variables):
+        if program:
+            argv = [sys.executable, "-c", f"import ffd, ffd.sdk.calls; {program}"]
+            subprocess.run(argv, cwd=user.home / "work", env=user.environment | variables, check=True)
+        ffd(user, "wait", ref)
+        return ffd(user, "logs", ref).split()[-1]
+
+    assert saw("w.1", "ffd.submit('w.yaml')", TAG="python") == "python"
+    assert saw("w.1", "ffd.run('w.1').retry()", TAG="again", LR="1") == "again"
+    browser = "ffd.sdk.calls.Calls.variables = lambda self: {}; "
+    assert saw("w.1", browser + "ffd.run('w.1').retry()") == "daemon"
+    assert "the retry ran without LR" in ffd(user, "get", "w.1", "-o", "json")
+    assert saw("w.2", browser + "ffd.run('w.1').repeat(here=True)") == "daemon"
+    assert saw("w.3", browser + "ffd.submit('w.yaml')") == "nothing"
+    ffd(user, "retry", "w.3", TAG="terminal")  # A run keeps the default with which it was submitted.
+    assert saw("w.3") == "nothing"
+    ffd(user, "schedule", "set", "nightly", "w.yaml", "--cron", "@yearly", TAG="terminal")
+    ffd(user, "schedule", "run", "nightly", TAG="terminal")
+    assert saw("w.4") == "nothing"
+
+
+def test_a_run_stays_closed_to_others_after_its_daemon_gets_tokens(user):
+    (user.home / "work/w.yaml").write_text("name: w\ntasks: {t: {run: 'echo saw ${TAG-nothing}; false'}}")
+    assert "saw mine\n" in ffd(user, "run", "w.yaml", TAG="mine")
+    user.environment["TAG"] = "daemon"
+    token = start_shared_daemon(user)
+    assert "only the daemon's own user" in ffd(user, "retry", "w.1", "--with", "w.yaml", "--yes", FFD_TOKEN=token)
+    assert "saw nothing\n" in ffd(user, "run", "--from", "w.1", "--here", FFD_TOKEN=token)
 
 
 def test_the_doubt_about_a_missing_variable_survives_a_change_of_daemon(user):
     work = user.home / "work"
     hold = {"run": "test -e fixed; touch began; until [ -e go ]; do sleep 0.05; done"}
-    tasks = {"hold": hold, "fit": {"needs": ["hold"], "inherit_env": True, "run": "echo ${LR:-default}"}}
+    tasks = {"hold": hold, "fit": {"needs": ["hold"], "run": "echo ${LR:-default}"}}
     (work / "v.json").write_text(json.dumps({"tasks": tasks}))
     ffd(user, "run", "v.json", LR="0.5")
     (work / "fixed").touch()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd._api.submit.script_variables import dropped_variable_doubts
+from ffd._api.submit.script_variables import missing_variable_doubts
 from ffd._daemon.execution.variable_checksums import Differences, VariableChecksums
 from ffd._portable.command_words import parse_command, without_outputs
 from ffd.core._document.sbatch import script_candidates
@@ -50,7 +50,7 @@ def test_an_option_of_sbatch_is_not_its_script():
     ],
 )
 def test_a_script_that_reads_a_variable_of_the_terminal_has_a_doubt(script, fields, is_dropped):
-    doubts = dropped_variable_doubts(Spec("w", (Task("t", "run", script=script, **fields),)), TERMINAL, {}.get)
+    doubts = missing_variable_doubts(Spec("w", (Task("t", "run", script=script, **fields),)), TERMINAL, {}.get, False)
     assert [(doubt.task, doubt.text.partition(",")[0]) for doubt in doubts] == (
         [("t", "the script reads SEED")] if is_dropped else []
     )
@@ -70,7 +70,7 @@ def test_a_script_that_reads_a_variable_of_the_terminal_has_a_doubt(script, fiel
 )
 def test_the_scripts_that_a_command_runs_are_checked_too(script, readers):
     files = {"jobs/train.sh": b"train ${SEED:-0}", "all": b"sh jobs/train.sh", "seeds.sh": b"export SEED=1; ./all"}
-    doubts = dropped_variable_doubts(Spec("w", (Task("t", "run", script=script),)), TERMINAL, files.get)
+    doubts = missing_variable_doubts(Spec("w", (Task("t", "run", script=script),)), TERMINAL, files.get, False)
     assert [doubt.text.partition(" reads SEED")[0] for doubt in doubts] == readers
 
 

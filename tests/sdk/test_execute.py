@@ -37,7 +37,7 @@ def square(x: int) -> ffd.Pickled[set]:
     assert x >= 0, "x is negative"
     return {x * x}
 
-@ffd.task(inherit_env=True)
+@ffd.task
 def look() -> list[str]:
     return [sys.prefix, os.environ.get("COLOR", "")]
 
@@ -85,7 +85,7 @@ with subprocess.Popen(["head", "-n1"], stdin=subprocess.PIPE, stdout=subprocess.
     except KeyboardInterrupt:
         print("interrupted")
 """
-ECHO_COLOR = {"run": 'echo "c=${COLOR-}" >> "$FFD_OUTPUT"', "outputs": {"c": "string"}, "inherit_env": True}
+ECHO_COLOR = {"run": 'echo "c=${COLOR-}" >> "$FFD_OUTPUT"', "outputs": {"c": "string"}}
 QUICK = {"name": "quick", "tasks": {"a": ECHO_COLOR}}
 
 

@@ -37,7 +37,7 @@ def test_a_job_script_gets_its_environment_and_srun_never_escapes_silently():
 
         show = 'echo "home=[$HF_HOME] job=[$SLURM_JOB_ID]"'
         output = run("ffd", "run", "-", input=json.dumps({"tasks": {"t": {"command": ["srun", "sh", "-c", show]}}}))
-        assert "unlike with sbatch" in output and "set `inherit_env: true`" in output
-        assert re.search(r"home=\[\] job=\[\d+\]", output)
+        assert "set `inherit_env: true`" in output
+        assert re.search(r"home=\[/scratch/hf\] job=\[\d+\]", output)
         output = run("ffd", "run", "--", "srun", "-n1", "sh", "-c", show)
         assert "remove its options" in output and re.search(r"home=\[/scratch/hf\] job=\[\d+\]", output)

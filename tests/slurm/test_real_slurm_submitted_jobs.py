@@ -43,8 +43,7 @@ def test_a_job_has_the_script_and_variables_of_its_submission():
 
         for text in (1, 2):
             write_script(user, "job.sh", f"echo {text} $1 $LR $SITE $SLURM_JOB_NAME >>ran; [ $1 != b ]")
-            output = run("submit", "--sbatch", "--sweep", "x=a,b", "--", "job.sh", "{x}", LR=f"0.{text}")
-            assert "override the running daemon's: LR" in output
+            run("submit", "--sbatch", "--sweep", "x=a,b", "--", "job.sh", "{x}", LR=f"0.{text}")
         write_script(user, "job.sh", "echo 3 $1 $LR >>ran")
         write_script(user, "late.sh", "echo old >late")
         tasks = {"late": {"sbatch": ["late.sh"]}, "same": {"sbatch": ["job.sh", "w"]}}

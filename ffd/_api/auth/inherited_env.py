@@ -1,6 +1,7 @@
 """Keep the daemon's environment from other users. No role can replace being the daemon's own user.
 
-Only that user may submit a workflow with `inherit_env`, change what it runs, or enter its tasks.
+Only that user may submit a workflow with `inherit_env`, change what it runs, or enter its tasks. The same
+protects the runs that inherited a terminal's variables before their daemon was opened to other users.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from ffd._api.auth.request_context import RequestContext
 from ffd.core._packed_env import inherits_env
 from ffd.errors import Refusal
 
-RULE = "only the daemon's own user can submit, change or enter a workflow with `inherit_env` or `sbatch`"
+RULE = "only the daemon's own user can submit, change or enter a workflow that inherits that user's variables"
 HINT = "connect as that user without a token, or pass the variables with `env` and `secrets` instead"
 
 
@@ -35,6 +36,8 @@ async def is_closed(access: RequestContext, workflow: int) -> bool:
     """Return whether the caller is denied access because a task of the workflow inherits the daemon's environment."""
     if access.is_daemon_user:
         return False
+    if (await access.engine.stored_run(workflow)).row.inherits_terminal:
+        return True
     spec = await access.engine.spec(workflow)
     return any(inherits_env(task.get("env", {})) for task in (*spec["tasks"], *spec.get("finally_tasks", ())))
 

@@ -13,7 +13,7 @@ from ffd._host.variables import GPU_LIST
 from ffd.core._document import has_file_artifacts
 from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._expr import references
-from ffd.core._packed_env import declared_variables, entry_values, inherits_env, sets_inherit_env
+from ffd.core._packed_env import declared_variables, entry_values, inherits_env
 from ffd.core._roles import all_role_tasks
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.files.upstream_run_dirs import other_run_dirs
@@ -127,10 +127,6 @@ CAPABILITY_CHECKS = (
         "`inputs`, or ask the operator to set kubernetes.run_claim",
     ),
 )
-INHERIT_ENV_HINT = (
-    "unlike with sbatch, tasks get few of your variables and modules; "
-    "set `inherit_env` to true, or to false to hide this hint; for a job script, use an `sbatch` task"
-)
 RESOLVED_BY_CODE = frozenset(check.warning for check in CAPABILITY_CHECKS if check.unless_code)
 
 
@@ -139,8 +135,6 @@ def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ..
     tasks = all_role_tasks(spec.tasks + spec.finally_tasks)
     missing = [check for check in CAPABILITY_CHECKS if not check.is_there(capabilities)]
     warnings = tuple(check.warning for check in missing if any(map(check.is_asked, tasks)))
-    if capabilities.replaces_sbatch and not any(sets_inherit_env(task.env) for task in tasks):
-        warnings += (INHERIT_ENV_HINT,)
     has_pods = capabilities.runs_images and not capabilities.identify_image
     return warnings + (_run_dir_warnings(spec) if has_pods and capabilities.has_run_dir else ())
 

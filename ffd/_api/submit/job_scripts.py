@@ -1,7 +1,7 @@
 """Check the job scripts that tasks name for what only sbatch provides: `#SBATCH` lines and Slurm's variables.
 
-Both get a warning. With `inherit_env`, a script is refused if it also runs `rm`, because this common clean-up would
-delete all of the user's scratch files:
+Both get a warning. A script that inherits all variables is refused if it also runs `rm`, because this common clean-up
+would delete all of the user's scratch files:
 
     rm -rf /scratch/$USER/$SLURM_JOB_ID
 
@@ -33,6 +33,7 @@ from ffd.core._document.mistakes.foreign_variables import foreign_variable_mista
 from ffd.core._document.sbatch import script_candidates
 from ffd.core._document.script import command_of
 from ffd.core._packed_env import declared_variables, inherits_env
+from ffd.core._workflow.inheritance import inheritance_of
 from ffd.core.spec import Task
 from ffd.errors import Refusal
 from ffd.plugins._support.cut_off_arguments import cut_off_warnings, quote_command
@@ -96,7 +97,7 @@ class JobScripts(NamedTuple):
         return tuple(warnings)
 
 
-def job_scripts(tasks: Iterable[Task]) -> JobScripts:
+def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobScripts:
     inline, paths = list[str](), dict[tuple[str, _Use], str]()
     names: dict[str, str] = {}  # of the scripts in the workflow file, by their text
     sbatch_paths: dict[str, None] = {}
@@ -120,8 +121,9 @@ def job_scripts(tasks: Iterable[Task]) -> JobScripts:
         is_gang = task.gang.replicas > 1 or task.gang.is_single
         has_world_size = is_gang and may_have_several_gpus(task) and not sets_world_size(command)
         lacks_rank = is_rank_unset(task) and not sets_rank(command)
+        inherits_all = inheritance_of(task, inherits_terminal) == "all"
         for path, may_refuse in scripts.items():
-            use = _Use(variables, may_refuse and inherits_env(task.env), task.gang.launcher, has_world_size, lacks_rank)
+            use = _Use(variables, may_refuse and inherits_all, task.gang.launcher, has_world_size, lacks_rank)
             if (content := task.files.get(path)) is not None:
                 script = content if isinstance(content, str) else "?".join(content.parts[::2])
                 names.setdefault(script, path)

@@ -26,10 +26,10 @@ from ffd._api.submit import unkeyed_files as unkeyed
 from ffd._api.submit.capability_warnings import RESOLVED_BY_CODE
 from ffd._api.submit.code_snapshots import SnapshotReader, missing_snapshot_error
 from ffd._api.submit.item_checkpoints import item_checkpoint_doubts, refuse_shared_items
-from ffd._api.submit.job_scripts import JobScripts
+from ffd._api.submit.job_scripts import JobScripts, job_scripts
 from ffd._api.submit.leftover_checkpoints import old_checkpoint_doubts
 from ffd._api.submit.lost_checkpoints import check_checkpoint_programs, check_checkpoints, tasks_without_directory
-from ffd._api.submit.script_variables import data_variable_warnings, dropped_variable_doubts
+from ffd._api.submit.script_variables import missing_variable_doubts
 from ffd._api.submit.secret_checks import check_secrets
 from ffd._api.submit.staging_checks import check_staging
 from ffd._api.submit.start_checks import StartChecks, may_have_faults
@@ -40,6 +40,7 @@ from ffd._portable.program_problems import NeededFile
 from ffd.core._document import cache_file_paths, render
 from ffd.core._document.diagnostics import MISTAKE
 from ffd.core._document.params import number_warnings
+from ffd.core._roles import all_role_tasks
 from ffd.core._text import doubt_text
 from ffd.core._workflow.doubts import MAX_TEXT_CHARS, Doubts, new_doubt, unaccepted
 from ffd.core.pages import WorkflowPage
@@ -76,6 +77,7 @@ class Review(msgspec.Struct):
     project: str
     params: dict[str, Any]  # all values, including defaults
     run: WorkflowPage | None = None  # the workflow that the request updates
+    inherits_terminal: bool = False  # as in `Workflow`
 
     warnings: tuple[str, ...] = ()
     doubts: Doubts = ()
@@ -176,8 +178,6 @@ class Review(msgspec.Struct):
         await self._note_unkeyed_files()
         await self._check_scripts(scripts)
         await self._check_starts()
-        if self.capabilities.has_files:
-            self.warnings += data_variable_warnings(self.spec, self.access.submitter_env)
 
         in_pods = self.capabilities.claims is not None
         shared = item_checkpoint_doubts(self.spec, self.params, in_submit_dir=bool(self.base_dir), in_pods=in_pods)
@@ -259,12 +259,14 @@ class Review(msgspec.Struct):
 
     async def _check_scripts(self, scripts: JobScripts) -> None:
         """Check the scripts that the tasks run, for ignored #SBATCH lines, missing variables and an unsafe `rm`."""
+        if self.inherits_terminal and (scripts.inline or scripts.paths):  # The compiler cannot know what they inherit.
+            tasks = all_role_tasks(self.spec.tasks + self.spec.finally_tasks)
+            scripts = await anyio.to_thread.run_sync(job_scripts, tasks, True)
         self.warnings += scripts.inline
 
         def check(read: Read) -> None:
             self.warnings += scripts.warnings(read)
-            if self.access.submitter_env and self.capabilities.has_files:
-                self.doubts += dropped_variable_doubts(self.spec, self.access.submitter_env, read)
+            self._check_variables(read)
 
         def read_script(snapshot: Archive, path: str) -> bytes | None:
             is_outside_snapshot = path.startswith("/")
@@ -278,6 +280,16 @@ class Review(msgspec.Struct):
             await _read_files(check, partial(read_file, self.base_dir))
         else:
             check(lambda path: None)
+
+    def _check_variables(self, read: Read) -> None:
+        """Refuse a cached task that reads a variable of the terminal. On a shared daemon, such a task gets a doubt."""
+        terminal = self.access.submitter_env
+        if not terminal or not self.capabilities.has_files:
+            return
+        doubts = unaccepted(missing_variable_doubts(self.spec, terminal, read, self.inherits_terminal), self.spec)
+        if doubts and self.inherits_terminal and not self._is_stored_definition:
+            raise Refusal(doubt_text(doubts[0].task, (), doubts[0].text), field="env")
+        self.doubts += doubts
 
     async def _check_starts(self) -> None:
         """Check that the tasks' programs can start."""

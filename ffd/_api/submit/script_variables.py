@@ -1,9 +1,8 @@
 """Find the variables of the submitter's terminal that a task's scripts read but do not inherit.
 
-After `SEED=7 ffd run w.yaml`, a script with `${SEED:-0}` uses 0. A task with `inherit_env: false` gets no doubt, and
-neither does one that may get the variable from elsewhere, such as an image or a sourced file.
-
-A library reads `DATA_VARIABLES` although no script names them, so those get a plain warning.
+After `SEED=7 ffd run w.yaml`, such a script with `${SEED:-0}` would use 0. That concerns a cached task, and every task
+on a shared daemon. A task with `inherit_env: false` is not reported, and neither is one that may get the variable from
+elsewhere, such as an image or a sourced file.
 """
 
 from __future__ import annotations
@@ -11,20 +10,21 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from ffd._host.variables import BASIC_VARIABLES, DATA_VARIABLES, SESSION_VARIABLE, WITHHELD
+from ffd._host.variables import BASIC_VARIABLES, LISTED_VARIABLES, SESSION_VARIABLE, WITHHELD
 from ffd._portable.command_words import COMMENT, SHELL_SUFFIXES, Word, parse_command, without_outputs
 from ffd._portable.program_files import Read, program_files
-from ffd.core._document.mistakes.variables import lacking_variables
 from ffd.core._document.script import command_of
 from ffd.core._packed_env import program_variables, sets_inherit_env
 from ffd.core._roles import all_role_tasks
 from ffd.core._text import some
 from ffd.core._workflow.doubts import Doubts, new_doubt
+from ffd.core._workflow.inheritance import inheritance_of
 from ffd.core.spec import Spec
 
 NAMES_SHOWN = 12
 SCANNED_TASKS_COUNT = 200
 SCANNED_CHARS = 50_000  # of all scripts of a workflow
+_REMEDY = "pass a value with `env` or a parameter, or set `inherit_env: false` to run without it"
 # The shell, a gang or Slurm sets these, whatever the terminal has.
 _ALWAYS_SET = re.compile(
     r"BASH.*|HOSTNAME|HOSTTYPE|OSTYPE|MACHTYPE|E?UID|PPID|IFS|RANDOM|SECONDS"
@@ -37,18 +37,23 @@ _DECLARATION = re.compile(r"\b(?:for|read|local)((?: +[\w-]+)+)")
 _LOADS_VARIABLES = re.compile(r"(?:^|[\s;&|(])(?:source|eval|module|activate)\s|(?:^|[;&|(])[ \t]*+\. ", re.MULTILINE)
 
 
-def dropped_variable_doubts(spec: Spec, terminal: Mapping[str, str], read: Read) -> Doubts:
+def missing_variable_doubts(spec: Spec, terminal: Mapping[str, str], read: Read, inherits_terminal: bool) -> Doubts:
     """Check each task's `run` script, and the shell scripts that its command leads to."""
     doubts = []
     reported: set[str] = set()  # Only the first task that reads a variable gets a doubt.
     left_chars = SCANNED_CHARS
     for task in all_role_tasks((*spec.tasks[:SCANNED_TASKS_COUNT], *spec.finally_tasks)):
         command = command_of(task)
-        if sets_inherit_env(task.env) or task.image or len(command) > left_chars:
+        inheritance = inheritance_of(task, inherits_terminal)
+        if inheritance == "all" or sets_inherit_env(task.env) or task.image or len(command) > left_chars:
             continue
         scripts = {"the script": COMMENT.sub("", command)}
         scripts |= program_files(command, read, str(task.workdir), _scripts_in)
         provided = {*BASIC_VARIABLES, *program_variables(task.env), *task.secrets}
+        reason = "which it does not inherit from your terminal"
+        if inheritance == "listed":
+            provided.update(LISTED_VARIABLES)
+            reason = "which a cached task does not inherit from your terminal"
         for path, script in scripts.items():  # A script comes after the one that runs it, and gets its variables.
             left_chars -= len(script)
             if _LOADS_VARIABLES.search(script):
@@ -58,31 +63,9 @@ def dropped_variable_doubts(spec: Spec, terminal: Mapping[str, str], read: Read)
             names = [name for name in names if not any(pattern.fullmatch(name) for pattern in _NOT_FROM_TERMINAL)]
             if names:
                 reported.update(names)
-                text = (
-                    f"{path} reads {some(names, NAMES_SHOWN)}, which it does not inherit from your terminal; pass a "
-                    "value with `env` or a parameter, or set `inherit_env` to true, or to false to hide this warning"
-                )
+                text = f"{path} reads {some(names, NAMES_SHOWN)}, {reason}; {_REMEDY}"
                 doubts.append(new_doubt("missing_variable", text, task.name))
     return tuple(doubts)
-
-
-def data_variable_warnings(spec: Spec, terminal: Mapping[str, str]) -> tuple[str, ...]:
-    """Return one warning that names the terminal's `DATA_VARIABLES` that some task lacks."""
-    present = [name for name in DATA_VARIABLES if terminal.get(name)]
-    if not present:
-        return ()
-    names: list[str] = []
-    task_names = []
-    for task in all_role_tasks((*spec.tasks[:SCANNED_TASKS_COUNT], *spec.finally_tasks)):
-        if lacking := lacking_variables(task, present):
-            names += lacking
-            task_names.append(task.name)
-    if not names:
-        return ()
-    return (
-        f"your terminal's {some(names, NAMES_SHOWN)} will not reach {some(task_names)}; pass a value with `env`, "
-        "or set `inherit_env` to true, or to false to hide this warning",
-    )
 
 
 def _scripts_in(word: Word, path: str, text: str) -> list[Word]:

@@ -21,7 +21,6 @@ from ffd._api.access import Access
 from ffd._api.auth import inherited_env
 from ffd._api.auth.permissions import owner_of
 from ffd._api.limits import check_name, limit_exceeded
-from ffd._api.submit.capability_warnings import INHERIT_ENV_HINT
 from ffd._api.submit.job_setup import JobSetup, split_job_setup
 from ffd._api.submit.run_keys import own_keys
 from ffd._runner.shell import COMMAND, FILES
@@ -103,7 +102,6 @@ async def submit_shell(
     submission = replace(submission, source=msgspec.json.encode(document), format="json", documents={})
     result, command = await submitter.prepare(access, submission)
     access.require("exec", result.project, owner=access.principal.name)
-    result = replace(result, warnings=tuple(text for text in result.warnings if text != INHERIT_ENV_HINT))
     if source is not None:  # The warnings about the task's own fields were shown when it was submitted.
         result = replace(result, warnings=_warnings(source, withheld_keys))
     if command is not None:

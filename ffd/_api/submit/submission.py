@@ -127,6 +127,7 @@ class Submitter:
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(submitted_project(submission, compiled.spec))
         review = Review(access, self._capabilities, self._snapshots, submission, compiled.spec, project, params)
+        review.inherits_terminal = self._inherits_terminal(access, repeat)
         await review.check_workflow(compiled, self._auth)
         review.warnings += run_keys.check_keys(submission, needed_keys, self._capabilities)
 
@@ -168,6 +169,16 @@ class Submitter:
             result = msgspec.structs.replace(result, code=code)
         return result, None
 
+    def _inherits_terminal(self, access: Access, repeat: Repeat | None) -> bool:
+        """Return whether a new run's tasks inherit all variables by default.
+
+        A request without variables, as from a browser, keeps the default of the run that it repeats. The daemon's
+        variables then replace the terminal's.
+        """
+        if not self._capabilities.inherits_terminal or not access.is_daemon_user:
+            return False
+        return bool(access.submitter_env) or (repeat is not None and repeat.original.row.inherits_terminal)
+
     async def compile_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
         """Compile an updated workflow file (`submission`) for a retry or a restart of the workflow `ref`.
 
@@ -186,6 +197,7 @@ class Submitter:
         params = {param.name: param.default for param in compiled.spec.params} | merged.params | new_params
 
         review = Review(access, self._capabilities, self._snapshots, merged, compiled.spec, run.project, params, run)
+        review.inherits_terminal = (await access.engine.stored_run(run.id)).row.inherits_terminal
         if run.code and not review.uses_snapshot:
             review.submission = msgspec.structs.replace(merged, code=run.code, code_commit=run.code_commit)
             review.warnings += (SAME_CODE_WARNING,)
@@ -210,6 +222,7 @@ class Submitter:
             spec = await anyio.to_thread.run_sync(with_source, spec, files)
         scripts = await anyio.to_thread.run_sync(job_scripts, all_role_tasks(spec.tasks + spec.finally_tasks))
         review = Review(access, self._capabilities, self._snapshots, submission, spec, run.project, run.params, run)
+        review.inherits_terminal = (await access.engine.stored_run(run.id)).row.inherits_terminal
         await review.check_files(scripts)
         return await _build_change(review, run, new_params={})
 
@@ -423,6 +436,7 @@ async def _build_command(review: Review, compiled: CompiledFile) -> Submit:
         is_one_line=submission.filename == ONE_LINE_FILENAME,
         after=submission.after or compiled.spec.after,
         encrypted_keys=encrypted_keys,
+        inherits_terminal=review.inherits_terminal,
     )
 
 

@@ -79,9 +79,7 @@ def _run_lasting(config: str | None, flags: dict[str, Any], owner: Owner) -> Non
     session.flags["state"] = flags.get("state_dir", "")
     flags |= {name: tuple(value) for name, value in flags.items() if isinstance(value, list)}
     settings = settings_to_start(session, config, flags)
-    is_local = all(address.startswith("unix:") for address in settings.daemon.listen)
-    is_personal = is_local and not config
-    anyio.run(lasting.run, settings, owner.report_ready, is_personal)
+    anyio.run(lasting.run, settings, owner.report_ready)
 
 
 def _continue_for_version_0_5(options: dict[str, Any]) -> None:

@@ -22,7 +22,7 @@ GIVE_WAY_S = 60.0
 OnReady = Callable[[str], None]  # receives the daemon's address
 
 
-async def run(settings: Settings, on_ready: OnReady = lambda address: None, is_personal: bool = False) -> None:
+async def run(settings: Settings, on_ready: OnReady = lambda address: None) -> None:
     """Run a daemon until it is stopped, and call `on_ready` with its address once it has started.
 
     A temporary daemon on the same database is stopped first, and is restarted if the new daemon fails to start.
@@ -35,9 +35,7 @@ async def run(settings: Settings, on_ready: OnReady = lambda address: None, is_p
         async with AsyncExitStack() as stack:
             running = None
             try:
-                serving = bootstrap.serving(
-                    settings, "lasting", is_personal=is_personal, change=handover.remember_settings
-                )
+                serving = bootstrap.serving(settings, "lasting", change=handover.remember_settings)
                 running = await stack.enter_async_context(serving)
             finally:
                 if running is None and replaced is not None:

@@ -7,7 +7,6 @@ import re
 import shutil
 from typing import TYPE_CHECKING, Any
 
-from ffd._cli.lifecycle.spawn import TEMPORARY_LIFETIMES
 from ffd._cli.source import Source
 from ffd.errors import FfdError
 
@@ -20,15 +19,14 @@ SELECTS_PYTHON = re.compile(r"\bactivate\b|\bPATH=|\bmodule load\b|\b(uv|conda|m
 
 async def python_warnings(client: Client, source: Source, ref: str) -> tuple[str, ...]:
     """Return the warning for the submitted workflow `ref`, if it needs one. The daemon must be on this machine."""
+    if client._submitter_env():  # The tasks inherit this terminal's PATH.
+        return ()
     environment = os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX")
     if not environment or len(source.data) > CHECKED_BYTES or not shutil.which(f"{environment}/bin/python3"):
         return ()
     directory = os.path.join(environment, "bin")
     try:
-        status = await client.status()
-        if status.lifetime in TEMPORARY_LIFETIMES:  # Its tasks inherit from their submitter.
-            return ()
-        python = status.python
+        python = (await client.status()).python
         # Compare directories, because the interpreters of different environments link to the same file.
         if not python or os.path.realpath(os.path.dirname(python)) == os.path.realpath(directory):
             return ()

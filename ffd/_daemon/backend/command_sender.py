@@ -185,7 +185,7 @@ class CommandSender:
             else:
                 command = msgspec.structs.replace(command, submitter_env={})
             ask = partial(term.inbox.ask, attachment=attachment)
-            if command.submitter_env:
+            if command.submitter_env or (row is not None and row.inherits_terminal):
                 ask = partial(term.submitter_envs.ask, term.inbox.ask, attachment=attachment)
             answer = await AwaitedRuns(self._deps, term, self._runs_dir).retry(command, row, ask)
         assert isinstance(answer, Done)

@@ -56,7 +56,7 @@ async def compare_repeat(
             has_written = not page.ended_at_ms or page.first_attempt_at_ms or page.round > 1
             if page.project == command.project and page.id != original.row.id and has_written:
                 found += await _collisions_with(term, page.id, paths)
-    warnings = term.submitter_envs.repeat_warnings(original.row, command.spec, terminal)
+    warnings = term.submitter_envs.repeat_warnings(original.row, command, terminal)
     return RepeatFindings(tuple(found), warnings)
 
 

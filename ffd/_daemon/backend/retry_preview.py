@@ -40,5 +40,5 @@ async def preview_with_warnings(
         warnings += await term.reads.cluster(partial(deferred.submit.preview_fit, command.mended, row.project, again))
     warnings += await term.reads.cluster(partial(deferred.submit.preview_budget, spec, row.project, again))
     if submitter_env is not None and not page.is_unfinished:
-        warnings += term.submitter_envs.retry_warnings(workflow, spec, again, submitter_env)
+        warnings += term.submitter_envs.retry_warnings(row, spec, again, submitter_env)
     return msgspec.structs.replace(page, warnings=warnings)

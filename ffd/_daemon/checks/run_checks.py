@@ -100,8 +100,6 @@ class RunChecks:
 
     def concerns(self, report: AnyReport) -> bool:
         """Return whether a report must wait for `after_exit`."""
-        if self._term.submitter_envs.dropped.warning_about(report):
-            return True
         if type(report) is not ReplicaExited or not self.records.is_enabled:
             return False
         self.sources.note_exit(report.attempt)
@@ -109,10 +107,7 @@ class RunChecks:
 
     async def after_exit(self, reports: list[AnyReport]) -> list[AnyReport]:
         """Complete the reports. The doubts about them come first, because an exit may end its run."""
-        dropped = self._term.submitter_envs.dropped
-        found: list[AnyReport] = [warning for report in reports if (warning := dropped.warning_about(report))]
-        if not self.records.is_enabled:
-            return found + reports
+        found: list[AnyReport] = []
         for report in reports:
             if type(report) is ReplicaExited:
                 found += await self._links.link(report)

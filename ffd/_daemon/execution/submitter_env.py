@@ -1,10 +1,13 @@
 """Give a run's attempts the environment variables of the terminal that submitted it or retried it after its end.
 
-| Daemon                              | The tasks that get them                    | They are                   |
-|-------------------------------------|--------------------------------------------|----------------------------|
-| Temporary                           | All                                        | The task's only source     |
-| Personal (`ffd daemon start`)       | `sbatch` tasks and one-line jobs           | Laid over the daemon's own |
-| Any other lasting daemon            | `sbatch` tasks                             | Laid over the daemon's own |
+| Daemon                             | The tasks that get them | They are                                           |
+|------------------------------------|-------------------------|----------------------------------------------------|
+| Temporary                          | All                     | The only source                                    |
+| Lasting, without tokens or sign-on | All                     | Laid over the daemon's if a task has `inherit_env` |
+| Shared                             | `sbatch` tasks          | Laid over the daemon's                             |
+
+`Launch.inheritance` says how many of them a task inherits. A retry or repeat that brings no variables, as from a
+browser, gets the daemon's.
 
 The daemon writes them to `<state>/variables/<workflow>` before the run is committed. Every later daemon uses that file,
 so that all attempts agree, and deletes it when the run ends.
@@ -25,7 +28,6 @@ from msgspec.structs import replace
 
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution import variable_warnings
-from ffd._daemon.execution.dropped_variables import DroppedVariables
 from ffd._daemon.execution.inherited_keys import InheritedKeys
 from ffd._daemon.execution.launch_secrets import SecretValues
 from ffd._daemon.execution.variable_checksums import VariableChecksums
@@ -34,6 +36,7 @@ from ffd._host.variables import BASIC_VARIABLES, GPU_LIST, inheritable, slurm_se
 from ffd.core._packed_env import inherits_env
 from ffd.core._state.apply import State
 from ffd.core._workflow.doubts import new_doubt
+from ffd.core._workflow.inheritance import inheriting_tasks
 from ffd.core._workflow.one_line import is_one_line
 from ffd.core.commands import Accepted, Answer, AnyCommand, Done, Retry, Submit
 from ffd.core.effects import Launch
@@ -69,7 +72,6 @@ class SubmitterEnvs:
 
     Attributes:
         obstacles: An error message for each attempt that cannot start because its run's variables are unreadable.
-        dropped: The variables to name after a failure.
         inherited_keys: The keys that notices must mask.
     """
 
@@ -82,14 +84,12 @@ class SubmitterEnvs:
         self._unsaved: dict[int, dict[str, str]] = {}  # the variables that could not be written
         self._lost_names: dict[int, str] = {}  # the variables that a retry lacks, but the round before it had
         self.obstacles: dict[AttemptId, str] = {}
-        self.dropped = DroppedVariables(deps.local_state("dropped-variables"), state)
         self.inherited_keys = InheritedKeys(deps.local_state("key-checksums"), deps.entropy.random_bytes)
 
     def recover(self) -> None:
         """Scan `<state>/variables`: remember the files of unfinished runs, and delete all others as leftovers."""
         if self._deps.variables_dir is None:
             return
-        self.dropped.recover()
         _checksums(self._deps.variables_dir).prune(self._state.next_workflow)
         for path in self._deps.variables_dir.glob("*"):
             name = path.name.removesuffix(SBATCH_SUFFIX)
@@ -126,14 +126,14 @@ class SubmitterEnvs:
         warnings = answer.warnings
         if answer.workflow in self._unsaved:
             warnings += (UNSAVED_WARNING,)
-        warnings += self._daemon_warnings(self._plan(command.spec, terminal), terminal)
-        if self._deps.settings.daemon.runtime == "local":
+        warnings += self._daemon_warnings(self._plan(command.spec, command.inherits_terminal, terminal), terminal)
+        if terminal and self._deps.settings.daemon.runtime == "local":
             is_lasting = self._deps.lifetime == "lasting" or self._deps.has_lasting_gpus
             warnings += variable_warnings.gpu_list_warnings(command.spec, terminal, os.environ, is_lasting)
         return replace(answer, warnings=warnings)
 
     def retry_warnings(
-        self, workflow: int, spec: Spec, again: Container[str], terminal: Mapping[str, str]
+        self, row: Workflow, spec: Spec, again: Container[str], terminal: Mapping[str, str]
     ) -> tuple[str, ...]:
         """Name the variables that differ for the tasks `again`, if a retry of the ended run comes from `terminal`.
 
@@ -142,7 +142,7 @@ class SubmitterEnvs:
         directory = self._directory
         if directory is None:
             return ()
-        plan = self._plan(spec, terminal)
+        plan = self._plan(spec, row.inherits_terminal, terminal)
         plan = plan._replace(
             from_submitter=[task for task in plan.from_submitter if task.name in again],
             from_daemon=[task for task in plan.from_daemon if task.name in again],
@@ -152,33 +152,34 @@ class SubmitterEnvs:
         if not terminal or not tasks:
             inherited = self._own_variables()
             tasks = plan.from_submitter + plan.from_daemon
-        differences = _checksums(directory).compare(workflow, inherited)
-        warnings = variable_warnings.changed_since(tasks, differences, "retry", "the run")
-        if terminal:
-            warnings += self._daemon_warnings(plan, terminal)
-        return warnings
+        differences = _checksums(directory).compare(row.id, inherited)
+        warnings = variable_warnings.changed_since(tasks, differences, "retry", "the run", bool(terminal))
+        return warnings + self._daemon_warnings(plan, terminal)
 
-    def repeat_warnings(self, original: Workflow, spec: Spec, terminal: Mapping[str, str]) -> tuple[str, ...]:
+    def repeat_warnings(self, original: Workflow, command: Submit, terminal: Mapping[str, str]) -> tuple[str, ...]:
         """Name the variables in which a repeat from `terminal` differs from the run `original`."""
-        plan = self._plan(spec, terminal)
+        plan = self._plan(command.spec, command.inherits_terminal, terminal)
         if self._directory is None or not plan.from_submitter:
             return ()
         differences = _checksums(self._directory).compare(original.id, plan.saved)
-        return variable_warnings.changed_since(plan.from_submitter, differences, "repeat", original.handle)
+        tasks = plan.from_submitter
+        return variable_warnings.changed_since(tasks, differences, "repeat", original.handle, bool(terminal))
 
-    def _plan(self, spec: Spec, terminal: Mapping[str, str]) -> _Plan:
+    def _plan(self, spec: Spec, inherits_terminal: bool, terminal: Mapping[str, str]) -> _Plan:
         """Apply the table in the module's docstring to a run."""
-        tasks = variable_warnings.inheriting_tasks(spec)
-        variables = _passed_on(terminal)
+        tasks = inheriting_tasks(spec, inherits_terminal)
+        variables = _passed_on(terminal) if terminal else self._own_variables()
         if self._deps.lifetime != "lasting":
             return _Plan(variables, is_for_sbatch=False, from_submitter=tasks, from_daemon=[])
-        is_personal_job = self._deps.is_personal and is_one_line(spec)
-        from_submitter = [task for task in tasks if is_personal_job or task.kind == "sbatch"]
-        from_daemon = [task for task in tasks if not is_personal_job and task.kind != "sbatch"]
-        saved = {}
-        if from_submitter:
-            saved = self._own_variables() | variables
-        return _Plan(saved, not is_personal_job, from_submitter, from_daemon)
+        is_own_job = bool(tasks) and is_one_line(spec) and not self._deps.settings._is_shared()
+        if inherits_terminal or is_own_job:
+            if any(inherits_env(task.env) for task in tasks):
+                variables = self._own_variables() | variables
+            return _Plan(variables, is_for_sbatch=False, from_submitter=tasks, from_daemon=[])
+        from_submitter = [task for task in tasks if task.kind == "sbatch"]
+        from_daemon = [task for task in tasks if task.kind != "sbatch"]
+        saved = self._own_variables() | variables if from_submitter else {}
+        return _Plan(saved, is_for_sbatch=True, from_submitter=from_submitter, from_daemon=from_daemon)
 
     def _own_variables(self) -> dict[str, str]:
         hidden = self._deps.credential_variables
@@ -186,13 +187,9 @@ class SubmitterEnvs:
 
     def _daemon_warnings(self, plan: _Plan, terminal: Mapping[str, str]) -> tuple[str, ...]:
         """Name the variables in which a lasting daemon differs from the terminal, and say which values apply."""
-        if self._deps.lifetime != "lasting":
+        if self._deps.lifetime != "lasting" or not terminal:
             return ()
-        warnings: tuple[str, ...] = ()
-        if plan.from_submitter:
-            warnings += variable_warnings.override_warnings(
-                plan.from_submitter, _passed_on(terminal), self._own_variables()
-            )
+        warnings = variable_warnings.addition_warnings(plan.from_submitter, terminal, plan.saved)
         if plan.from_daemon:
             warnings += variable_warnings.difference_warnings(plan.from_daemon, terminal, os.environ)
         return warnings
@@ -206,8 +203,8 @@ class SubmitterEnvs:
         if workflow not in self._live:
             return
         self._delete(workflow)  # A retry may have come before the file of the last round was deleted.
-        self.dropped.remember(workflow, terminal)
-        plan = self._plan(self._live[workflow].dag.spec, terminal)
+        live = self._live[workflow]
+        plan = self._plan(live.dag.spec, live.row.inherits_terminal, terminal)
         if not plan.saved:
             return
         if plan.from_submitter:
@@ -229,7 +226,7 @@ class SubmitterEnvs:
     def add_to(self, launch: Launch) -> Launch:
         """Return `launch` with its run's variables, if it has any. Raise Unavailable while they are unreadable."""
         launch = self._with_run_variables(launch)
-        if inherits_env(launch.env):
+        if launch.inheritance != "basic":
             self.inherited_keys.remember(launch.submitter_env or os.environ)
         gpus = self._deps.lasting_visible_gpus
         if GPU_LIST in gpus and launch.attempt.workflow in self._deps.lasting_variables:
@@ -268,7 +265,7 @@ class SubmitterEnvs:
     def warning_about(self, launch: Launch) -> _WarningFound | None:
         """Return a warning if a task that a lasting daemon left behind inherits other values than it would have."""
         attempt = launch.attempt
-        if attempt.workflow not in self._deps.lasting_variables or not inherits_env(launch.env):
+        if attempt.workflow not in self._deps.lasting_variables or launch.inheritance != "all":
             return None
         live = self._live.get(attempt.workflow)
         if live is None or launch.report_only or self._file_for(launch):
@@ -289,7 +286,7 @@ class SubmitterEnvs:
         A changed or new variable gets only the retry's warning, because that is a common way to repair a run.
         """
         names = self._lost_names.get(launch.attempt.workflow)
-        if not names or not launch.submitter_env or not inherits_env(launch.env):
+        if not names or not launch.submitter_env or launch.inheritance != "all":
             return None
         text = f"the retry ran without {names}, which the run had before; if that matters, set it and retry this task"
         return new_doubt("missing_variable", text)
@@ -300,7 +297,6 @@ class SubmitterEnvs:
             self._delete(workflow)
 
     def _delete(self, workflow: int) -> None:
-        self.dropped.forget(workflow)
         self._unsaved.pop(workflow, None)
         self._lost_names.pop(workflow, None)
         if path := self._files.pop(workflow, None):

@@ -6,16 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from ffd._daemon.execution.variable_checksums import Differences
 from ffd._host.variables import GPU_LIST, SESSION_VARIABLE, inheritable
-from ffd.core._packed_env import inherits_env, program_variables
+from ffd.core._packed_env import program_variables
 from ffd.core._text import some
 from ffd.core.spec import Spec, Task
 
 NAMES_SHOWN = 12
-
-
-def inheriting_tasks(spec: Spec) -> list[Task]:
-    """Return the tasks that inherit all variables: those with `inherit_env` or `sbatch`."""
-    return [task for task in (*spec.tasks, *spec.finally_tasks) if inherits_env(task.env)]
 
 
 def difference_warnings(
@@ -32,24 +27,24 @@ def difference_warnings(
     )
 
 
-def override_warnings(tasks: Sequence[Task], terminal: Mapping[str, str], daemon: Mapping[str, str]) -> tuple[str, ...]:
-    """Name the daemon's variables that the submitter's override, and those that `tasks` get in addition."""
-    overridden = {name for name, value in terminal.items() if daemon.get(name, value) != value}
-    warnings = []
-    if names := relevant_names(overridden, tasks):
-        warnings.append(f"your variables override the running daemon's: {names}")
-    if names := relevant_names(daemon.keys() - terminal.keys(), tasks):
-        warnings.append(f"the job also gets variables that only the running daemon has: {names}")
-    return tuple(warnings)
+def addition_warnings(tasks: Sequence[Task], terminal: Mapping[str, str], saved: Mapping[str, str]) -> tuple[str, ...]:
+    """Name the daemon's variables that `tasks` get in addition to the submitter's."""
+    names = relevant_names(saved.keys() - terminal.keys(), tasks)
+    if not names:
+        return ()
+    return (f"the job also gets variables that only the running daemon has: {names}",)
 
 
-def changed_since(tasks: Sequence[Task], differences: Differences, action: str, run: str) -> tuple[str, ...]:
+def changed_since(
+    tasks: Sequence[Task], differences: Differences, action: str, run: str, has_terminal: bool
+) -> tuple[str, ...]:
     """Name the variables in which the `action`, a retry or a repeat of `tasks`, differs from those of `run`."""
     groups = {"no longer set": differences.missing, "changed": differences.changed, "new": differences.added}
     parts = [f"{label}: {names}" for label, group in groups.items() if (names := relevant_names(group, tasks))]
     if not parts:
         return ()
-    return (f"the {action} gets your current variables, which differ from those that {run} had ({'; '.join(parts)})",)
+    source = "your current" if has_terminal else "the daemon's"
+    return (f"the {action} gets {source} variables, which differ from those that {run} had ({'; '.join(parts)})",)
 
 
 def relevant_names(names: Iterable[str], tasks: Sequence[Task]) -> str:

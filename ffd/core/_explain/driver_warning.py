@@ -1,21 +1,20 @@
-"""Find a run's warning about the GPU driver (see `_handlers.faults.driver_problems`) or about dropped variables."""
+"""Find a run's warning about the GPU driver (see `_handlers.faults.driver_problems`)."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from ffd.core._scheduler.pending_item import label
-from ffd.core._text import DRIVER_PROBLEM, DROPPED_VARIABLES
+from ffd.core._text import DRIVER_PROBLEM
 from ffd.core._workflow.live import LiveWorkflow
 
 MAX_SEARCHED_COUNT: Final = 10_000  # items of each task; `ffd describe` shows the warnings of later ones
 
 
 def driver_warnings(live: LiveWorkflow, only_task: str = "", only_item: int = -1) -> list[str]:
-    """Return the first such warning of a run, task or item, if it has any. One about the driver comes first."""
+    """Return the first such warning of a run, task or item, if it has any."""
     first = max(only_item, 0)
     count = MAX_SEARCHED_COUNT if only_item < 0 else 1
-    dropped: list[str] = []
     for name, task in live.tasks.items():
         if only_task not in ("", name):
             continue
@@ -23,6 +22,4 @@ def driver_warnings(live: LiveWorkflow, only_task: str = "", only_item: int = -1
             warnings = item.live.warnings if item.live else item.warnings
             if warnings and DRIVER_PROBLEM in warnings:
                 return [f"{label(live, name, first + offset)}: {warnings[DRIVER_PROBLEM]}"]
-            if warnings and DROPPED_VARIABLES in warnings and item.state == "failed" and not dropped:
-                dropped.append(f"{label(live, name, first + offset)}: {warnings[DROPPED_VARIABLES]}")
-    return dropped
+    return []

@@ -43,6 +43,7 @@ from ffd.core._workflow.files.literal_inputs import literal_inputs
 from ffd.core._workflow.files.path_claims import secret_path_error
 from ffd.core._workflow.files.staging import needs_staging, stage
 from ffd.core._workflow.files.upstream_run_dirs import upstream_run_dirs
+from ffd.core._workflow.inheritance import inheritance_of
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.skipped_attempts import checkpoint_generation
 from ffd.core.model import Attempt, AttemptId, Cause, Timer
@@ -279,6 +280,7 @@ def _basic_request(
         env=env,
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
         secrets=task.secrets,
+        inheritance=inheritance_of(task, live.row.inherits_terminal),
         files=files,
         workdir=workdir,
         base_dir=live.row.base_dir,

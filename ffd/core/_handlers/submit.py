@@ -135,6 +135,7 @@ def _create_workflow(work: StepContext, command: Submit, run_number: int, priori
             also_after=command.also_awaited,
             personal_secrets=command.personal_secrets,
             withholds_personal_secrets=command.withholds_personal_secrets,
+            inherits_terminal=command.inherits_terminal,
         )
     )
     state.prebuilt = None

@@ -113,6 +113,7 @@ class State(TenantState):
             also_after=e.also_after,
             personal_secrets=e.personal_secrets,
             withholds_personal_secrets=e.withholds_personal_secrets,
+            inherits_terminal=e.inherits_terminal,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         full_name = f"{e.project}/{e.name}"

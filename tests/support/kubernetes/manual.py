@@ -18,7 +18,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from ffd._host.variables import ACCESS_VARIABLES
 from ffd.core._workflow.one_line import ONE_LINE_ARTIFACT, ONE_LINE_TASK
 from support.doc_pages import FENCE, PageRunner, first_missing
 
@@ -43,8 +42,6 @@ class Reader(PageRunner):
     def __init__(self, home: Path, variables: Mapping[str, str]) -> None:
         home.mkdir(parents=True)
         super().__init__(home, PYTHON_TIMEOUT_S)
-        for name in ACCESS_VARIABLES:  # Only a local failure would warn that it lacked this machine's proxies and CAs.
-            self.environment.pop(name, None)
         self.environment |= variables
         self.is_remote = "FFD_ADDRESS" in variables
         self.observations: Observations = {}

@@ -6,13 +6,14 @@ from typing import NamedTuple
 
 from ffd._source.used_documents import used_source_of
 from ffd.core._expr import ExprError, references
-from ffd.core._packed_env import image_id, inherits_env, input_uris, python_lock
+from ffd.core._packed_env import image_id, input_uris, python_lock
 from ffd.core._repeats.source_files import SourceFiles
 from ffd.core._repeats.stored_run import stored_run
 from ffd.core._roles import role_tasks
 from ffd.core._state.apply import State
 from ffd.core._workflow.expr_context import ExprContext
 from ffd.core._workflow.files.staging import evaluated_input_uris
+from ffd.core._workflow.inheritance import inheritance_of
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.model import Workflow
 from ffd.core.spec import Spec, Task, Template, Text
@@ -92,9 +93,8 @@ def read_facts(workflow: int, state: State) -> RunFacts:
             for label, role in zip(labels, role_tasks(spec), strict=True):
                 identity = str(image_id(role.env) or "")
                 evaluated = inputs.evaluate(task, role)
-                run.programs[label] = Program(
-                    role.image, identity, resolver_of(role), inherits_env(role.env), evaluated
-                )
+                inherits_all = inheritance_of(role, live.row.inherits_terminal) == "all"
+                run.programs[label] = Program(role.image, identity, resolver_of(role), inherits_all, evaluated)
     return run
 
 

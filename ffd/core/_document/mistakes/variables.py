@@ -19,7 +19,6 @@ from ffd._portable.gang_variables import RAY_SETTINGS, RAY_VARIABLES, rendezvous
 from ffd.core._document.diagnostics import Diagnostics, Path
 from ffd.core._document.raw import RawTask
 from ffd.core._document.shell import ShellReader
-from ffd.core._packed_env import declared_variables, sets_inherit_env
 from ffd.core.spec import Task
 
 # Kubernetes' reference to a variable. It escapes one as `$$(NAME)`, and a shell as `\$(NAME)`.
@@ -44,15 +43,6 @@ def variable_names(raw: RawTask) -> set[str]:
     if raw.gang is not UNSET:
         names |= gang_variable_names("none", 1)
     return names
-
-
-def lacking_variables(task: Task, names: Collection[str]) -> list[str]:
-    """Return the `names` that a task neither sets nor mentions. With any value of `inherit_env`, it lacks none."""
-    if sets_inherit_env(task.env) or task.is_workflow or task.resolves_python:
-        return []
-    declared = declared_variables(task.env)
-    text = " ".join([task.script, *(word for word in task.argv if isinstance(word, str))])
-    return [name for name in names if name not in declared and name not in task.secrets and name not in text]
 
 
 @lru_cache(maxsize=64)

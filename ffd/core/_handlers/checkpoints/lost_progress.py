@@ -12,7 +12,7 @@ from ffd.core._handlers.faults.driver_problems import driver_warning
 from ffd.core._handlers.faults.service_failures import restart_warnings
 from ffd.core._handlers.nvlink_warning import nvlink_warning
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._text import DROPPED_VARIABLES, LOST_DIRECTORY, LOST_PROGRESS, NEEDS_ATTENTION
+from ffd.core._text import LOST_DIRECTORY, LOST_PROGRESS, NEEDS_ATTENTION
 from ffd.core.model import CANCELLATION_CAUSES, Attempt, Item
 
 
@@ -42,15 +42,13 @@ def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> Non
 def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, outcome: str) -> dict[str, str] | None:
     """Return the warnings, by name, that an item keeps after its attempt ends with `outcome`, or None if it has none.
 
-    These are the given `warnings` about outputs, plus any about NVLink, the driver, restarted services, NaN values,
-    lost progress or the variables that a failed attempt lacked.
+    These are the given `warnings` about outputs, plus any about NVLink, the driver, restarted services, NaN values
+    or lost progress.
     """
     # Leave out the lost-progress warning for now, because it may no longer apply.
     all_warnings = {name: text for name, text in warnings.items() if name not in (LOST_PROGRESS, LOST_DIRECTORY)}
     all_warnings.update(nvlink_warning(attempt))
     all_warnings.update(driver_warning(attempt))
-    if outcome == "failed" and attempt.warnings and DROPPED_VARIABLES in attempt.warnings:
-        all_warnings[DROPPED_VARIABLES] = attempt.warnings[DROPPED_VARIABLES]
     if attempt.service_restarts or item.warnings:
         all_warnings.update(restart_warnings(item, attempt, outcome))
 

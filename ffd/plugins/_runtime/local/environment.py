@@ -17,7 +17,7 @@ SRUN = load_shell(__file__, "srun.sh", INHERITS_ENV=INHERITS_ENV_IN_SHELL)
 
 
 def whole_environment(credential_variables: Collection[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return what a task with `inherit_env` gets: all inheritable variables except `credential_variables`."""
+    """Return what a task may inherit: all inheritable variables except `credential_variables`."""
     return {name: value for name, value in inheritable(environ).items() if name not in credential_variables}
 
 
