@@ -62,7 +62,7 @@ class DaemonSettings(Group, frozen=True, kw_only=True):
     lease_ttl_ms: int = 10_000  # the leader loses its lease if it does not renew it within this time
     accept_loss: bool = False  # become leader even if the store lost commits; command line only (--accept-loss)
     trusted_proxies: tuple[str, ...] = ()  # IP addresses and networks whose X-Forwarded-For header is believed
-    exec_own_tasks: bool = False  # users with `write` may enter their own workflows without the `exec` role
+    exec_own_tasks: bool = True  # users with `write` may enter their own workflows without the `exec` role
     web: bool = True  # serve the web interface at /ui/
     public_url: str = ""  # the URL at which browsers reach the daemon, for links to the web interface; "" = no links
 

@@ -37,7 +37,7 @@ def cp(
     PATH must be in the working directory or the checkpoint directory of a running or ended attempt. An ended pod has
     only the latter. The default is the latest attempt, and TASK#N selects another. DEST is the path to create, or a
     directory to create the copy in. If a file changes while it is read, its copy gets the suffix .incomplete and the
-    command fails. By default, you need the `exec` permission.
+    command fails. A colleague's run needs the `exec` permission.
 
     \b
       ffd cp llm.3/train:out/model.bin .

@@ -51,8 +51,8 @@ def exec_(
     """Run a command or a shell inside a running task, and exit with its exit code.
 
     The command has the task's directory, variables and GPUs. It has a terminal if standard input and output are
-    terminals, unless you pass --no-input. It is killed when the task or this command ends. By default, you need
-    the `exec` permission.
+    terminals, unless you pass --no-input. It is killed when the task or this command ends. A colleague's run
+    needs the `exec` permission.
 
     \b
       ffd exec llm.3/train

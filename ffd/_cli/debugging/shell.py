@@ -74,7 +74,7 @@ def shell(
 
     The shell survives lost connections. Press ctrl+] to leave it running, or type `exit` to end it. The new and
     changed files in its working directory are kept, unless it is killed or its node is lost. You need the `write`
-    permission and, by default, `exec`.
+    permission, and `exec` for a colleague's task.
 
     COMMAND runs in a new shell, which then ends. It needs no terminal, and its exit code is returned, or 8 at the
     --timeout. The command `ffd-task` runs the task's own program, so it can check a job that still waits for GPUs.

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 def stack(session: Session, target: Target, rank: int | None, is_full: bool, form: str, role: str = "") -> None:
     """Print the Python stack of each rank of a running task.
 
-    Equal stacks are grouped, and the ranks that differ from the majority come last. The task keeps running. By
-    default, you need the `exec` permission.
+    Equal stacks are grouped, and the ranks that differ from the majority come last. The task keeps running. A
+    colleague's run needs the `exec` permission.
 
     \b
       ffd stack llm/train            all ranks
