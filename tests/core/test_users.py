@@ -12,7 +12,9 @@ from support import effort
 from ffd._cli.viewing.why import text
 from ffd.core import events as ev
 from ffd.core._policy import Policy
+from ffd.core._scheduler.demand import demand
 from ffd.core._views.cluster import queue_pages
+from ffd.core._views.tenants import quota_pages
 from ffd.core._views.why import explain
 from ffd.core.commands import SetQuota
 from ffd.core.pages import Explain
@@ -182,11 +184,71 @@ def test_task_that_can_never_run_is_not_ahead_in_the_queue(user: str, project: s
     assert why_page(cluster, start(cluster, "ann")).position == 1
 
 
+# ------------------------------------------------------------------------------------------------------- gpus-per-user
+
+
+def limit_users(cluster: Cluster, gpu_count: int, tenant: str = "lab") -> None:
+    cluster.send(SetQuota(tenant=tenant, changes={"gpus-per-user": {"nominal": 1_000 * gpu_count}}))
+
+
+def test_limit_counts_each_user_across_sub_projects_and_why_explains_it() -> None:
+    cluster = Lab(3)
+    limit_users(cluster, 3)
+    start(cluster, "ann", items_count=2, project="lab/x")
+    sweep = start(cluster, "ann", items_count=9)
+    start(cluster, "bob", items_count=9)
+    cluster.restart()
+    cluster.run(MINUTE_MS)
+    assert running_by_user(cluster) == {"ann": 3, "bob": 3}
+    assert "tenant lab allows 3 gpus-per-user: this user holds 3, and the task needs 1" in why(cluster, sweep, 1)
+    assert [page.used for page in quota_pages(cluster.state) if page.resource == "gpus-per-user"] == [3]
+    assert not demand(cluster.state)
+    assert "more than its whole quota" in why(cluster, start(cluster, "cy", 4))
+    limit_users(cluster, 4)
+    assert running_by_user(cluster) == {"ann": 4, "bob": 4, "cy": 1}
+
+
+def test_sweep_leaves_room_for_its_users_larger_urgent_task() -> None:
+    cluster = Lab(3)
+    limit_users(cluster, 4)
+    for minutes in (10, 20, 30, 40):
+        start(cluster, "ann", run_ms=minutes * MINUTE_MS)
+    sweep = start(cluster, "ann", items_count=50)
+    urgent = start(cluster, "ann", 4, priority=600)
+    cluster.run(15 * MINUTE_MS)
+    assert "their earlier tasks need 4" in why(cluster, sweep)
+    cluster.run(30 * MINUTE_MS)
+    assert started(cluster)[4:] == [urgent] and not preempted(cluster)
+
+
+def test_user_preempts_for_no_more_gangs_than_the_limit_allows() -> None:
+    cluster = Lab(2)
+    victims = start(cluster, "ann", items_count=8, checkpoint=Checkpoint(grace_ms=MINUTE_MS))
+    cluster.by_workflow[victims] = Behaviour(run_ms=HOUR_MS, stop_ms=MINUTE_MS // 2)
+    cluster.run(MINUTE_MS)
+    limit_users(cluster, 2)
+    start(cluster, "bob", items_count=8, priority=900)
+    cluster.run(10 * MINUTE_MS)
+    assert len(preempted(cluster)) == 2 and running_by_user(cluster) == {"ann": 6, "bob": 2}
+
+
+@pytest.mark.parametrize("bound", ["borrow_max", "lend_max"])
+def test_limit_cannot_be_borrowed_or_lent(bound: str) -> None:
+    [refusal] = Lab().send(SetQuota(tenant="lab", changes={"gpus-per-user": {"nominal": 2_000, bound: 1_000}}))
+    assert "cannot be borrowed or lent" in refusal.message
+
+
+# ---------------------------------------------------------------------------------------------------------- properties
+
+
 @pytest.mark.safety
-@effort.each_seed(range(6), fresh=100)
+@effort.each_seed(range(8), fresh=100)
 def test_random_users_lose_no_unsaved_work_to_each_other_and_all_finish(seed: int) -> None:
     rng = Random(seed)
     cluster = Lab(rng.randint(1, 3), aging_admissions_count=rng.choice((2, 100)))
+    limit = rng.choice((0, 4, 6))
+    if limit:
+        limit_users(cluster, limit, rng.choice(("", "lab")))
     runs: dict[int, tuple[str, bool]] = {}
     for _ in range(30):
         user = rng.choice(("ann", "bob", "cy"))
@@ -205,6 +267,10 @@ def test_random_users_lose_no_unsaved_work_to_each_other_and_all_finish(seed: in
         )
         runs[workflow] = user, saves
         cluster.run(rng.randint(1, HOUR_MS // 2))
+        held: Counter[str] = Counter()
+        for _, attempt, live in cluster.state.active_attempts():
+            held[live.row.by] += sum(len(place.gpus) for place in attempt.places)
+        assert not limit or max(held.values(), default=0) <= limit
         if workflow in cluster.state.workflows:
             why(cluster, workflow)
         if rng.random() < 0.1:

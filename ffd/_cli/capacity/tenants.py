@@ -276,6 +276,7 @@ def quota_set(session: Session, name: str, changes: tuple[str, ...], key: str) -
       gpus.borrow=16   borrow at most 16 more GPUs (`any` for no limit)
       gpus.lend=8      lend at most 8 idle GPUs (`all` for no limit)
       gpus=none        remove the quota
+      gpus-per-user=8  let each user hold at most 8 GPUs
 
     A budget is gpu-hours/week or gpu-hours/month, in UTC. While it is spent, the tenant's GPU tasks wait.
 

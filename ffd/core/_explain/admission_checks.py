@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from ffd.core._quota.admission import QuotaBlock, check_gang, disabled_by, permanent_quota_block
 from ffd.core._quota.tenant_tree import Tenant, TenantTree
-from ffd.core._resources import MODEL_PREFIX, add_amounts, amount_text, amounts, in_units
+from ffd.core._resources import GPUS_PER_USER, MODEL_PREFIX, add_amounts, amount_text, amounts, in_units
 from ffd.core._role_request import parts_of
 from ffd.core._scheduler.pending_item import PendingItem
 from ffd.core._text import some
@@ -150,6 +150,8 @@ def quota_notes(block: QuotaBlock, tenant: Tenant) -> list[str]:
     if block.budget is not None:
         return [block.budget.warning()]
     notes = [block.text()]
+    if block.resource == GPUS_PER_USER:
+        return notes
     level = next(node for node in tenant.chain() if node.path == block.tenant)
     borrowed = (
         level.borrowed(block.resource)

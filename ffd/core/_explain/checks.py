@@ -33,7 +33,7 @@ from ffd.core._explain.shortfall import (
 )
 from ffd.core._explain.space_check import free_places, space_check
 from ffd.core._quota.admission import QuotaBlock, spent_budget
-from ffd.core._resources import MODEL_PREFIX
+from ffd.core._resources import GPUS_PER_USER, MODEL_PREFIX
 from ffd.core._scheduler.backfill import (
     Reservation,
 )
@@ -45,6 +45,7 @@ from ffd.core._scheduler.recovery_holds import (
     set_aside,
 )
 from ffd.core._scheduler.retry_placement import exclude_suspect
+from ffd.core._scheduler.user_quota import user_quota_block
 from ffd.core._state.apply import State
 from ffd.core.pages import Check, HolderPage
 
@@ -200,6 +201,9 @@ def _reason(checks: list[Check]) -> str:
 
 def _quota_check(exam: Examination) -> Check:
     check, exam.block = quota(exam.state.tenancy, exam.subject, exam.sizes[-1])
+    if check.verdict != "fail" and (block := user_quota_block(exam.state, exam.lane, exam.entry, exam.sizes[-1])):
+        exam.block = block
+        check = Check(name="quota", verdict="wait", detail=block.text(), facts=check.facts)
     exam.findings.quota_block = exam.block
     if exam.block is not None and exam.block.budget is None and not exam.is_cause_only:
         exam.holders = _quota_holders(exam, exam.block)
@@ -219,6 +223,8 @@ def _quota_holders(exam: Examination, block: QuotaBlock) -> tuple[HolderPage, ..
         for attempt, running, live in state.active_attempts()
         if any(level.path == block.tenant for level in live.tenant.chain()) and (not model or model in running.models)
     ]
+    if block.resource == GPUS_PER_USER:
+        attempts = [attempt for attempt in attempts if state.workflows[attempt.workflow].row.by == exam.live.row.by]
     return holder_pages(state, attempts, exam.visibility, exam.now_ms)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ffd.core._explain.examination import MAX_ACTIVE_ATTEMPTS, Examination
 from ffd.core._explain.reservation_owner import own_preemption
 from ffd.core._policy import preempts_by_priority
+from ffd.core._resources import GPUS_PER_USER
 from ffd.core._scheduler.pending_item import time_until_text
 from ffd.core._scheduler.preemption import (
     costly_deadline_ms,
@@ -70,6 +71,8 @@ def _why_no_preemption(exam: Examination) -> str:
         return "preemption is disabled"
     if block is None and exam.fits_on is not None:
         return "not needed"
+    if block is not None and block.resource == GPUS_PER_USER:
+        return f"it does not preempt while it waits for {GPUS_PER_USER}"
     if not may_preempt(state, exam.shape, exam.live):
         return f"cannot preempt other gangs: {_why_no_victims(exam)}"
     if len(state.allocations) > MAX_ACTIVE_ATTEMPTS:

@@ -31,7 +31,7 @@ import msgspec
 
 from ffd.core._quota.budgets import SpentBudget
 from ffd.core._quota.tenant_tree import Tenant, TenantTree
-from ffd.core._resources import MODEL_PREFIX, Amounts, amount_text, amounts, amounts_on
+from ffd.core._resources import GPUS_PER_USER, MODEL_PREFIX, Amounts, amount_text, amounts, amounts_on
 from ffd.core._role_request import ModelLimits, RoleRequest, groups_of
 from ffd.core.spec import Resources
 
@@ -50,7 +50,8 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         nominal: The amount that the tenant may use without borrowing.
         bound: The tenant's limit, including borrowing.
         ask: The requested amount.
-        kept: The idle quota that the request cannot use, because the tenant's descendants do not lend it.
+        kept: The idle quota that the request cannot use, because the tenant's descendants do not lend it. For
+            `GPUS_PER_USER`, it is what the user's other pending gangs need, and `used` is the user's own usage.
         is_pool: True if the requester is within its own limit and is blocked by an ancestor's quota.
         budget: The spent budget that acts as this quota of no GPUs, or None for an ordinary quota.
     """
@@ -80,10 +81,13 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         if self.budget is not None:
             return self.budget.text()
         used, bound, ask = (amount_text(self.resource, n) for n in (self.used, self.bound, self.ask))
+        owner = f"tenant {self.tenant}" if self.tenant else "the root tenant"
+        if self.resource == GPUS_PER_USER and not self.is_permanent:
+            waiting = f", their earlier tasks need {amount_text(self.resource, self.kept)}" if self.kept else ""
+            return f"{owner} allows {bound} {self.resource}: this user holds {used}{waiting}, and the task needs {ask}"
         reserved_note = ""
         if self.kept:
             reserved_note = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)"
-        owner = f"tenant {self.tenant}" if self.tenant else "the root tenant"
         if self.is_permanent:
             return f"{owner} has a quota of {bound} {self.resource}, and the task needs {ask}"
         return f"{owner} uses {used} of its quota of {bound} {self.resource}{reserved_note}, and the task needs {ask}"
@@ -286,6 +290,8 @@ def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, r
     if not tenant.has_quota:
         return None
     requested = amounts(ask, replicas)
+    if "gpus" in requested:
+        requested[GPUS_PER_USER] = requested["gpus"]
     for resource in requested:
         block = exceeded_limit(tenant, resource, requested[resource])
         if block is not None:

@@ -2,7 +2,7 @@
 
 Start with `cycle`, which proposes the gangs to start or preempt. docs/concepts/scheduling.md has the rules for users.
 
-    quotas, shares and cover        `_quota`
+    quotas, shares and cover        `_quota`, `user_quota`
     free and allocated resources    `_cluster.capacity`, `_state.allocations`
     the queue and its order         `_queue`, `queue_order`, `user_order`
     the cycle and the review        `cycle`, `gang_admission`, `proposal`, `review`

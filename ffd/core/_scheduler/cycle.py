@@ -46,6 +46,7 @@ from typing import Final
 from ffd.core._cluster.failure_history import Device
 from ffd.core._queue.groups import ENTRY_ATTEMPT, ENTRY_WORKFLOW, NEVER, Kind, Lane, QueueKey, Shape
 from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang
+from ffd.core._resources import GPUS_PER_USER
 from ffd.core._scheduler.backfill import Reservation, is_usable_by, is_used_up, wants_reservation
 from ffd.core._scheduler.blockers import is_due_soon
 from ffd.core._scheduler.expiring_reservations import ExpiringReservations
@@ -86,6 +87,7 @@ from ffd.core._scheduler.reservation_slots import competing_reservations, has_fr
 from ffd.core._scheduler.resting import BRIEF_KINDS, rests_in_the_way
 from ffd.core._scheduler.retry_placement import drop_avoided_reservation, move_retry
 from ffd.core._scheduler.starvation import is_outranked, record_start, release_hold
+from ffd.core._scheduler.user_quota import user_quota_block
 from ffd.core._scheduler.victim_rules import best_claims, weakens_claims
 from ffd.core._state.apply import State
 from ffd.core._state.avoiding_gangs import separate_avoiding
@@ -486,6 +488,8 @@ class Cycle:
         gang must still respect the other holds. Return None if there are no suitable victims.
         """
         lane = candidate.lane
+        if self._exceeds_user_limit(candidate):
+            return None
         reservation = victims_beside(self._state, candidate, self._obligations.recovery_holds(lane), self._now_ms)
         if reservation is None:
             return None
@@ -557,15 +561,16 @@ class Cycle:
         `reason` is the blocking quota, `NO_CAPACITY`, `HELD_BACK` or `LANE_HELD_BACK`. A gang that is only held back
         does not preempt. A gang that lacks capacity and does not preempt may reserve nodes instead.
         """
+        is_at_user_limit = isinstance(reason, QuotaBlock) and reason.resource == GPUS_PER_USER
+        if is_at_user_limit or reason == LANE_HELD_BACK:  # Other lanes of its kind may fare better.
+            self._state.ready_queue.held_lanes[candidate.lane] = self._held_back_at()
+            return None
         if isinstance(reason, QuotaBlock):
             are_similar_gangs_skipped = close(self._state, candidate.lane, reason)  # skips all under this quota
             if not are_similar_gangs_skipped:
                 self._candidates.drop()  # The queue policy mixes all projects in one lane, so skip the whole kind.
             return self._try_preempt(candidate, reason)
 
-        if reason == LANE_HELD_BACK:
-            self._state.ready_queue.held_lanes[candidate.lane] = self._held_back_at()
-            return None
         self._skip_similar_gangs(candidate)
         if reason == HELD_BACK:
             return None
@@ -680,6 +685,8 @@ class Cycle:
         if preemptor is None:  # Enough preemptions are in progress for now.
             self._search_budget.check_again(lane, self._workflow_of(candidate), ask_again_at_ms)
             return None
+        if self._exceeds_user_limit(preemptor):
+            return None
         if not self._search_budget.begin(lane, self._workflow_of(preemptor), self._now_ms, preemptor.entry):
             return None  # The gang may not preempt, a search would be pointless, or the budget is used up.
 
@@ -705,6 +712,11 @@ class Cycle:
         if until_ms is not None:
             self._search_budget.wait(lane, self._workflow_of(preemptor), until_ms)
         return None
+
+    def _exceeds_user_limit(self, candidate: Candidate) -> bool:
+        """Return whether `gpus-per-user` would keep a gang from starting even after it had preempted."""
+        size = smallest_size(candidate.lane.kind.shape)
+        return user_quota_block(self._state, candidate.lane, candidate.entry, size, will_preempt=True) is not None
 
     def _search_victims(
         self, candidate: Candidate, domains: frozenset[str], block: QuotaBlock | None

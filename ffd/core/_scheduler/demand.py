@@ -42,6 +42,7 @@ from ffd.core._scheduler.queue_order import head_of, in_order
 from ffd.core._scheduler.recovery_holds import RecoveryHold, active_holds
 from ffd.core._scheduler.resting import BRIEF_KINDS, nodes_of_resting_hosts, rests_at, rests_lifted
 from ffd.core._scheduler.retry_placement import listed_nodes
+from ffd.core._scheduler.user_quota import UserTally
 from ffd.core._state.apply import State
 from ffd.core._text import counted, some
 from ffd.core._workflow.live import LiveWorkflow
@@ -263,9 +264,10 @@ def _groups_without_room(state: State) -> tuple[list[Group], list[_Postponed]]:
 
 
 def _pending_groups(state: State) -> Iterator[Group]:
-    """Yield the groups of pending gangs in queue order, leaving out stale and duplicate queue entries."""
+    """Yield the groups of pending gangs in queue order, without stale and duplicate entries, up to `gpus-per-user`."""
     order = list(islice(in_order(state), MAX_GROUPS))
     remaining_count, groups_count = MAX_ENTRIES, 0
+    tally = UserTally(state)
     for lanes in order:
         heads = (head_of(state, lane) for lane in lanes)
         for head in sorted((head for head in heads if head is not None), key=lambda head: head.urgency):
@@ -273,7 +275,11 @@ def _pending_groups(state: State) -> Iterator[Group]:
             front = list(islice(lane.entries(), min(MAX_GANGS_PER_GROUP, max(FRONT_ENTRIES, remaining_count))))
             remaining_count -= len(front)
             valid = {item_key(entry): entry for entry in (head.entry, *front) if state.is_eligible(entry, lane)}
-            yield Group(lane, state.workflows[head.entry[ENTRY_WORKFLOW]].tenant, sorted(valid.values()))
+            live = state.workflows[head.entry[ENTRY_WORKFLOW]]
+            allowed_count = tally.take(live, lane.kind.shape.asked.get("gpus", 0), len(valid))
+            if not allowed_count:
+                continue
+            yield Group(lane, live.tenant, sorted(valid.values())[:allowed_count])
             groups_count += 1
             if groups_count >= MAX_GROUPS:
                 return

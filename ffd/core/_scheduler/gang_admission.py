@@ -3,7 +3,7 @@
 A gang must pass these checks. If an elastic gang fails one and may already shrink, it tries with one replica fewer.
 
     check                                                   result if it fails
-    Its tenant has enough quota.                            a `QuotaBlock`, which names the quota
+    Its tenant and user have enough quota.                  a `QuotaBlock`, which names the quota
     It fits on the free resources.                          `NO_CAPACITY`
     It delays no reservation or hold of another gang.       `HELD_BACK`
     It takes no quota that is set aside for another gang.   a `QuotaBlock`
@@ -50,6 +50,7 @@ from ffd.core._scheduler.recovery_holds import (
 from ffd.core._scheduler.resting import rests_to_end
 from ffd.core._scheduler.retry_placement import exclude_suspect, failed_devices
 from ffd.core._scheduler.review import review_at_expiry
+from ffd.core._scheduler.user_quota import user_quota_block
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import AttemptId, Place
@@ -185,7 +186,9 @@ class GangAdmitter:
 
         models: tuple[str, ...] | None = None
         if workflow.tenant.may_be_limited(shape.resources):
-            exceeded_quota = check_gang(state.tenancy, workflow.tenant, shape.ask, size)
+            exceeded_quota = user_quota_block(state, lane, candidate.entry, size)
+            if exceeded_quota is None:
+                exceeded_quota = check_gang(state.tenancy, workflow.tenant, shape.ask, size)
             if exceeded_quota is not None:
                 return exceeded_quota
             models = allowed_models(state.tenancy, workflow.tenant, shape.ask, size)
@@ -354,6 +357,8 @@ class GangAdmitter:
             return None
         if lane.kind.shape.gang.topology_with:
             return None  # The gang must run near another task, which may have moved since the nodes were chosen.
+        if user_quota_block(self._state, lane, candidate.entry, len(places), has_preempted=True) is not None:
+            return None
 
         ahead = self._obligations.reservations(candidate)
         if not fits_beside_preemptions(self._state, ahead, workflow.tenant, places, reservation.ask):

@@ -11,11 +11,8 @@ from itertools import islice
 from typing import NamedTuple
 
 from ffd.core._queue.groups import (
-    ENTRY_ITEM,
     ENTRY_RANK,
     ENTRY_READY_SINCE,
-    ENTRY_TASK,
-    ENTRY_WORKFLOW,
     KEY_BORROWS,
     KEY_SHARE,
     AgingBonus,
@@ -27,7 +24,7 @@ from ffd.core._queue.groups import (
 )
 from ffd.core._quota.fair_share import BILLION
 from ffd.core._quota.tenant_tree import Tenant
-from ffd.core._scheduler.fit.feasibility import unschedulable_reason
+from ffd.core._scheduler.fit.feasibility import can_ever_start
 from ffd.core._scheduler.pending_item import PendingItem, Visibility, entry_of
 from ffd.core._scheduler.queue_order import bonus_of, key_of, own_key_of
 from ffd.core._scheduler.user_order import TURN_SHARE, turn_of
@@ -166,9 +163,7 @@ def _competes(state: State, lane: Lane) -> bool:
     if not state.is_fair or not state.policy.backfill:
         return True  # Even a gang that can never start may block those behind it.
     _rank, entry = head
-    live = state.workflows[entry[ENTRY_WORKFLOW]]
-    task = live.spec_of(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
-    return not unschedulable_reason(state, live.tenant, task)
+    return can_ever_start(state, entry)
 
 
 def _ahead_in_project(state: State, lane: Lane, item: PendingItem) -> QueuePosition:

@@ -46,6 +46,7 @@ from ffd.core._scheduler.queue_order import Candidate, head_of
 from ffd.core._scheduler.recovery_holds import active_holds, set_aside
 from ffd.core._scheduler.release_search import allocation_of, shortest_sufficient_prefix
 from ffd.core._scheduler.retry_placement import exclude_suspect
+from ffd.core._scheduler.user_quota import user_quota_block
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import AttemptId, Place
@@ -101,7 +102,7 @@ def update_holds(state: State) -> None:
             continue  # A gang that has starved longer gets these resources first.
         if previous is None and waits_for_nodes and _waits_behind_own_project(state, candidate):
             continue
-        if _postpone_if_ineligible(state, lane, live, task):
+        if _postpone_if_ineligible(state, candidate, live, task):
             continue
 
         if previous is not None and not _is_outdated(state, lane, previous, waits_for_nodes=waits_for_nodes):
@@ -121,13 +122,17 @@ def update_holds(state: State) -> None:
         _replace_holds(state, holds)
 
 
-def _postpone_if_ineligible(state: State, lane: Lane, live: LiveWorkflow, task: Task) -> bool:
-    """Postpone the hold and return True if the first gang of `lane`, an item of `task`, may not have one now."""
+def _postpone_if_ineligible(state: State, candidate: Candidate, live: LiveWorkflow, task: Task) -> bool:
+    """Postpone the hold and return True if a lane's first gang, an item of `task`, may not have one now."""
+    lane = candidate.lane
     if is_outranked(state, lane, live.row.priority):
         _restart_wait(state, lane)  # Waiting behind the project's own urgent work is not starvation.
         return True
     if unschedulable_reason(state, live.tenant, task):
         _postpone_hold(state, lane)  # The gang could not start even on an idle cluster.
+        return True
+    if user_quota_block(state, lane, candidate.entry, lane.kind.shape.sizes()[-1]) is not None:
+        _postpone_hold(state, lane)  # Only its own user's tasks are in its way.
         return True
     return False
 

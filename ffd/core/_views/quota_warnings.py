@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import QuotaPage, TenantPage
 
 BYTES = ("memory", "storage")
+PER_USER = "gpus-per-user"  # This quota promises nothing, so it cannot be too high.
 
 
 def all_quota_warnings(
@@ -52,7 +53,7 @@ def quota_warnings(tenants: Sequence[TenantPage], pages: Sequence[QuotaPage], ch
     """Describe each limit that is too low. With `changed`, check only the limits of that tenant and its ancestors."""
     parents = {page.tenant: page.parent for page in tenants}
     quotas = {(page.tenant, page.resource): page for page in pages if page.nominal is not None}
-    capacity = {page.resource: page.capacity for page in pages}
+    capacity = {page.resource: page.capacity for page in pages if page.resource != PER_USER}
     chains = {tenant: _chain(tenant, parents) for tenant in parents}
     below: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))  # what the children are promised
     warnings = []

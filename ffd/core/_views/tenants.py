@@ -9,7 +9,8 @@ from __future__ import annotations
 from ffd.core._quota.fair_share import BILLION, dominant_resource, share_billionths
 from ffd.core._quota.tenant_rules import TENANT_RULES
 from ffd.core._quota.tenant_tree import Tenant
-from ffd.core._resources import in_units
+from ffd.core._resources import GPUS_PER_USER, in_units
+from ffd.core._scheduler.user_quota import gpus_of_user
 from ffd.core._state.apply import State
 from ffd.core._state.gpu_time import BudgetUse, budget_uses
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
@@ -60,10 +61,13 @@ def _budget_page(state: State, use: BudgetUse) -> QuotaPage:
 
 def _quota_page(state: State, node: Tenant, resource: str) -> QuotaPage:
     quota, capacity = node.row.quotas.get(resource), state.tenancy.capacity.get(resource)
+    used = node.usage.get(resource, 0)
+    if resource == GPUS_PER_USER:
+        used = max((gpus_of_user(state, user, node) for user in state.allocations.users.accounts), default=0)
     return QuotaPage(
         tenant=node.label,
         resource=resource,
-        used=in_units(resource, node.usage.get(resource, 0)),
+        used=in_units(resource, used),
         borrowed=in_units(resource, node.borrowed(resource)),
         nominal=None if quota is None else in_units(resource, quota.nominal),
         borrow_max=None if quota is None or quota.borrow_max is None else in_units(resource, quota.borrow_max),

@@ -19,7 +19,7 @@ from ffd.core._handlers.step_context import StepContext
 from ffd.core._quota.budgets import BUDGETS, budgets_after, period_of
 from ffd.core._quota.tenant_rules import TENANT_RULES
 from ffd.core._quota.tenant_tree import UNDECLARED
-from ffd.core._resources import RESOURCES
+from ffd.core._resources import GPUS_PER_USER, RESOURCES
 from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.events import (
     BudgetChanged,
@@ -184,7 +184,7 @@ def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota
     for resource, fields in command.changes.items():
         if resource in BUDGETS:
             continue
-        if resource not in RESOURCES and not MODEL_RESOURCE.fullmatch(resource):
+        if resource not in (*RESOURCES, GPUS_PER_USER) and not MODEL_RESOURCE.fullmatch(resource):
             raise _unknown_resource(resource)
         if fields is None:
             after.pop(resource, None)
@@ -205,7 +205,7 @@ def _unknown_resource(resource: str) -> Refusal:
     return Refusal(
         f"unknown resource {resource[:80]!r}",
         field=f"quotas.{resource[:80]}",
-        hint=f"use one of {', '.join(RESOURCES)}, or gpus/MODEL; a budget is {' or '.join(BUDGETS)}",
+        hint=f"use one of {', '.join(RESOURCES)}, {GPUS_PER_USER} or gpus/MODEL; a budget is {' or '.join(BUDGETS)}",
     )
 
 
@@ -223,6 +223,11 @@ def _build_quota(resource: str, fields: dict[str, int | None]) -> Quota:
     nominal, borrow_max, lend_max = (fields.get(name) for name in FIELDS)
     if nominal is None:
         raise Refusal(f"the {resource} quota needs a nominal amount", field=f"quotas.{resource}.nominal")
+    if resource == GPUS_PER_USER:
+        if borrow_max or lend_max is not None:
+            hint = f"set only its amount, as in {resource}=8"
+            raise Refusal(f"{resource} cannot be borrowed or lent", field=f"quotas.{resource}", hint=hint)
+        return Quota(nominal, borrow_max=0)
     if lend_max is not None and lend_max > nominal:
         raise Refusal(
             f"the lending limit for {resource} cannot exceed the nominal quota",

@@ -18,6 +18,7 @@ from ffd.core._cluster.node_capacity import condition_text, unmet_constraint, wi
 from ffd.core._cluster.node_pools import pool_fits
 from ffd.core._cluster.node_problems import blocking_text, has_undetected_gpus
 from ffd.core._cluster.topology import SAME_NODE
+from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Entry
 from ffd.core._quota.admission import permanent_quota_block, spent_budget
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._role_request import RoleRequest, ask_of, parts_of
@@ -42,6 +43,13 @@ def unschedulable_reason(state: State, tenant: Tenant, task: Task, *, ignores_bu
         return spent.text()
     block = permanent_quota_block(state.tenancy, tenant, ask_of(task), task.gang.min_replicas or task.gang.replicas)
     return block.text() if block is not None else infeasible_reason(state, task)
+
+
+def can_ever_start(state: State, entry: Entry) -> bool:
+    """Return whether the gang that waits as `entry` could start on an idle cluster."""
+    live = state.workflows[entry[ENTRY_WORKFLOW]]
+    task = live.spec_of(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
+    return not unschedulable_reason(state, live.tenant, task)
 
 
 def infeasible_reason(state: State, task: Task) -> str:
