@@ -31,6 +31,7 @@ from ffd.errors import Unavailable
 from ffd.plugins._interfaces import optional
 from ffd.plugins._interfaces.degradation import Degradation, Kind, by_kind
 from ffd.plugins._interfaces.use_samples import SupportsUseSamples
+from ffd.plugins._support.trigger_records import TRIGGERS
 from ffd.plugins.ports import Batch, Runtime
 
 if TYPE_CHECKING:
@@ -124,6 +125,7 @@ class RunningTerm(LoadedTerm):
         number = self.commits.durable
         self.submitter_envs.recover()
         self.checks.records.recover()
+        self.controller.triggers = await self.records.cached(TRIGGERS)
         alive_at = await self.records.get(ALIVE_RECORD)
         self._recovery_inputs[:0] = self.controller.clock_watch.first_inputs(alive_at)
         changes = await self.cleanup.adopt_policy(self.records, is_new_database=not number)

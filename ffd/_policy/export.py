@@ -116,8 +116,10 @@ async def _schedule(client: Client, listed: SchedulePage, export: Export) -> dic
 
     export.files |= files
     times = page.timetable
-    defaults = Timetable(times.cron)
+    defaults = Timetable(times.cron, on=times.on)
     options = {
+        "cron": times.cron or None,
+        "on": times.on or None,
         "tz": times.timezone if times.timezone != defaults.timezone else None,
         "overlap": times.overlap if times.overlap != defaults.overlap else None,
         "catch_up": duration_text(times.catch_up_ms) if times.catch_up_ms != defaults.catch_up_ms else None,
@@ -125,7 +127,7 @@ async def _schedule(client: Client, listed: SchedulePage, export: Export) -> dic
         "priority": page.priority,
         "no_cache": stored.no_cache or None,
     }
-    entry = {"file": next(iter(files)), "cron": times.cron}
+    entry = {"file": next(iter(files))}
     return entry | {name: value for name, value in options.items() if value is not None}
 
 

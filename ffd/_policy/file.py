@@ -58,12 +58,11 @@ _MISSING_HINTS = (
     (r"boolean \(true or false\), got `(?i:no|off|n)`", "write false"),
     (r"\.max_run_time: expected a duration such as", "for no limit, remove this field"),
     (r"\.quota\b.*got a (map|list)", "write one amount for each entry, as in {gpus.nominal: 8, gpus.borrow: 4}"),
-    (r"missing required field `cron`", 'add one such as `cron: "30 2 * * *"`, or `cron: never`'),
     (r"missing required field `file`", "add the path of the workflow file, relative to the policy file"),
     (r"missing required field `tenants`", "put the tenants under `tenants:`, as `ffd policy export` does"),
 )
 # The fields of a `Refusal` about a schedule, and their names in the file.
-_SCHEDULE_FIELDS = {"cron": "cron", "timezone": "tz", "catch_up_ms": "catch_up", "priority": "priority"}
+_SCHEDULE_FIELDS = {"cron": "cron", "on": "on", "timezone": "tz", "catch_up_ms": "catch_up", "priority": "priority"}
 
 
 class InvalidPolicy(Refusal):

@@ -206,7 +206,7 @@ class _Planner:
 
         facts = wanted_facts(schedule, code)
         if page is None:
-            changes = [Change("+", tenant, f"schedule {name}: {facts['cron']} ({facts['tz']})")]
+            changes = [Change("+", tenant, f"schedule {name}: {schedule.timetable._text} ({facts['tz']})")]
         else:
             texts = fact_changes(stored_facts(page), facts)
             if texts and not self._is_applier:

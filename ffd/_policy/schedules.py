@@ -62,7 +62,7 @@ def read_schedule(project: str, name: str, raw: RawSchedule, path: str) -> Sched
         hint = "use up to 63 letters, digits, dots, hyphens and underscores"
         raise Refusal(f"invalid schedule name {name[:80]!r}", field="name", hint=hint)
     try:
-        timetable = Timetable(raw.cron, raw.tz, raw.overlap, duration_ms(raw.catch_up))
+        timetable = Timetable(raw.cron, raw.tz, raw.overlap or "", duration_ms(raw.catch_up), raw.on)
     except InvalidScalar as error:
         raise Refusal(error.message, field="catch_up_ms", hint=error.hint) from None
     timetables.check(timetable, round(time.time() * 1_000))
@@ -134,6 +134,7 @@ def stored_facts(page: SchedulePage) -> dict[str, str]:
 def _facts(timetable: Timetable, submission: Submission) -> dict[str, str]:
     facts = {
         "cron": timetable.cron,
+        "on": timetable.on,
         "tz": timetable.timezone,
         "overlap": timetable.overlap,
         "catch_up": duration_text(timetable.catch_up_ms),

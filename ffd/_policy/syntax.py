@@ -33,9 +33,10 @@ class RawRoles(Raw, frozen=True, gc=False):
 
 class RawSchedule(Raw, frozen=True, gc=False):
     file: str
-    cron: str
+    cron: str = ""
+    on: str = ""
     tz: str = "UTC"
-    overlap: Literal["skip", "allow", "replace"] = "skip"
+    overlap: Literal["skip", "allow", "replace"] | UnsetType = UNSET
     catch_up: Duration = "12h"
     params: dict[str, Any] = {}
     priority: Priority | UnsetType = UNSET
@@ -74,8 +75,9 @@ DESCRIPTIONS = {
     **{role: f"Who has the {role} role, as user:NAME or group:NAME." for role in RawRoles.__struct_fields__},
     "file": "The workflow's YAML or JSON file, relative to the policy file.",
     "cron": 'When to run, such as "30 2 * * *", @daily or never.',
+    "on": "In place of `cron`, the name of the workflow whose successes each start a run.",
     "tz": "The time zone of `cron`, such as Europe/Berlin.",
-    "overlap": "While the previous run is unfinished, skip the new one, allow it, or let it replace the previous one.",
+    "overlap": "What a new run does while the previous one is unfinished. Default: skip, or allow with `on`.",
     "catch_up": "After downtime, start the latest missed run if it is at most this late.",
     "params": "The values of the workflow's parameters.",
     "priority": "The priority of the runs. Default: that of the workflow file.",

@@ -52,9 +52,9 @@ from ffd.core._handlers.faults.service_failures import service_lost, service_res
 from ffd.core._handlers.faults.streak_review import review_streaks
 from ffd.core._handlers.idle_gpus import gpus_idle
 from ffd.core._handlers.nvlink_warning import nvlink_unavailable
-from ffd.core._handlers.pause_schedule import pause_schedule
 from ffd.core._handlers.personal_secrets import personal_secrets_found
 from ffd.core._handlers.recovery import review_recoveries, update_after
+from ffd.core._handlers.report_schedule import report_schedule
 from ffd.core._handlers.restart import restart
 from ffd.core._handlers.restore import commits_lost
 from ffd.core._handlers.run_numbers import names_found, unload_names
@@ -107,7 +107,7 @@ HANDLE: dict[type, Stage] = {
     commands.SetQuota: set_quota,
     commands.RemoveTenant: remove_tenant,
     commands.DropResults: drop_results,
-    commands.PauseSchedule: pause_schedule,
+    commands.ReportSchedule: report_schedule,
     reports.ReplicaStarted: report_handlers.replica_started,
     reports.ReplicaSetUp: report_handlers.replica_set_up,
     reports._ProgressUnsaved: progress_unsaved,

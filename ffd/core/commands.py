@@ -383,11 +383,15 @@ class DropResults(Command, frozen=True, kw_only=True):
     keys: tuple[str, ...]
 
 
-class PauseSchedule(Command, frozen=True, kw_only=True):
-    """A request to publish that a schedule of `project` is paused. The response is `PauseRecorded`."""
+class ReportSchedule(Command, frozen=True, kw_only=True):
+    """A request to publish what happened to a schedule of `project`. The response is `ScheduleReported`.
+
+    `what` is "paused", an outcome of `ScheduledRunOmitted`, or an action of `ScheduleTaken`.
+    """
 
     schedule: str
     owner: str
+    what: str
     why: str
 
 
@@ -487,13 +491,13 @@ class ResultsRemoved(msgspec.Struct, frozen=True):
     duplicate: bool = False
 
 
-class PauseRecorded(msgspec.Struct, frozen=True):
-    """The response to `PauseSchedule`."""
+class ScheduleReported(msgspec.Struct, frozen=True):
+    """The response to `ReportSchedule`."""
 
     duplicate: bool = False
 
 
-Answer = Accepted | Done | NodesMarked | TenantSet | ResultsRemoved | PauseRecorded
+Answer = Accepted | Done | NodesMarked | TenantSet | ResultsRemoved | ScheduleReported
 AnyTenantCommand = SetTenant | SetQuota | RemoveTenant
 AnyCommand = (
     Submit
@@ -516,5 +520,5 @@ AnyCommand = (
     | Drain
     | AnyTenantCommand
     | DropResults
-    | PauseSchedule
+    | ReportSchedule
 )

@@ -620,6 +620,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
         changed_inputs: The new content of all inputs that changed during a successful attempt.
         gpu_models: As in `Attempt.models`. Empty before format 16, and if the attempt was never launched.
         exited_at_ms: When its last replica ended, if the leader learned of that late. Otherwise 0.
+        lost_ms: For a preemption, how long it had worked without saving. Otherwise 0.
     """
 
     attempt: AttemptId
@@ -633,6 +634,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
     changed_inputs: _ChangedInputs | None = None
     gpu_models: tuple[str, ...] = ()
     exited_at_ms: int = 0
+    lost_ms: int = 0
 
 
 class InputsRead(Event, frozen=True, gc=False):
@@ -1161,6 +1163,26 @@ class SchedulePaused(Event, frozen=True, gc=False):
     why: str
 
 
+class ScheduledRunOmitted(Event, frozen=True, gc=False):
+    """A schedule started no run at one of its times, or for a success. `outcome` is skipped, missed or refused."""
+
+    project: str
+    schedule: str
+    owner: str
+    outcome: str
+    why: str
+
+
+class ScheduleTaken(Event, frozen=True, gc=False):
+    """The user `by` took a schedule from its former `owner`. `action` is replaced, resumed or deleted."""
+
+    project: str
+    schedule: str
+    owner: str
+    by: str
+    action: str
+
+
 AnyEvent = (
     SpecAdded
     | KeyRemembered
@@ -1269,6 +1291,8 @@ AnyEvent = (
     | RecoveryStarted
     | RecoveryEnded
     | SchedulePaused
+    | ScheduledRunOmitted
+    | ScheduleTaken
     | ClockStepped
 )
 
@@ -1301,4 +1325,4 @@ def _project_of(event: AnyEvent) -> str:
     """Return the project of an event that has no workflow, or "" if it concerns the whole cluster."""
     if type(event) is BudgetReached:
         return event.tenant
-    return event.project if type(event) is SchedulePaused else ""
+    return event.project if isinstance(event, (SchedulePaused, ScheduledRunOmitted, ScheduleTaken)) else ""

@@ -19,18 +19,30 @@ class Timetable(msgspec.Struct, frozen=True):
     Attributes:
         cron: A cron expression with five fields, or `never` for a workflow that is only started by name.
         timezone: The IANA time zone in which `cron` is read.
-        overlap: What to do while the previous run is unfinished: `skip`, `allow` or `replace`.
+        overlap: What to do while the previous run is unfinished: `skip`, `allow` or `replace`. The default is `skip`,
+            or `allow` with `on`.
         catch_up_ms: How late a run may start after the daemon was down.
+        on: In place of `cron`, the name of the workflow in the same project whose successes each start a run.
     """
 
-    cron: str
+    cron: str = ""
     timezone: str = "UTC"
-    overlap: str = "skip"
+    overlap: str = ""
     catch_up_ms: int = DEFAULT_CATCH_UP_MS
+    on: str = ""
+
+    def __post_init__(self) -> None:
+        if not self.overlap:
+            msgspec.structs.force_setattr(self, "overlap", "allow" if self.on else "skip")
+
+    @property
+    def _text(self) -> str:
+        """The cron expression, or a text such as `on lm`."""
+        return f"on {self.on}" if self.on else self.cron
 
 
 class ScheduleRun(msgspec.Struct, frozen=True):
-    """What happened at one scheduled time.
+    """What happened at one scheduled time, or after one success of the workflow in `Timetable.on`.
 
     Attributes:
         outcome: `started`, `skipped` (overlap), `missed` (downtime) or `refused`. While the daemon retries a due
@@ -77,7 +89,7 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
         owner: The user who last set or resumed the schedule. Its runs use that user's permissions.
         paused: Why the schedule is paused, or "" if it is active.
         next_at_ms: The next scheduled time, or 0 if the schedule is paused or has no times.
-        last_workflow_id: The ID of the last workflow that was started at a scheduled time, or 0.
+        last_workflow_id: The ID of the last workflow that was started at a scheduled time or by a success, or 0.
         code: The digest of the code snapshot, or "".
         history: The latest scheduled times, newest first. A list of schedules has only the newest.
         upcoming_at_ms: The next three times. Empty in a list of schedules.

@@ -26,7 +26,7 @@ from ffd.protocol.shapes import Submission
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
-WITHOUT_KEY = {commands.Remove, commands.RemoveFiles, commands.DropResults, commands.PauseSchedule}
+WITHOUT_KEY = {commands.Remove, commands.RemoveFiles, commands.DropResults, commands.ReportSchedule}
 SOURCE = "name: w\nparams: {rate: 0.5, model: base}\ntasks: {t: {run: 'train ${{ params.rate }}'}}"
 FILE = Submission(source=SOURCE.encode(), filename="<http>")
 UPDATE = Submission(source=FILE.source, filename="<http>", params={"rate": 0.1})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from random import Random
@@ -11,14 +10,12 @@ from zoneinfo import ZoneInfo
 import anyio
 import pytest
 from msgspec.structs import replace
-from support.daemon.world import FaultyStore, World, run
+from support.daemon.notice_site import run_threads_inline
+from support.daemon.schedule_site import SHORT, Site, Users
+from support.daemon.world import FaultyStore, run
 
-from ffd._api.access import Access
-from ffd._api.operations.schedules import Schedules
 from ffd._api.operations.timetables import check, times_after
-from ffd._api.submit.submission import Submitter
 from ffd._config.limits import Limits
-from ffd._daemon.jobs.schedule_runner import ScheduleRunner
 from ffd._daemon.offline.fsck import check as fsck
 from ffd.core import events as ev
 from ffd.core._text import utc_text
@@ -26,56 +23,18 @@ from ffd.core.commands import SetTenant
 from ffd.errors import Refusal
 from ffd.plugins._auth.tokens import TokenAuth, add_token
 from ffd.plugins._store.memory import MemoryStore
-from ffd.plugins.ports import Capabilities, Principal
+from ffd.plugins.ports import Principal
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 NEW_YEAR_MS = int(datetime(2027, 1, 1, tzinfo=UTC).timestamp()) * 1000
-SHORT = Submission(source=b"{name: w, tasks: {t: {run: a}}}", project="lab")
 LONG = Submission(source=b"{name: w, tasks: {t: {run: a, env: {VIRTUAL_DURATION: 90s}}}}", project="lab")
 
 
-class Users:
-    def __init__(self):
-        self.known = {name: Principal(name, projects=("lab",)) for name in ("first", "second")}
-
-    async def lookup(self, name, groups):
-        return self.known.get(name)
-
-
-class Site(World):
-    """A world with users, whose daemons run schedules."""
-
-    def __init__(self):
-        super().__init__()
-        self.users = Users()
-
-    def set_time(self, at_ms):
-        self.clock.wall_shift_ms += at_ms - self.clock.wall_ms()
-
-    @asynccontextmanager
-    async def serving(self, store=None, limits=None, runs=True, keeps_checkpoints=True):
-        deps, limits = self.deps(store), limits or Limits()
-        async with self.daemon(deps) as daemon, anyio.create_task_group() as group:
-            submitter = Submitter(limits, Capabilities(inherits_env=True, keeps_checkpoints=keeps_checkpoints))
-            self.schedules = Schedules(daemon.engine, submitter, self.users, limits, self.clock.wall_ms)
-            self.runner = ScheduleRunner(deps, daemon.engine, self.schedules)
-            self.access = lambda name="first": Access(daemon.engine, self.users.known[name], limits, "set_schedule")
-            if runs:
-                group.start_soon(self.runner.run)
-            yield daemon
-            group.cancel_scope.cancel()
-
-    async def set(self, cron, submission=SHORT, name="s", **options):
-        return await self.schedules.set(self.access(), name, Timetable(cron, **options), submission)
-
-    async def outcomes(self):
-        return [each.outcome for each in (await self.schedules.get(self.access("second"), "s", "")).history][::-1]
-
-    async def events(self, kind):
-        entries = await MemoryStore(self.database).read_story((0, 0), limit=10**6)
-        return [event for entry in entries for event in entry.events if isinstance(event, kind)]
+@pytest.fixture(autouse=True)
+def inline_threads(monkeypatch):
+    run_threads_inline(monkeypatch)
 
 
 @pytest.mark.full
@@ -186,6 +145,38 @@ async def test_overlap_policies():
 
 
 @run
+async def test_each_omitted_run_and_each_change_of_owner_is_an_event():
+    site = Site()
+    site.set_time(NEW_YEAR_MS)
+    async with site.serving() as daemon:
+        await site.set("* * * * *", LONG)
+        await anyio.sleep(130)
+        await daemon.engine.ask(SetTenant(tenant="lab", enabled=False))
+        await anyio.sleep(60)
+        await daemon.engine.ask(SetTenant(tenant="lab", enabled=True))
+    site.set_time(NEW_YEAR_MS + HOUR_MS)
+    async with site.serving():
+        await anyio.sleep(5)
+        assert await site.outcomes() == ["started", "skipped", "refused", "missed", "started"]
+        assert [event.outcome for event in await site.events(ev.ScheduledRunOmitted)] == [
+            "skipped",
+            "refused",
+            "missed",
+        ]
+
+        await site.set("never")
+        await site.schedules.set(site.access("second"), "s", Timetable("never"), SHORT, force=True)
+        await site.schedules.pause(site.access("second"), "s", "")
+        await site.schedules.resume(site.access(), "s", "")
+        await site.schedules.remove(site.access("second"), "s", "", force=True)
+        assert [(event.owner, event.action, event.by) for event in await site.events(ev.ScheduleTaken)] == [
+            ("first", "replaced", "second"),
+            ("second", "resumed", "first"),
+            ("first", "deleted", "second"),
+        ]
+
+
+@run
 async def test_an_extra_run_does_not_hide_the_unfinished_scheduled_run():
     site = Site()
     site.set_time(NEW_YEAR_MS)
@@ -293,6 +284,7 @@ async def test_idle_paused_and_removed_schedules_cause_no_commit():
         ),
         *({"timezone": zone} for zone in ("", "Berlin", "../etc/passwd", "Europe", "localtime", "a\0", "zone.tab")),
         {"overlap": "queue"},
+        {"on": "lm"},
         {"catch_up_ms": 32 * DAY_MS},
     ],
 )

@@ -55,7 +55,7 @@ def logs_of_run(daemon, *words):
 def test_a_workflow_without_times_is_shown_and_started_by_name(daemon, tmp_path):
     (tmp_path / "work/eval.yaml").write_text(YAML)
     (tmp_path / "work/values.yaml").write_text("{model: file, n: 4}")
-    assert "Missing option '--cron'" in cli(daemon, "schedule", "set", "eval", "eval.yaml", status=2).stderr
+    assert "--on WORKFLOW" in cli(daemon, "schedule", "set", "eval", "eval.yaml", status=2).stderr
     cli(daemon, "schedule", "set", "eval", "eval.yaml", "--cron", "never", "-p", "n=2", "--priority", "7")
     os.remove("eval.yaml")
 

@@ -22,7 +22,7 @@ from ffd._api.operations.notices import Notices
 from ffd._daemon.notices import mail
 from ffd._daemon.notices.message import DROPPED
 from ffd._daemon.notices.outbox import GATHER_MS, NAMED_COUNT, STALE_MS, News, Outbox
-from ffd.core.commands import Cancel, PauseSchedule, Retry, Submit
+from ffd.core.commands import Cancel, ReportSchedule, Retry, Submit
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
@@ -174,6 +174,59 @@ async def test_a_failed_finally_task_does_not_hide_a_cancellation(mailbox):
     assert mailbox.subjects() == ["wf.1 cancelled by bo"] and "1 failed" in mailbox.body()
 
 
+async def report(site, what, schedule="s", by=""):
+    await site.engine.ask(
+        ReportSchedule(project="default", schedule=schedule, owner="ana", what=what, by=by, why="cost")
+    )
+
+
+@simulated
+async def test_a_schedule_that_skips_each_minute_is_told_once_in_12_hours(mailbox):
+    async with Site(mailbox).running() as site:
+        await site.notify(mine=True)
+        for what in ["skipped"] * 5 + ["missed", "refused"] * 5:
+            await report(site, what)
+            await anyio.sleep(MINUTE_S)
+        await report(site, "deleted", "other", "bo")
+        await anyio.sleep(10)
+        site.world.clock.wall_shift_ms = 12 * HOUR_S * 1000
+        await report(site, "skipped")
+        await anyio.sleep(10)
+    assert mailbox.subjects() == [
+        "schedule s skipped a run",
+        "schedule s missed a run",
+        "schedule s could not start a run",
+        "schedule other deleted by bo",
+        "schedule s skipped a run",
+    ]
+
+
+@simulated
+async def test_early_failures_and_smoke_tests_do_not_delay_a_crash(mailbox):
+    async with Site(mailbox).running() as site:
+        await site.notify(mine=True)
+        await site.submit(job("7m", 1), name="long")
+        await site.submit(job(exit_code=1), name="shell", labels={"ffd-shell": "true"})
+        for wait_s in (10, MINUTE_S, 5 * MINUTE_S):
+            await site.submit(job(exit_code=1))
+            await anyio.sleep(wait_s)
+        await anyio.sleep(MINUTE_S)
+    assert mailbox.subjects() == ["wf.1 failed", "wf.2 failed", "wf.3 failed", "long.1 failed"]
+
+
+@simulated
+async def test_the_start_of_a_run_that_its_user_has_cancelled_is_not_sent(mailbox):
+    async with Site(mailbox).running() as site:
+        await site.submit(job("1h"), labels=ASKED)
+        await anyio.sleep(10)
+        second = await site.submit(job("1h"), labels=ASKED)
+        await anyio.sleep(10)
+        await site.engine.ask(Cancel(workflow=second, by="ana"))
+        await anyio.sleep(10 * MINUTE_S)
+        assert (await site.latest()).outcome == "sent"
+    assert mailbox.subjects() == ["wf.1 started"]
+
+
 @simulated
 async def test_an_approval_and_a_schedule_that_someone_else_paused_are_problems(mailbox):
     async with Site(mailbox).running() as site:
@@ -182,7 +235,7 @@ async def test_an_approval_and_a_schedule_that_someone_else_paused_are_problems(
         await anyio.sleep(10)
         assert "  ffd approve wf.1/deploy --project default\n" in mailbox.body()
         for by in ("ana", "bo"):
-            await site.engine.ask(PauseSchedule(project="default", schedule=f"of-{by}", owner="ana", by=by, why="cost"))
+            await report(site, "paused", f"of-{by}", by)
         await anyio.sleep(MINUTE_S)
     assert mailbox.subjects() == ["wf.1 waits for approval", "schedule of-bo paused by bo"]
     assert "\n  cost\n" in mailbox.body()
@@ -265,7 +318,7 @@ async def test_without_details_a_message_has_only_the_run_its_state_and_the_link
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("period_s", "most_count"),
-    [(20, 2), (HOUR_S, 7), pytest.param(10 * HOUR_S, 20, marks=pytest.mark.full)],
+    [(20, 2), (HOUR_S, 8), pytest.param(10 * HOUR_S, 20, marks=pytest.mark.full)],
 )
 @simulated
 async def test_500_runs_give_a_few_messages_that_count_each_once(mailbox, period_s, most_count):

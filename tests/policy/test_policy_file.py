@@ -141,7 +141,7 @@ def test_the_line_ends_of_a_workflow_file_are_no_difference(tmp_path):
         ("roles: {write: [{group: a}]}", "user:NAME", "without a space"),
         ("roles: {write: [user:ju\u0308rgen]}", "separate characters", "write user:jürgen"),
         ("schedules: {n: kep}", "expected keep", "keep"),
-        ("schedules: {n: {file: n.yaml}}", "missing required field `cron`", "cron: never"),
+        ("schedules: {n: {file: n.yaml}}", "needs `cron` or `on`", "or `never`"),
         ("schedules: {a b: {file: n.yaml, cron: never}}", "invalid schedule name", "letters"),
         ("schedules: {n: {file: n.yaml, cron: daily}}", "5 fields", "30 2"),
         ("schedules: {n: {file: n.yaml, cron: never, tz: Europe/Berlim}}", "time zone", "Europe/Berlin"),

@@ -70,7 +70,7 @@ AUDITED_FIELDS: Mapping[type, tuple[str, tuple[str, ...]]] = {
     commands.SetQuota: ("set_quota", ("changes", "replace")),
     commands.RemoveTenant: ("remove_tenant", ()),
     commands.DropResults: ("drop_cache", ()),
-    commands.PauseSchedule: ("pause_schedule", ()),
+    commands.ReportSchedule: ("report_schedule", ()),  # The request that causes it writes the entry.
 }
 _DEFAULTS = {kind: {field.name: field.default for field in msgspec.structs.fields(kind)} for kind in AUDITED_FIELDS}
 

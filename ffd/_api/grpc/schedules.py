@@ -20,7 +20,7 @@ class Schedules(schedules_grpc.SchedulesBase):
     async def Set(self, access: Access, request: pb.SetScheduleRequest) -> SchedulePage:
         given = request.timetable
         catch_up_ms = given.catch_up_ms if given.HasField("catch_up_ms") else DEFAULT_CATCH_UP_MS
-        timetable = Timetable(given.cron, given.timezone or "UTC", given.overlap or "skip", catch_up_ms)
+        timetable = Timetable(given.cron, given.timezone or "UTC", given.overlap, catch_up_ms, given.on)
         submission = decode_submission(request.submission, request.submission.source)
         return await self.serving.schedules.set(access, request.name, timetable, submission, force=request.force)
 

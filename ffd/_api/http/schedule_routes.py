@@ -22,12 +22,19 @@ IGNORED_BODY_WARNING = (
 
 
 class ScheduleBody(Body):
-    """A timetable, and the workflow file to submit with its options. `force` replaces another user's schedule."""
+    """A timetable, and the workflow file to submit with its options.
 
-    cron: str
+    Attributes:
+        on: In place of `cron`, the name of the workflow whose successes each start a run.
+        overlap: `skip`, `allow` or `replace`. The default is `skip`, or `allow` with `on`.
+        force: Whether to replace a schedule that another user owns.
+    """
+
     source: str
+    cron: str = ""
+    on: str = ""
     timezone: str = "UTC"
-    overlap: str = "skip"
+    overlap: str = ""
     catch_up_ms: Int = DEFAULT_CATCH_UP_MS
     filename: str = "<http>"
     params: dict[str, Any] = {}
@@ -88,7 +95,7 @@ async def set_schedule(call: Call) -> SchedulePage:
         "source": body.source.encode(),
         "documents": {path: text.encode() for path, text in body.documents.items()},
     }
-    timetable = Timetable(body.cron, body.timezone, body.overlap, body.catch_up_ms)
+    timetable = Timetable(body.cron, body.timezone, body.overlap, body.catch_up_ms, body.on)
     submission = Submission(**options)
     return await call.serving.schedules.set(call.access, call.path["id"], timetable, submission, force=body.force)
 

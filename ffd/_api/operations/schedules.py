@@ -1,4 +1,4 @@
-"""Schedules: stored submissions that the leader repeats at the times of a cron expression.
+"""Schedules: stored submissions that the leader repeats at the times of a cron expression, or after each success.
 
 A schedule's records (see `plugins._interfaces.records`) hold its `SchedulePage` and its `Submission`. At a scheduled
 time, one commit both accepts the workflow and advances the page to the next time. A new leader therefore sees either
@@ -7,15 +7,15 @@ both or neither, and each time starts at most one workflow.
 For example, a schedule with `0 2 * * *` is next due on Monday, and the daemon is down until Wednesday at 09:00. Monday
 and Tuesday are recorded as missed. Wednesday's run starts, because it is within the catch-up period of 12 hours.
 
-`_daemon.jobs.schedule_runner` calls `fire` when a schedule is due. `schedule_owners` checks the permissions,
-and `schedule_contents` describes the stored submission.
+`_daemon.jobs.schedule_runner` calls `fire` when a time is due, and `trigger` after a success. `schedule_owners` checks
+the permissions, `schedule_triggers` checks `on`, and `schedule_contents` describes the stored submission.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from itertools import islice, takewhile
 from typing import Any
 from weakref import WeakValueDictionary
@@ -33,16 +33,18 @@ from ffd._api.limits import ApiLimits, check_name, limit_exceeded
 from ffd._api.operations import timetables
 from ffd._api.operations.schedule_contents import schedule_digest, source_of, with_contents, without_unused_documents
 from ffd._api.operations.schedule_owners import OWNERS, blocked_reason, check_owner, take_ownership
+from ffd._api.operations.schedule_triggers import checked_trigger, is_own_success
 from ffd._api.submit.overrides import with_params
 from ffd._api.submit.run_keys import refuse_keys
 from ffd._api.submit.shared_paths import shared_path_warnings
 from ffd._api.submit.submission import Submitter
 from ffd.core._repeats.source_files import stored_in_utf8
 from ffd.core._text import some
-from ffd.core.commands import Accepted, Answer, Cancel, PauseRecorded, PauseSchedule, Submit
+from ffd.core.commands import Accepted, Answer, Cancel, ReportSchedule, ScheduleReported, Submit
 from ffd.core.model import TERMINAL
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins._interfaces.records import Changes, Records
+from ffd.plugins._support.trigger_records import SUCCESSES, TRIGGERS, Success, schedule_of
 from ffd.plugins.ports import Auth
 from ffd.protocol.schedule_shapes import _NEVER, DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, ScheduleRun, Timetable
 from ffd.protocol.shapes import _SCHEDULE_LABEL, Submission, SubmitResult
@@ -68,42 +70,64 @@ class Locked:
     """Exclusive access to one schedule, as of one leader term. `page` is None if the schedule does not exist."""
 
     def __init__(self, engine: Engine, records: Records, key: str, page: SchedulePage | None) -> None:
-        self._engine, self._records = engine, records
+        self._engine = engine
+        self.records = records
         self.key, self.page = key, page
+        self.success_key = ""
 
     def check_term(self) -> None:
         """Raise Unavailable if another leader may have changed the schedule. Do not await before the next write."""
-        if self._engine.records() is not self._records:
+        if self._engine.records() is not self.records:
             raise Unavailable("the leader has changed", hint="try again")
 
     async def stored_submission(self) -> Submission:
         """Return the submission exactly as it was stored, which is what its digest covers."""
-        return msgspec.msgpack.decode(await self._records.get(SUBMISSIONS + self.key) or b"", type=Submission)
+        return msgspec.msgpack.decode(await self.records.get(SUBMISSIONS + self.key) or b"", type=Submission)
 
     async def submission(self) -> Submission:
         return stored_in_utf8(await self.stored_submission())
 
     def changes(self, page: SchedulePage) -> Changes:
-        return {PAGES + self.key: _encode(page)}
+        """Return the changes that store `page`. They also delete the record of the success that is being handled."""
+        changes: dict[str, bytes | None] = {PAGES + self.key: _encode(page)}
+        if self.success_key:
+            changes[self.success_key] = None
+        return changes
 
-    async def write(self, access: Access, page: SchedulePage, changes: Changes, detail: str = "") -> None:
-        self.check_term()
-        with anyio.CancelScope(shield=True):  # keep the lock until the write is visible
-            await access.write(changes, project=page.project, target=page.name, detail=detail)
+    async def write(
+        self, access: Access, page: SchedulePage, changes: Changes, detail: str = "", news: ReportSchedule | None = None
+    ) -> None:
+        """Write records in one commit with their audit entry, and with the event that `news` asks for."""
+        if news is None:
+            self.check_term()
+            with anyio.CancelScope(shield=True):  # keep the lock until the write is visible
+                await access.write(changes, project=page.project, target=page.name, detail=detail)
+            return
+        await access.recheck()
+        entry = audit.new_entry(access.principal.name, access.source, access.verb, page.project, page.name, detail)
+        await self._report(news, {**changes, **audit.records_of(entry)})
 
-    async def pause(
-        self, access: Access | None, page: SchedulePage, reason: str, by: str = "", others: Changes | None = None
-    ) -> SchedulePage:
-        """Store `page` as paused, in one commit with its event and the records `others`. Only `access` is audited."""
-        page = replace(page, paused=reason, next_at_ms=0)
-        command = PauseSchedule(by=by, project=page.project, schedule=page.name, owner=page.owner, why=reason)
-
-        def with_page(answer: Answer | FfdError | None) -> Changes:
-            return {**self.changes(page), **(others or {})} if isinstance(answer, PauseRecorded) else {}
-
+    async def _report(self, news: ReportSchedule, changes: Changes) -> None:
         self.check_term()
         with anyio.CancelScope(shield=True):
-            await (access.ask(command, with_page, target=page.name) if access else self._engine.ask(command, with_page))
+            await self._engine.ask(news, lambda answer: changes if isinstance(answer, ScheduleReported) else {})
+
+    async def pause(self, access: Access | None, page: SchedulePage, reason: str, by: str = "") -> SchedulePage:
+        """Store `page` as paused, in one commit with its event. Without `access`, there is no audit entry."""
+        page = replace(page, paused=reason, next_at_ms=0)
+        news = _news(page, "paused", reason, by)
+        if access is None:
+            await self._report(news, self.changes(page))
+        elif by:
+            await self.write(replace(access, verb="pause_schedule"), page, self.changes(page), news=news)
+        else:
+            await self.write(access, page, self.changes(page), "refused", news)
+        return page
+
+    async def note_omission(self, access: Access, page: SchedulePage, run: ScheduleRun) -> SchedulePage:
+        """Store and announce that a run was skipped, missed or refused."""
+        page = _noted(page, run)
+        await self.write(access, page, self.changes(page), run.outcome, _news(page, run.outcome, run.detail))
         return page
 
 
@@ -117,6 +141,7 @@ class Schedules:
         self._limits = limits
         self._now_ms = now_ms
         self._locks: WeakValueDictionary[str, anyio.Lock] = WeakValueDictionary()
+        self._setting = anyio.Lock()  # Two concurrent requests must not each add half of a cycle.
         self._waiting: dict[str, ScheduleRun] = {}  # by record key: the due times that could not be handled yet
 
     # ------------------------------------------------------------------------------------------------ user requests
@@ -136,6 +161,7 @@ class Schedules:
         refuse_keys(submission)
         submission = replace(submission, key="", dry_run=False, labels={**submission.labels, LABEL: name})
         checked, command = await self._submitter.prepare(access, submission)
+        assert command is not None
         project = checked.project
         kept = await without_unused_documents(submission)
         digest = "" if kept.documents == submission.documents else schedule_digest(submission)
@@ -143,11 +169,14 @@ class Schedules:
         if len(stored) > SUBMISSION_BYTES:
             raise Refusal(f"a scheduled workflow file can have at most {SUBMISSION_BYTES:,} bytes", code="limit")
         detail = _audit_detail(timetable, submission)
-        async with self._locked(f"{project} {name}") as locked:
+        async with self._locked(f"{project} {name}") as locked, self._setting:
             if locked.page is None:
                 await self._check_count(project)
             elif not force:
                 self._refuse_unless_own(access, locked.page, "replace", "choose another name")
+            trigger = None
+            if timetable.on:
+                trigger = checked_trigger(await locked.records.cached(TRIGGERS), locked.key, timetable.on, command)
             old = locked.page or SchedulePage(name=name, project=project, timetable=Timetable(""), owner="")
             owner_changes, warnings = await take_ownership(access, self._auth, project, locked.key, timetable)
             paused = old.paused if old.is_paused_by_user else ""
@@ -156,9 +185,10 @@ class Schedules:
             page = replace(page, filename=submission.filename, code=submission.code, digest=digest)
             page = self._advanced(page) if (is_retimed or old.paused) and not paused else page
             changes = {**locked.changes(page), **owner_changes, SUBMISSIONS + locked.key: stored}
-            await locked.write(access, page, changes, detail)
+            changes[TRIGGERS + locked.key] = trigger
+            await locked.write(access, page, changes, detail, _news_for_owner(access, old, "replaced"))
         is_recurring = timetable.cron != _NEVER
-        if is_recurring and command and not command.spec.ttl_success_ms and not self._engine.has_retention_policy():
+        if is_recurring and not command.spec.ttl_success_ms and not self._engine.has_retention_policy():
             warnings += (NEVER_EXPIRES_WARNING,)
         page = await with_contents(page, submission, self._submitter, access.team)
         return replace(await self._described(page), warnings=checked.warnings + warnings)
@@ -212,7 +242,9 @@ class Schedules:
     def _with_waiting(self, page: SchedulePage) -> SchedulePage:
         """Add why a due run has not started to the history. That entry is never stored."""
         run = self._waiting.get(f"{PAGES}{page.project} {page.name}")
-        return _noted(page, run) if run is not None and run.due_at_ms == page.next_at_ms else page
+        if run is None or page.paused:
+            return page
+        return _noted(page, run) if page.timetable.on or run.due_at_ms == page.next_at_ms else page
 
     async def pause(self, access: Access, name: str, project: str) -> SchedulePage:
         async with self._found(access, name, project) as (locked, page):
@@ -234,8 +266,9 @@ class Schedules:
                 owner_changes, warnings = await take_ownership(
                     access, self._auth, page.project, locked.key, page.timetable
                 )
+                news = _news_for_owner(access, page, "resumed")
                 page = self._advanced(replace(page, paused="", is_paused_by_user=False, owner=access.principal.name))
-                await locked.write(access, page, {**locked.changes(page), **owner_changes})
+                await locked.write(access, page, {**locked.changes(page), **owner_changes}, news=news)
         return replace(await self._described(page), warnings=warnings)
 
     async def remove(self, access: Access, name: str, project: str, *, force: bool = False) -> SchedulePage:
@@ -243,7 +276,8 @@ class Schedules:
         async with self._found(access, name, project) as (locked, page):
             if not force:
                 self._refuse_unless_own(access, page, "delete", "ask its owner")
-            await locked.write(access, page, {prefix + locked.key: None for prefix in (PAGES, SUBMISSIONS, OWNERS)})
+            changes = {prefix + locked.key: None for prefix in (PAGES, SUBMISSIONS, OWNERS, TRIGGERS)}
+            await locked.write(access, page, changes, news=_news_for_owner(access, page, "deleted"))
             self._waiting.pop(PAGES + locked.key, None)
         return page
 
@@ -261,11 +295,13 @@ class Schedules:
         """Start an extra run now, as the caller. The scheduled times and the overlap policy are not involved.
 
         `at` is the run's `run.scheduled_at`, or "" for the current time. `params` and `params_text` replace the stored
-        parameters of the same names, for this run only.
+        parameters of the same names, for this run only. With `on`, the run comes after the newest successful one.
         """
         async with self._found(access, name, project) as (locked, page):
             due_ms = timetables.parse_time(page.timetable, at) if at else self._now_ms()
             submission = with_params(await locked.submission(), params or {}, params_text or {})
+            if page.timetable.on:
+                submission = replace(submission, after=f"{page.timetable.on}@succeeded")
             result, command = await self._submitter.prepare(access, replace(submission, key=key))
             assert command is not None
             if at:  # A repeated idempotency key must not return the run for another time.
@@ -290,59 +326,107 @@ class Schedules:
             page, now_ms = locked.page, self._now_ms()
             if page is None or not 0 < page.next_at_ms <= now_ms:
                 return None
-            try:
-                run = await self._fire_due(locked, page, now_ms)
-            except FfdError as error:
-                detail = f"{error.message}; {error.hint}" if error.hint else error.message
-                self._waiting[key] = ScheduleRun(page.next_at_ms, "waiting", detail=detail[:DETAIL_CHARS])
-                raise
-            self._waiting.pop(key, None)
-            return run
+            with self._noting_errors(locked, page.next_at_ms):
+                return await self._fire_due(locked, page, now_ms)
 
-    async def _fire_due(self, locked: Locked, page: SchedulePage, now_ms: int) -> ScheduleRun:
-        records = self._engine.records()
-        job = await records.get(OWNERS + locked.key)
-        owner, reason = await check_owner(records, self._auth, page.owner, page.project, job)
+    async def trigger(self, success_key: str) -> ScheduleRun | None:
+        """Handle the `Success` record with this key, and return what happened. Raise the same errors as `fire`."""
+        async with self._locked(schedule_of(success_key)) as locked:
+            record = (await locked.records.cached(SUCCESSES)).get(success_key)
+            if record is None:
+                return None
+            page, success = locked.page, msgspec.json.decode(record, type=Success)
+            if page is None or page.timetable.on != success.name:  # The schedule was changed after the success.
+                await locked.records.write({success_key: None})
+                return None
+            locked.success_key = success_key
+            if page.paused:
+                run = ScheduleRun(success.at_ms, "skipped", detail=f"{success.handle} succeeded during a pause")
+                await locked.records.write(locked.changes(_noted(page, run)))
+                return run
+            with self._noting_errors(locked, success.at_ms):
+                access, reason = await self._owner_access(locked, page)
+                return await self._run_or_explain(access, reason, locked, page, success.at_ms, success)
+
+    @contextmanager
+    def _noting_errors(self, locked: Locked, due_ms: int) -> Iterator[None]:
+        """Remember the error that keeps a due run waiting, for `_with_waiting`."""
+        try:
+            yield
+        except FfdError as error:
+            detail = f"{error.message}; {error.hint}" if error.hint else error.message
+            self._waiting[PAGES + locked.key] = ScheduleRun(due_ms, "waiting", detail=detail[:DETAIL_CHARS])
+            raise
+        self._waiting.pop(PAGES + locked.key, None)
+
+    async def _owner_access(self, locked: Locked, page: SchedulePage) -> tuple[Access, str]:
+        """Return the access with which the schedule's runs are submitted, and why its owner may not submit, or ""."""
+        job = await locked.records.get(OWNERS + locked.key)
+        owner, reason = await check_owner(locked.records, self._auth, page.owner, page.project, job)
         # The name is enough here, because `set` accepted a file with `inherit_env` only from the user itself.
         is_own = page.owner in inherited_env.daemon_user_names()
         access = Access(
             self._engine, owner, self._limits, "run_schedule", f"schedule {page.name}", is_daemon_user=is_own
         )
+        return access, reason
+
+    async def _fire_due(self, locked: Locked, page: SchedulePage, now_ms: int) -> ScheduleRun:
+        access, reason = await self._owner_access(locked, page)
         earliest_ms = max(page.next_at_ms, now_ms - max(page.timetable.catch_up_ms, MIN_CATCH_UP_MS))
         times = takewhile(lambda at_ms: at_ms <= now_ms, timetables.times_after(page.timetable, earliest_ms - 1))
         due_ms = max(times, default=0)
         if due_ms != page.next_at_ms:
-            detail = "no daemon could start runs from then until the next entry"
-            page = _noted(page, ScheduleRun(page.next_at_ms, "missed", detail=detail))
-        page = self._advanced(page, now_ms)
-        if due_ms and reason:
-            run = ScheduleRun(due_ms, "refused", detail=reason)
-            entry = audit.new_entry(page.owner, access.source, access.verb, page.project, page.name, run.outcome)
-            await locked.pause(None, _noted(page, run), reason, others=audit.records_of(entry))
-            return run
-        if due_ms:
+            since = timetables.time_text(page.timetable, page.next_at_ms)
+            missed = ScheduleRun(page.next_at_ms, "missed", detail=f"no daemon could start runs from {since} on")
+            page = replace(page, next_at_ms=due_ms) if due_ms else self._advanced(page, now_ms)
+            page = await locked.note_omission(access, page, missed)
+            if not due_ms:
+                return missed
+        return await self._run_or_explain(access, reason, locked, self._advanced(page, now_ms), due_ms)
+
+    async def _run_or_explain(
+        self,
+        access: Access,
+        pause_reason: str,
+        locked: Locked,
+        page: SchedulePage,
+        due_ms: int,
+        success: Success | None = None,
+    ) -> ScheduleRun:
+        """Start a run unless there is a `pause_reason`, and store `page` with the outcome."""
+        run = ScheduleRun(due_ms, "refused", detail=pause_reason)
+        if not pause_reason:
             try:
-                run = await self._run_due(access, locked, page, due_ms)
+                run = await self._run_due(access, locked, page, due_ms, success)
             except Refusal as refusal:
                 if refusal.code == "storage_full":
                     raise
                 run = ScheduleRun(due_ms, "refused", detail=refusal.message[:DETAIL_CHARS])
-                if refusal.code == "unsupported":  # Each later run would be refused too, and only a pause is announced.
-                    reason = f"{refusal.message}; {refusal.hint}" if refusal.hint else refusal.message
-                    await locked.pause(None, _noted(page, run), reason)
-                    return run
-            if run.outcome == "started":
-                return run
-            page = _noted(page, run)
-        await locked.write(access, page, locked.changes(page), page.history[0].outcome)
-        return page.history[0]
+                if refusal.code == "unsupported":  # Each later run would be refused too.
+                    pause_reason = f"{refusal.message}; {refusal.hint}" if refusal.hint else refusal.message
+        if run.outcome == "started":
+            return run
+        if success is not None:
+            run = replace(run, detail=f"after {success.handle}: {run.detail}")
+        if pause_reason:
+            await locked.pause(access, _noted(page, run), pause_reason)
+        else:
+            await locked.note_omission(access, page, run)
+        return run
 
-    async def _run_due(self, access: Access, locked: Locked, page: SchedulePage, due_ms: int) -> ScheduleRun:
+    async def _run_due(
+        self, access: Access, locked: Locked, page: SchedulePage, due_ms: int, success: Success | None
+    ) -> ScheduleRun:
         """Apply the overlap policy and submit the workflow. `page` is stored only if the outcome is `started`."""
         previous = await self._unfinished_run(page) if page.timetable.overlap != "allow" else ""
         if previous and page.timetable.overlap == "skip":
             return ScheduleRun(due_ms, "skipped", detail=f"{previous} had not finished")
-        _, command = await self._submitter.prepare(access, await locked.submission())
+        submission = await locked.submission()
+        if success is not None:
+            submission = replace(submission, after=success.handle)
+            if not await is_own_success(self._engine, success, page.owner):
+                access = replace(access, withholds_personal_secrets=True)
+        _, command = await self._submitter.prepare(access, submission)
         assert command is not None
         if previous:
             await self._cancel_previous(access, locked, page, previous)
@@ -430,7 +514,7 @@ def _split(key: str) -> tuple[str, str]:
 
 def _audit_detail(times: Timetable, submission: Submission) -> str:
     """Describe a version of a schedule. The digest stands for the files and parameters, which could hold a secret."""
-    options = [f"cron={times.cron}", f"timezone={times.timezone}"]
+    options = [f"on={times.on}" if times.on else f"cron={times.cron}", f"timezone={times.timezone}"]
     if times.overlap != "skip":
         options.append(f"overlap={times.overlap}")
     if times.catch_up_ms != DEFAULT_CATCH_UP_MS:
@@ -438,6 +522,16 @@ def _audit_detail(times: Timetable, submission: Submission) -> str:
     if submission.priority is not None:
         options.append(f"priority={submission.priority}")
     return " ".join([*options, f"digest={schedule_digest(submission)[:DIGEST_CHARS]}"])
+
+
+def _news(page: SchedulePage, what: str, why: str = "", by: str = "") -> ReportSchedule:
+    return ReportSchedule(by=by, project=page.project, schedule=page.name, owner=page.owner, what=what, why=why)
+
+
+def _news_for_owner(access: Access, page: SchedulePage, what: str) -> ReportSchedule | None:
+    """Return the news that the caller has taken `page` from its owner, or None if it is new or the caller's own."""
+    caller = access.principal.name
+    return None if page.owner in ("", caller) else _news(page, what, by=caller)
 
 
 def _noted(page: SchedulePage, run: ScheduleRun) -> SchedulePage:

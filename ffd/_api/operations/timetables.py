@@ -15,9 +15,10 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 from cronsim import CronSim, CronSimError
 
+from ffd.core._document.scalars import WORKFLOW_NAME
 from ffd.core._text import did_you_mean
 from ffd.errors import Refusal
-from ffd.protocol.schedule_shapes import _NEVER, OVERLAP_POLICIES, Timetable
+from ffd.protocol.schedule_shapes import _NEVER, DEFAULT_CATCH_UP_MS, OVERLAP_POLICIES, Timetable
 
 CRON_CHARS = 200
 MAX_CATCH_UP_MS = 31 * 86_400_000
@@ -39,7 +40,7 @@ YEARS = range(1971, 9999)  # in which an extra run's time can be
 
 
 def check(timetable: Timetable, now_ms: int) -> None:
-    """Raise `Refusal` (`invalid`) unless the timetable is valid, and has a future time or is `never`."""
+    """Raise `Refusal` (`invalid`) unless the timetable is valid, and has a future time, has `on` or is `never`."""
     cron, zone = ALIASES.get(timetable.cron, timetable.cron), timetable.timezone
     if timetable.overlap not in OVERLAP_POLICIES:
         hint = f"use one of {', '.join(OVERLAP_POLICIES)}"
@@ -51,6 +52,11 @@ def check(timetable: Timetable, now_ms: int) -> None:
     except (ZoneInfoNotFoundError, ValueError, OSError):
         hint = did_you_mean(zone[:80], sorted(available_timezones())) or "use an IANA name such as Europe/Berlin"
         raise Refusal(f"unknown time zone {zone[:80]!r}", field="timezone", hint=hint) from None
+    if timetable.on:
+        _check_trigger(timetable)
+        return
+    if not cron:
+        raise Refusal("a schedule needs `cron` or `on`", field="cron", hint=CRON_HINT)
     if cron == _NEVER:
         return
     if len(cron) > CRON_CHARS or len(cron.split()) != 5:
@@ -63,9 +69,20 @@ def check(timetable: Timetable, now_ms: int) -> None:
         raise Refusal(f"the cron expression {cron!r} matches no future time", field="cron", hint=CRON_HINT) from None
 
 
+def _check_trigger(timetable: Timetable) -> None:
+    if not WORKFLOW_NAME.fullmatch(timetable.on):
+        hint = "write the name alone, such as lm for the runs lm.1 and lm.2"
+        raise Refusal(f"{timetable.on[:80]!r} is not the name of a workflow", field="on", hint=hint)
+    if timetable.cron:
+        raise Refusal("a schedule cannot have both `cron` and `on`", field="on", hint="set two schedules")
+    if timetable.catch_up_ms != DEFAULT_CATCH_UP_MS:
+        hint = "leave it out, because each success starts a run, however late"
+        raise Refusal("a schedule with `on` has no catch-up period", field="catch_up_ms", hint=hint)
+
+
 def times_after(timetable: Timetable, after_ms: int) -> Iterator[int]:
     """Yield the scheduled times that are later than `after_ms`, in ascending order."""
-    if timetable.cron == _NEVER:
+    if timetable.on or timetable.cron == _NEVER:
         return
     zone = ZoneInfo(timetable.timezone)
     start = datetime.fromtimestamp(after_ms // 1000, zone)

@@ -20,7 +20,7 @@ CANCEL_HINT_COUNT = 20  # workflow IDs in the suggested command
 SCHEDULE_COLUMNS = [
     Column("SCHEDULE", lambda page: page.name),
     Column("PROJECT", lambda page: page.project),
-    Column("CRON", lambda page: page.timetable.cron),
+    Column("CRON", lambda page: page.timetable._text),
     Column("PAUSED", lambda page: page.paused),
 ]
 WORKFLOW_COLUMNS = [

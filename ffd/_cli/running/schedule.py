@@ -9,9 +9,11 @@ import click
 
 from ffd._cli import hints, output
 from ffd._cli.output import Column
+from ffd._cli.running.keys import take_keys
+from ffd._cli.running.one_line.options import OneLineCommand, job_options, parse_job
 from ffd._cli.running.submit import PARAM, PARAMS_FILE, may_have_code, params_options, report_snapshot
 from ffd._cli.session import ClientCommand, DurationType, Session, pass_session
-from ffd._cli.source import PYTHON_SOURCE, collect_params, read_source, report_rejection
+from ffd._cli.source import PYTHON_SOURCE, Source, collect_params, read_source, report_rejection
 from ffd._cli.viewing.source_files import print_source
 from ffd._view import terminal
 from ffd._view.user_label import user_label
@@ -28,24 +30,40 @@ NAME = click.argument("name")
 
 @click.group()
 def schedule() -> None:
-    """Store workflows, and run them at recurring times or by name."""
+    """Store workflows, and run them at recurring times, on a success or by name."""
 
 
-@schedule.command("set", cls=ClientCommand)
-@NAME
-@click.argument("file")
+class SetCommand(OneLineCommand):
+    """A command that takes the options of a one-line job, but leaves their description to `ffd submit --help`."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        of_jobs = {param.name for param in job_options(click.Command("")).params}
+        own = [param.get_help_record(ctx) for param in self.get_params(ctx) if param.name not in of_jobs]
+        with formatter.section("Options"):
+            formatter.write_dl([record for record in own if record])
+
+    def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
+        return ["[OPTIONS] NAME FILE | -- COMMAND..."]
+
+
+@schedule.command("set", cls=SetCommand)
+@click.argument("schedule_name", metavar="NAME")
+@click.argument("files", nargs=-1, required=True, metavar="FILE")
 @click.option(
     "--cron",
-    required=True,
+    default="",
     metavar="EXPR",
     help='When to run, e.g. "30 2 * * *" for 02:30 every day, or `never` to run only with `ffd schedule run`.',
+)
+@click.option(
+    "--on", default="", metavar="WORKFLOW", help="Instead of --cron, run after each success of this workflow."
 )
 @click.option("--tz", "timezone", default="UTC", metavar="ZONE", help="Time zone, e.g. Europe/Berlin. Default: UTC.")
 @click.option(
     "--overlap",
     type=click.Choice(("skip", "allow", "replace")),
-    default="skip",
-    help="While the previous run is unfinished, skip the new one (default), start it too, or cancel the previous one.",
+    help="While the previous run is unfinished, skip the new one, start it too, or cancel the previous one. "
+    "Default: skip, or allow with --on.",
 )
 @click.option(
     "--catch-up",
@@ -57,14 +75,17 @@ def schedule() -> None:
 @click.option("-y", "--yes", is_flag=True, help="Replace the schedule even if another user owns it.")
 @params_options
 @output.object_option
+@job_options
 @pass_session
 def set_(
     session: Session,
-    name: str,
-    file: str,
+    /,
+    schedule_name: str,
+    files: tuple[str, ...],
     cron: str,
+    on: str,
     timezone: str,
-    overlap: str,
+    overlap: str | None,
     catch_up_ms: int,
     pairs: tuple[str, ...],
     params_file: tuple[str, ...],
@@ -72,19 +93,26 @@ def set_(
     code_dir: str,
     no_cache: bool,
     form: str,
-    yes: bool = False,
+    yes: bool,
+    **options: Any,
 ) -> int:
-    """Create or replace the schedule NAME, which submits FILE.
+    """Create or replace the schedule NAME, which submits FILE or COMMAND.
 
     The workflow file, its parameters and its code are stored now. Later edits have no effect until you set the schedule
-    again.
+    again. A command takes the options of `ffd submit`, such as --gpus.
     """
     from ffd._cli.running.local_inputs import with_local_inputs
     from ffd.client._client import Submission, with_snapshot
     from ffd.protocol.schedule_shapes import Timetable
 
+    if not cron and not on:
+        raise click.UsageError('say when to run, with --cron "30 2 * * *", --cron never or --on WORKFLOW')
+    timetable = Timetable(cron, timezone, overlap or "", catch_up_ms, on)
     typed, texts = collect_params(pairs, params_file)
-    source = read_source(file, code_dir)
+    source = _read_workflow(session, files, options, code_dir, has_params=bool(typed or texts))
+    if options["print"]:
+        output.write(source.data.decode())
+        return 0
 
     async def work(client: Client) -> SchedulePage:
         submission = Submission(
@@ -104,7 +132,7 @@ def set_(
                 report_snapshot(snapshot)
         if source.is_python:
             submission = await with_local_inputs(client, submission)
-        return await client.set_schedule(name, Timetable(cron, timezone, overlap, catch_up_ms), submission, force=yes)
+        return await client.set_schedule(schedule_name, timetable, submission, force=yes)
 
     try:
         page = session.call(work)
@@ -114,6 +142,23 @@ def set_(
         hints.warn(warning)
     _show(page, form, has_history=False)
     return 0
+
+
+def _read_workflow(
+    session: Session, files: tuple[str, ...], options: dict[str, Any], code_dir: str, has_params: bool
+) -> Source:
+    """Read the workflow file, or generate one for a command."""
+    if keys := take_keys(options):
+        variable = min(keys)
+        hint = f"store it with `ffd secret set env/{variable}`, and use --secret {variable}"
+        raise Refusal(f"a schedule cannot keep the key {variable}", hint=hint)
+    if job := parse_job(files, options, code_dir, has_params, keys={}):
+        from ffd._cli.running.one_line.workflow import build_workflow, find_destination
+
+        return build_workflow(job, find_destination(session)).source
+    if len(files) > 1:
+        raise click.UsageError("a schedule has one FILE; put `--` before a command")
+    return read_source(files[0], code_dir)
 
 
 @schedule.command(cls=ClientCommand)
@@ -127,7 +172,7 @@ def ls(session: Session, form: str, owner: str = "") -> None:
     columns = [
         Column("PROJECT", lambda page: page.project),
         Column("NAME", lambda page: page.name),
-        Column("CRON", lambda page: page.timetable.cron),
+        Column("CRON", lambda page: page.timetable._text),
         Column("NEXT", _next_time),
         Column("OWNER", lambda page: user_label(page.owner, page.owner_display_name)),
         Column("LAST", lambda page: _outcome(page.history[0]) if page.history else ""),
@@ -161,7 +206,7 @@ def get(session: Session, name: str, form: str, is_source: bool = False) -> None
 def pause(session: Session, name: str) -> None:
     """Stop starting runs. Runs that have already started continue."""
     page = session.call(lambda client: client.pause_schedule(name, session.flags.get("project", "")))
-    output.write(f"paused schedule {terminal.cell(page.name)}\n")
+    output.write(terminal.cell(f"paused schedule {page.name}, owned by {page.owner}") + "\n")
 
 
 @schedule.command(cls=ClientCommand)
@@ -171,6 +216,8 @@ def resume(session: Session, name: str) -> None:
     """Continue a paused schedule from its next future time. You become its owner."""
     page = session.call(lambda client: client.resume_schedule(name, session.flags.get("project", "")))
     when = f"runs next at {_time(page, page.next_at_ms)}" if page.next_at_ms else "is active, but has no times"
+    if page.timetable.on:
+        when = f"runs after the next success of {page.timetable.on}"
     output.write(terminal.cell(f"schedule {page.name} {when}") + "\n")
     for warning in page.warnings:
         hints.warn(warning)
@@ -242,6 +289,12 @@ def _show(page: SchedulePage, form: str, has_history: bool = True) -> None:
     from ffd._view.details import pairs
 
     times = page.timetable
+    when = [
+        ("cron", f"{times.cron} ({times.timezone})"),
+        ("policy", f"overlap {times.overlap}, catch-up {duration_text(times.catch_up_ms)}"),
+    ]
+    if times.on:
+        when = [("on", f"each success of {times.on}"), ("policy", f"overlap {times.overlap}")]
     resume = f"{hints.program()} schedule resume {page.name}"
     rows = [
         ("schedule", f"{page.name} in {page.project}, owned by {user_label(page.owner, page.owner_display_name)}"),
@@ -249,8 +302,7 @@ def _show(page: SchedulePage, form: str, has_history: bool = True) -> None:
         *([("params", pairs(page.params))] if page.params else []),
         *([("priority", str(page.priority))] if page.priority is not None else []),
         *([("digest", page.digest[:12])] if page.digest else []),
-        ("cron", f"{times.cron} ({times.timezone})"),
-        ("policy", f"overlap {times.overlap}, catch-up {duration_text(times.catch_up_ms)}"),
+        *when,
         *([("paused", f"{page.paused}; continue with: {resume}")] if page.paused else []),
         *(("" if n else "next", _time(page, at_ms)) for n, at_ms in enumerate(page.upcoming_at_ms)),
         *(
@@ -265,7 +317,9 @@ def _show(page: SchedulePage, form: str, has_history: bool = True) -> None:
 def _next_time(page: SchedulePage) -> str:
     if page.next_at_ms:
         return _time(page, page.next_at_ms)
-    return "paused" if page.paused else "never"
+    if page.paused:
+        return "paused"
+    return "on success" if page.timetable.on else "never"
 
 
 def _outcome(run: ScheduleRun) -> str:

@@ -6,21 +6,25 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ffd._api.operations.notices import WISHES
 from ffd._daemon.clock import Clock
 from ffd._daemon.loaded_term import LoadedTerm
 from ffd._daemon.notices.listeners import Listeners, RunFacts, Wish
 from ffd._daemon.notices.outbox import HOUR_MS, MINUTE_MS, News, Outbox
+from ffd._view import terminal
+from ffd.core._causes.reasons import RESTARTS
 from ffd.core._state.apply import State
 from ffd.core.pages import PublicEvent
 from ffd.errors import Refusal
 from ffd.plugins.event_sink import Message
 from ffd.protocol.notice_shapes import _NOTIFY_LABEL
-from ffd.protocol.shapes import _SCHEDULE_LABEL
+from ffd.protocol.shapes import _SCHEDULE_LABEL, _SHELL_LABEL
 
 LONG_MS = 5 * MINUTE_MS  # Nobody needs a message after a shorter wait.
-REPEAT_MS = 12 * HOUR_MS  # A run's problem is reported again after this long.
+REPEAT_MS = 12 * HOUR_MS  # A problem of a run or schedule is reported again after this long.
+LOSS_MS = MINUTE_MS  # A preemption that loses less work is no problem.
 NOTE_CHARS = 300
 PROBLEMS = {
     "item.ended": "had a failure",
@@ -30,9 +34,12 @@ PROBLEMS = {
 }
 RETRIES = ("workflow.retried", "workflow.requeued", "task.updated")  # These can change the labels and `retried_by`.
 OPENINGS = ("workflow.accepted", "workflow.retried")  # These add an unfinished run.
+SCHEDULE_EVENTS = ("schedule.paused", "schedule.not_started", "schedule.taken")
+OMISSIONS = {"skipped": "skipped a run", "missed": "missed a run", "refused": "could not start a run"}
 EVENT_TYPES = (
     "workflow.accepted", "attempt.running", "item.ended:failed", "item.needs_attention", "workflow.doubted",
-    "task.unapproved", "workflow.ending:cancelled", "workflow.ended", "schedule.paused", *RETRIES,
+    "task.unapproved", "workflow.ending:cancelled", "workflow.ended", "attempt.ended:failed", *RETRIES,
+    *SCHEDULE_EVENTS,
 )  # fmt: skip
 END_KINDS = {"failed": ("problem", "end"), "succeeded": ("end",)}  # A cancellation is reported when it begins.
 
@@ -44,12 +51,14 @@ class Receipts(msgspec.Struct):
         created_at_ms: When the sink first ran.
         first_tasks: For each unfinished run that has started, the task that started first.
         told: For each unfinished run, when each `TOPIC USER` was last told.
+        told_omissions: When each `PROJECT SCHEDULE OUTCOME USER` was last told that a run did not start.
     """
 
     created_at_ms: int = 0
     outboxes: dict[str, Outbox] = {}
     first_tasks: dict[int, str] = {}
     told: dict[int, dict[str, int]] = {}
+    told_omissions: dict[str, int] = {}
 
 
 class Happening(NamedTuple):
@@ -60,12 +69,14 @@ class Happening(NamedTuple):
         kinds: The kinds of news that it belongs to.
         topic: A name by which a repetition is recognized, or "" if it cannot repeat.
         by: The user who caused it, and is therefore not told.
+        note: A detail that the run's state does not have.
     """
 
     what: str
     kinds: tuple[str, ...]
     topic: str = ""
     by: str = ""
+    note: str = ""
 
 
 class Unfinished(NamedTuple):
@@ -105,8 +116,8 @@ class Collector:
         ended_for: set[str] = set()
         for message, found in read:
             event = message.event
-            if event.type == "schedule.paused":
-                self._add_pause(message)
+            if event.type in SCHEDULE_EVENTS:
+                self._add_schedule_news(message)
             elif found is not None:
                 run, is_notable = found
                 wishes = self._listeners.of_run(run)
@@ -123,6 +134,8 @@ class Collector:
             elif event.type == "workflow.retried":
                 for each in self._receipts.outboxes.values():
                     each.note_retry(message.key, event.workflow_id)
+            elif event.type == "workflow.ending" and (own := self._receipts.outboxes.get(event.data["by"])):
+                own.withdraw(message.key, event.workflow_id)
         for user in ended_for:
             outbox = self._receipts.outboxes.get(user)
             if outbox and outbox.awaits_batch and outbox.due_at_ms() is not None:
@@ -156,7 +169,8 @@ class Collector:
     async def _facts(self, event: PublicEvent) -> RunFacts:
         workflow = event.workflow_id
         if event.type == "workflow.accepted" and _SCHEDULE_LABEL not in (labels := event.data["labels"]):
-            return RunFacts(workflow, event.project, event.data["by"], event.at_ms, labels.get(_NOTIFY_LABEL))
+            label, by = labels.get(_NOTIFY_LABEL), event.data["by"]
+            return RunFacts(workflow, event.project, by, event.at_ms, label, is_shell=_SHELL_LABEL in labels)
         if workflow in self._runs and event.type not in RETRIES:
             return self._runs[workflow]
         row = await self._term.reads.read(workflow, lambda state: state.workflows[workflow].row)
@@ -206,6 +220,10 @@ class Collector:
             return Happening(data["state"], END_KINDS.get(data["state"], ()))
         elif event.type == "workflow.ending":
             return Happening(f"cancelled by {data['by'] or 'ffd'}", ("problem", "end"), "cancellation", data["by"])
+        elif event.type == "attempt.ended":
+            if data.get("lost_ms", 0) >= LOSS_MS and data["cause"].get("reason") not in RESTARTS:
+                note = f"{event.task} lost {terminal.duration(data['lost_ms'])}: {data['cause'].get('message', '')}"
+                return Happening("lost unsaved work in a preemption", ("problem",), "preemption", note=note)
         elif event.type in PROBLEMS:
             reason = data.get("reason") or data.get("doubt", {}).get("kind", "")
             if event.type == "task.unapproved":
@@ -228,16 +246,36 @@ class Collector:
             told[key] = event.at_ms
         is_final = "end" in happening.kinds
         news = News(event.workflow, event.project, happening.what, event.at_ms, run.id, is_problem, is_final)
+        news = replace(news, note=happening.note[:NOTE_CHARS], is_early=is_quick)
         self._receipts.outboxes.setdefault(user, Outbox()).add(message.key, news, self._clock.wall_ms())
 
-    def _add_pause(self, message: Message) -> None:
+    def _add_schedule_news(self, message: Message) -> None:
+        """Tell a schedule's owner that someone else paused or took it, or that it started no run."""
         event, data = message.event, message.event.data
         owner = data["owner"]
-        if owner != data["by"] and "problem" in self._listeners.wishes_of(owner).mine:
-            subject, what = f"schedule {data['schedule']}", f"paused by {data['by'] or 'ffd'}"
-            note = "" if data["reason"] == what else data["reason"][:NOTE_CHARS]
-            news = News(subject, event.project, what, event.at_ms, 0, True, True, note)
-            self._receipts.outboxes.setdefault(owner, Outbox()).add(message.key, news, self._clock.wall_ms())
+        if owner == data.get("by") or "problem" not in self._listeners.wishes_of(owner).mine:
+            return
+        is_omission = event.type == "schedule.not_started"
+        if is_omission:
+            if not self._is_new_omission(f"{event.project} {data['schedule']} {data['outcome']} {owner}", event.at_ms):
+                return
+            what = OMISSIONS[data["outcome"]]
+        else:
+            what = f"{data.get('action', 'paused')} by {data['by'] or 'ffd'}"
+        reason = data.get("reason", what)
+        note = "" if reason == what else reason[:NOTE_CHARS]
+        subject = f"schedule {data['schedule']}"
+        news = News(subject, event.project, what, event.at_ms, 0, True, True, note, is_early=is_omission)
+        self._receipts.outboxes.setdefault(owner, Outbox()).add(message.key, news, self._clock.wall_ms())
+
+    def _is_new_omission(self, key: str, at_ms: int) -> bool:
+        """Return whether `key` was not told within `REPEAT_MS`, and if so, record that it is told now."""
+        told = self._receipts.told_omissions
+        if key in told and abs(at_ms - told[key]) < REPEAT_MS:
+            return False
+        recent = {other: told_ms for other, told_ms in told.items() if abs(at_ms - told_ms) < REPEAT_MS}
+        self._receipts.told_omissions = {**recent, key: at_ms}
+        return True
 
 
 def _ends_long_wait(state: State, event: PublicEvent) -> bool:

@@ -10,7 +10,7 @@ import msgspec
 from ffd._api.operations.notices import Wishes, decode_record
 from ffd.core.model import Workflow
 from ffd.protocol.notice_shapes import _NOTIFY_LABEL, _label_kinds
-from ffd.protocol.shapes import _SCHEDULE_LABEL
+from ffd.protocol.shapes import _SCHEDULE_LABEL, _SHELL_LABEL
 
 
 class RunFacts(msgspec.Struct):
@@ -22,6 +22,7 @@ class RunFacts(msgspec.Struct):
         may_have_doubts: False if the run certainly has no doubt or warning, so that its page need not be read.
         has_older_start: Whether the run started before the sink existed.
         started_tasks: The tasks whose wait has been checked.
+        is_shell: Whether it is a shell or a smoke test, which its user is watching.
     """
 
     id: int
@@ -35,6 +36,7 @@ class RunFacts(msgspec.Struct):
     retried_at_ms: int = 0
     has_older_start: bool = False
     started_tasks: set[str] = set()
+    is_shell: bool = False
 
     @classmethod
     def of_row(cls, row: Workflow) -> RunFacts:
@@ -42,6 +44,7 @@ class RunFacts(msgspec.Struct):
         label = row.labels.get(_NOTIFY_LABEL)
         run = cls(row.id, row.project, row.by, row.accepted_at_ms, label, row.retried_by, is_scheduled, True)
         run.retried_at_ms = row.started_at_ms if row.round > 1 else 0
+        run.is_shell = _SHELL_LABEL in row.labels
         return run
 
 
@@ -85,7 +88,7 @@ class Listeners:
         """Return the wish of each user who wants any news about the run."""
         wishes = {}
         for user in (run.by, run.retried_by):
-            if stored := self._by_user.get(user):
+            if (stored := self._by_user.get(user)) and not run.is_shell:
                 kinds = tuple(kind for kind in stored.mine if kind == "problem" or not run.is_scheduled)
                 wishes[user] = Wish(kinds, is_explicit=False)
         if run.label is not None:

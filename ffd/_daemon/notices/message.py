@@ -38,9 +38,11 @@ def subject_of(news: Sequence[News]) -> str:
         text = f"{news[0].subject} {news[0].what}"
     else:
         runs = [each for each in _by_urgency(news) if each.workflow or not each.subject]
-        schedules_count = len(news) - len(runs)
+        schedules = [each for each in news if each not in runs]
         parts = [f"{counted(sum(each.count for each in runs), 'run')}: {_counts(runs)}"] if runs else []
-        parts += [f"{counted(schedules_count, 'schedule')} paused"] if schedules_count else []
+        if schedules:
+            distinct = {(each.project, each.subject) for each in schedules}
+            parts.append(f"{counted(len(distinct), 'schedule')}: {_counts(schedules)}")
         text = "; ".join(parts)
     return f"[ffd] {_one_line(text, SUBJECT_CHARS)}"
 

@@ -5,7 +5,8 @@ A message carries all the news, and the gaps between messages grow. If a run fai
     sent at   09:00:05   09:01:05   09:06:05   09:21:05   10:21:05   11:21:05
     runs      1          1          5          15         60         60
 
-Problems and other news have separate gaps, so a success never delays a failure.
+Problems, early problems and other news have separate gaps. So neither a success nor a typing mistake, which fails
+within minutes of its submission, delays the news of a long run's crash.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ class News(msgspec.Struct, frozen=True, omit_defaults=True):
         what: The rest of the sentence, such as `failed` or `started train`.
         workflow: The run's ID, or 0.
         is_final: Whether no further news about the subject is expected.
-        note: Why a schedule was paused.
+        note: Why a schedule was paused or started no run.
+        is_early: Whether the problem came soon after the submission, or kept a schedule from submitting.
     """
 
     subject: str
@@ -46,10 +48,11 @@ class News(msgspec.Struct, frozen=True, omit_defaults=True):
     is_final: bool = False
     note: str = ""
     count: int = 1
+    is_early: bool = False
 
 
 class Pace(msgspec.Struct, omit_defaults=True):
-    """The pace of problems, or of other news.
+    """The pace of one kind of news.
 
     Attributes:
         level: The index in `GAPS_MS` of the gap before the next message.
@@ -99,13 +102,24 @@ class Outbox(msgspec.Struct, omit_defaults=True):
     postponed_until_ms: int = 0
     fault: str = ""
     unconfirmed: Digest | None = None
+    early_problems: Pace = msgspec.field(default_factory=Pace)
+
+    @property
+    def _paces(self) -> tuple[Pace, ...]:
+        return self.problems, self.early_problems, self.others
+
+    @property
+    def has_problem(self) -> bool:
+        return bool(self.problems.first_at_ms or self.early_problems.first_at_ms)
 
     def add(self, key: str, news: News, now_ms: int) -> None:
         """Add news, which replaces the earlier news about its run.
 
         A start does not replace a problem, and the failure of a `finally` task does not replace a cancellation.
         """
-        pace = self.problems if news.is_problem else self.others
+        pace = self.others
+        if news.is_problem:
+            pace = self.early_problems if news.is_early else self.problems
         if now_ms - pace.last_at_ms > QUIET_MS:
             pace.level = 0
         pace.first_at_ms = pace.first_at_ms or now_ms
@@ -136,6 +150,15 @@ class Outbox(msgspec.Struct, omit_defaults=True):
             self.unfinished[workflow] = replace(news, what=f"{news.what} (since retried)", is_final=False)
             self.key = key
 
+    def withdraw(self, key: str, workflow: int) -> None:
+        """Drop the unsent news of a run that the user has cancelled, so that no message reports it as started."""
+        if self.unfinished.pop(workflow, None) is None:
+            return
+        self.key = key
+        if not any(self.all_news()) and not self.has_dropped:
+            for pace in self._paces:
+                pace.first_at_ms = 0
+
     def _pop_final(self, workflow: int) -> News | None:
         for index, news in enumerate(self.final):
             if workflow and news.workflow == workflow:
@@ -159,7 +182,7 @@ class Outbox(msgspec.Struct, omit_defaults=True):
 
     def follow_clock(self, now_ms: int) -> None:
         """Treat times in the future as now, so that a clock that was set back holds no message."""
-        for pace in (self.problems, self.others):
+        for pace in self._paces:
             pace.sent_at_ms = min(pace.sent_at_ms, now_ms)
             pace.first_at_ms = min(pace.first_at_ms, now_ms)
             pace.last_at_ms = min(pace.last_at_ms, now_ms)
@@ -184,7 +207,7 @@ class Outbox(msgspec.Struct, omit_defaults=True):
         """Return when the next message is due, apart from a postponement, or None if there is no news."""
         if self.unconfirmed is not None:
             return self.unconfirmed.due_at_ms
-        paces = [pace for pace in (self.problems, self.others) if pace.first_at_ms]
+        paces = [pace for pace in self._paces if pace.first_at_ms]
         times = [max(pace.first_at_ms + GATHER_MS, pace.sent_at_ms + GAPS_MS[pace.level]) for pace in paces]
         if paces and self.is_batch_over:
             times.append(max(pace.last_at_ms for pace in paces) + GATHER_MS)
@@ -196,7 +219,7 @@ class Outbox(msgspec.Struct, omit_defaults=True):
 
     def is_quiet(self, now_ms: int) -> bool:
         """Return whether a new outbox would behave like this one."""
-        last_at_ms = max(self.problems.last_at_ms, self.others.last_at_ms)
+        last_at_ms = max(pace.last_at_ms for pace in self._paces)
         return self.due_at_ms() is None and now_ms - last_at_ms > QUIET_MS
 
     def postpone(self, now_ms: int, fault: str = "") -> None:
@@ -226,7 +249,7 @@ class Outbox(msgspec.Struct, omit_defaults=True):
 
     def _empty(self, now_ms: int, awaits_batch: bool) -> None:
         """Remove the news, and lengthen the gaps of the kinds of news that it had."""
-        for pace in (self.problems, self.others):
+        for pace in self._paces:
             if pace.first_at_ms:
                 pace.level = min(pace.level + 1, len(GAPS_MS) - 1)
                 pace.sent_at_ms, pace.first_at_ms = now_ms, 0

@@ -109,7 +109,7 @@ class NoticeSink(PacedSink):
             self._clean_up(now_ms)
             return False
         # A message that has failed may fail or hang again, so it waits for all others.
-        user, outbox = min(due, key=lambda pair: (pair[1].failure_count, not pair[1].problems.first_at_ms))
+        user, outbox = min(due, key=lambda pair: (pair[1].failure_count, not pair[1].has_problem))
         outbox.drop_stale(now_ms)
         await self._send_to(user, outbox)
         return True

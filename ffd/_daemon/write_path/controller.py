@@ -19,7 +19,7 @@ Each `failpoints.reach` call marks a place where tests can inject a fault.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 
 import anyio
@@ -40,6 +40,7 @@ from ffd.core._step import step
 from ffd.core.commands import AnyCommand, Retry
 from ffd.core.reports import AnyReport
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.plugins._support.trigger_records import success_records
 from ffd.plugins.ports import Batch
 
 STEP_MS = 10.0  # target CPU time for the inputs of a step; with the scheduler's run, loop lag stays below 50 ms
@@ -201,6 +202,7 @@ class Controller:
         self.degraded = ""  # why commits are failing, if they are
         self.suspects: list[Entry] = []  # the inputs of the current step, which stay here if the core raises
         self.clock_watch = ClockWatch(parts.clock)
+        self.triggers: Mapping[str, bytes] = {}  # the records of the schedules that start on a success
         self._is_storage_full = False
 
         self._deps = parts
@@ -322,6 +324,8 @@ class Controller:
         timer = _StepTimer(self._cpu_ms)
         decision = self._run_core(inputs, now_ms, timer)
         records = _attached_records(entries, decision)
+        if self.triggers:
+            records |= rows_of(success_records(self.triggers, decision, self._commits.stepped))
         decision.rows.meta.update(records)
         self.suspects = []
         step_ms = clock.monotonic_ms() - started_ms

@@ -160,7 +160,7 @@ declare namespace Api {
   interface TimePage { running_ms?: number; starting_ms?: number; waiting_ms?: number; lost_ms?: number;
     unconfirmed_ms?: number; failures?: Record<string, number>; is_partial?: boolean; repeated_ms?: number;
     avoidable_ms?: number; }
-  interface Timetable { cron: string; timezone?: string; overlap?: string; catch_up_ms?: number; }
+  interface Timetable { cron?: string; timezone?: string; overlap?: string; catch_up_ms?: number; on?: string; }
   interface TrendPoint { used_permille?: number; queued_count?: number; failed_count?: number; }
   interface Unknown { kind: string; name: string; reason: string; tasks?: Array<string>; task_count?: number; }
   interface UsagePage { project?: string; user?: string; model?: string; gpu_hours?: number;

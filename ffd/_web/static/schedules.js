@@ -52,8 +52,8 @@ function schedulesTable(schedules, denials, done) {
   };
   return table(schedules, [
     ["Schedule", ({ name, project }) => [link(href(["schedules"], { name, of: project }), name, "strong"), detail(project)]],
-    ["Times", ({ timetable }) => [h("code", {}, timetable.cron), detail(timetable.timezone)]],
-    ["Next", (each) => (each.paused ? [badge("suspended", "paused"), detail(each.paused)] : format.timestamp(each.next_at_ms) || "only by hand"), "wrap"],
+    ["Times", ({ timetable }) => [h("code", {}, timetable.cron || `on ${timetable.on}`), detail(timetable.timezone)]],
+    ["Next", (each) => (each.paused ? [badge("suspended", "paused"), detail(each.paused)] : format.timestamp(each.next_at_ms) || (each.timetable.on ? "on success" : "only by hand")), "wrap"],
     ["Last", ({ history, project }) => history?.[0] && [outcome(history[0], project), detail(format.ago(history[0].due_at_ms))], "wrap"],
     ["Owner", (each) => format.user(each.owner, each.owner_display_name), "wide"],
     ["", buttons],

@@ -1,4 +1,4 @@
-"""Give a task the awaited run's name and directory as variables, without letting them bypass its cache key."""
+"""Give a task the awaited run's name, directory and outputs as variables, without letting them bypass its cache key."""
 
 from __future__ import annotations
 
@@ -14,12 +14,18 @@ from ffd.core.spec import Task, Template
 
 RUN_VARIABLE: Final = "FFD_AFTER"
 DIRECTORY_VARIABLE: Final = "FFD_AFTER_DIR"
+OUTPUTS_VARIABLE: Final = "FFD_AFTER_OUTPUTS"
+_EXPRESSION_NAMES: Final = ("run.after", "run.after_dir", "run.after_outputs")
 _WITHOUT_DEFAULT: Final = re.compile(r"\$FFD_AFTER_DIR\b|\$\{FFD_AFTER_DIR\}")
 
 
 def names_awaited_run(task: Task) -> bool:
     """Return whether a task's definition has the variables or their expressions."""
-    return mentions(task, RUN_VARIABLE) or not _expression_names(task).isdisjoint(("run.after", "run.after_dir"))
+    return mentions(task, RUN_VARIABLE) or not _expression_names(task).isdisjoint(_EXPRESSION_NAMES)
+
+
+def uses_outputs(task: Task) -> bool:
+    return mentions(task, OUTPUTS_VARIABLE) or "run.after_outputs" in _expression_names(task)
 
 
 def uses_directory(task: Task) -> bool:
@@ -47,8 +53,11 @@ def after_variables(run: AwaitedRun, task: Task) -> dict[str, str]:
     """Return a task's variables. Raise `ExprError` if its shell would expand a missing directory to nothing."""
     if task.cache is not None and not names_awaited_run(task):
         return {}
+    variables = {RUN_VARIABLE: run.handle}
+    if run.outputs:
+        variables[OUTPUTS_VARIABLE] = run.outputs
     if run.directory:
-        return {RUN_VARIABLE: run.handle, DIRECTORY_VARIABLE: run.directory}
-    if _WITHOUT_DEFAULT.search(literal_text(task)):
+        variables[DIRECTORY_VARIABLE] = run.directory
+    elif _WITHOUT_DEFAULT.search(literal_text(task)):
         raise ExprError(f"${DIRECTORY_VARIABLE} has no value: {run.missing_text}")
-    return {RUN_VARIABLE: run.handle}
+    return variables

@@ -14,6 +14,7 @@ class AwaitedRun(msgspec.Struct, frozen=True, gc=False):
         runs_dir: Where the run's runtime keeps working directories, or "" if it does not. None before format 12.
         directory, no_directory: Where the run worked, or else why there is no such place (`_trials.run_directory`).
         round: The round of the run that `directory` describes.
+        outputs: Its outputs in that round as JSON, once the wait for it is over (`_trials.passed_outputs`).
     """
 
     workflow: int
@@ -23,6 +24,7 @@ class AwaitedRun(msgspec.Struct, frozen=True, gc=False):
     directory: str = ""
     no_directory: str = ""
     round: int = 0
+    outputs: str = ""
 
     @property
     def is_pending(self) -> bool:

@@ -650,4 +650,6 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.NodesUpdated: State._nodes_updated,
     ev.PreemptionCaused: lambda state, event, at_ms: None,  # `AttemptStopping` changes the victims
     ev.SchedulePaused: lambda state, event, at_ms: None,  # the schedule is a record
+    ev.ScheduledRunOmitted: lambda state, event, at_ms: None,
+    ev.ScheduleTaken: lambda state, event, at_ms: None,
 }

@@ -19,6 +19,7 @@ from ffd.core._packed_env import input_uris
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._trials.best_trial import best_trial, objective_of
 from ffd.core._trials.copies import mapped_copies
+from ffd.core._trials.passed_outputs import passed_outputs
 from ffd.core._workflow.checkpoints.removed_files import has_lost_files
 from ffd.core._workflow.expr_context import ExprContext
 from ffd.core._workflow.live import LiveWorkflow
@@ -27,9 +28,9 @@ from ffd.core.spec import Task
 
 
 def with_directory(run: AwaitedRun, live: LiveWorkflow) -> AwaitedRun:
-    """Return `run`, which describes `live`, with its directory or the reason why it has none.
+    """Return `run`, which describes `live`, with its outputs, and its directory or the reason why it has none.
 
-    While the run is awaited, both are predictions, and both are empty if its directory is not known yet.
+    While the run is awaited, it has no outputs. The other two are predictions, and may both be empty.
     """
     if run.runs_dir is None:
         directory, reason = "", "the wait began in an older release of ffd"
@@ -39,7 +40,8 @@ def with_directory(run: AwaitedRun, live: LiveWorkflow) -> AwaitedRun:
         directory, reason = predict_directory(live)
     else:
         directory, reason = _find_directory(live, run.runs_dir)
-    return replace(run, directory=directory, no_directory=reason, round=live.row.round)
+    outputs = "" if run.is_pending else passed_outputs(live)
+    return replace(run, directory=directory, no_directory=reason, round=live.row.round, outputs=outputs)
 
 
 def predict_directory(live: LiveWorkflow) -> tuple[str, str]:

@@ -310,7 +310,7 @@ FORMS: Mapping[type, Form | None] = {
     ev.AttemptEnded: _form(
         "attempt.ended", "All replicas of the attempt have ended, and its resources were released.", "outputs",
         state="outcome", cause=_CAUSE, warning=_warning,
-        metrics=lambda event: event.metrics or None,
+        metrics=lambda event: event.metrics or None, lost_ms=lambda event: event.lost_ms or None,
     ),
     ev.NodesChanged: _form("nodes.changed", "The node inventory changed.", node_count=lambda event: len(event.nodes)),
     ev.NodesUpdated: _form(
@@ -385,6 +385,14 @@ FORMS: Mapping[type, Form | None] = {
         "schedule.paused", "A user or the daemon paused the schedule, so it starts no more runs.", "schedule", "owner",
         "by", reason="why",
     ),
+    ev.ScheduledRunOmitted: _form(
+        "schedule.not_started", "A run of the schedule was `skipped`, `missed` or `refused`.", "schedule", "owner",
+        "outcome", reason="why",
+    ),
+    ev.ScheduleTaken: _form(
+        "schedule.taken", "A user other than its `owner` has `replaced`, `resumed` or `deleted` the schedule.",
+        "schedule", "owner", "by", "action",
+    ),
     ev.ClockStepped: None,
     ev.StoreIdentified: None,
     ev.RunNumbersFound: None,
@@ -433,6 +441,7 @@ FIELDS: Mapping[str, str] = {
     "tag": "the tag, such as `prod`",
     "previous": "the handle of the run that had the tag; empty if none had",
     "artifacts": "the `uri`, `size` and `sha256` of each stored artifact, by name",
+    "action": "what the user did with the schedule",
     "approvers": "the users (`user:NAME`) and groups (`group:NAME`) that may approve the task, besides administrators",
     "by": "the user who requested the change; empty if it was automatic",
     "cause": "an object with `kind` and, if known, [`reason`](stops.md#reasons), `message`, `rank`, `exit_code`,"
@@ -464,6 +473,7 @@ FIELDS: Mapping[str, str] = {
     "labels": "labels of the workflow",
     "weakened_approvals": "tasks whose approval the updated workflow file removed or weakened",
     "large_tasks": "tasks with too many items to list in `items`; each retried item gets an `item.ready` event",
+    "lost_ms": "how long a preempted attempt had worked without saving",
     "max_priority": "the highest priority that the tenant's workflows can have",
     "max_run_ms": "the longest time that one of the tenant's attempts may run; 0 means no limit",
     "metrics": "the progress and metrics that the task reported last, by name",
@@ -472,6 +482,7 @@ FIELDS: Mapping[str, str] = {
     "nodes": "names of the added or changed nodes",
     "origin": "the attempt that produced the cached result: `ref` (for use in commands), `workflow_id`, `task`, `item`"
     " (for a fan-out), `attempt` and `ended_at_ms`",
+    "outcome": "why the schedule started no run",
     "outputs": "outputs by name",
     "owner": "in every event of a run, its submitter; for a schedule, the user in whose name it starts runs",
     "params": "parameters by name",

@@ -288,6 +288,8 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.RecoveryStarted(_ATTEMPT, Recovery(("n1", "n2"), ("H100",), AT_MS)),
     ev.RecoveryEnded(_ATTEMPT, "its time is up"),
     ev.SchedulePaused("research/llm", "nightly", "anna", "", "anna may no longer submit to research/llm"),
+    ev.ScheduledRunOmitted("research/llm", "nightly", "anna", "skipped", "nightly.3 had not finished"),
+    ev.ScheduleTaken("research/llm", "nightly", "anna", "bo", "replaced"),
     ev.FailureArtifactsStored(_ATTEMPT, (FailureArtifact("model", 1, 0, "ffd://p/" + "a" * 64, 7, "b" * 64),)),
     ev.TaskRestarted(7, "train", 3, "me", ("n1",), True),
     ev.WorkflowUpdated(7, "train", "me", b"", {"lr": 0.1}, code="a" * 64, weakened_gates=("deploy",)),

@@ -33,6 +33,8 @@ def _owner(page: SchedulePage) -> str:
 def _next(page: SchedulePage, now_ms: int) -> str:
     if page.paused:
         return "paused"
+    if page.timetable.on:
+        return "on success"
     return f"in {terminal.duration(max(0, page.next_at_ms - now_ms))}" if page.next_at_ms else "never"
 
 
@@ -49,7 +51,7 @@ SCHEDULES = Listing(
     (
         Column("SCHEDULE", lambda page, now: page.name, 8, 24, is_name=True),
         Column("PROJECT", lambda page, now: page.project, 7, 20, is_name=True),
-        Column("CRON", lambda page, now: page.timetable.cron, 11, 20, worth=6),
+        Column("CRON", lambda page, now: page.timetable._text, 11, 20, worth=6),
         Column("TIME ZONE", lambda page, now: page.timetable.timezone, 9, 20, worth=3),
         Column("NEXT", _next, 6, 10, by=lambda page, now: page.next_at_ms),
         Column("OWNER", lambda page, now: _owner(page), 5, 16, worth=5),

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ffd.core._cache.after_variables import DIRECTORY_VARIABLE, names_awaited_run, uses_directory
+from ffd.core._cache.after_variables import DIRECTORY_VARIABLE, names_awaited_run, uses_directory, uses_outputs
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core._state.apply import State
@@ -117,10 +117,13 @@ def submission_warnings(live: LiveWorkflow) -> tuple[str, ...]:
 def _files_warning(live: LiveWorkflow, run: AwaitedRun) -> str:
     """Say how a workflow reaches the files of a run that works elsewhere, or why it cannot.
 
-    Say nothing if it uses them already, or if it is a ranked sweep that only queues behind a run with its own copies.
+    Say nothing if it uses them already or needs only that run's outputs, or if it is a ranked sweep that only queues
+    behind a run with its own copies.
     """
     tasks = live.dag.tasks.values()
     is_last = run == live.row.after
+    if is_last and any(map(uses_outputs, tasks)) and not any(map(uses_directory, tasks)):
+        return ""
     is_named = any(map(names_awaited_run, tasks))
     if not run.runs_dir:  # No two runs share a directory on this runtime.
         return run.missing_text if is_last and is_named else ""

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from ffd.proto.ffd.v1 import workflows_pb2 as ffd_dot_v1_dot_workflows__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16\x66\x66\x64/v1/schedules.proto\x12\x06\x66\x66\x64.v1\x1a\x16\x66\x66\x64/v1/workflows.proto\"f\n\tTimetable\x12\x0c\n\x04\x63ron\x18\x01 \x01(\t\x12\x10\n\x08timezone\x18\x02 \x01(\t\x12\x0f\n\x07overlap\x18\x03 \x01(\t\x12\x18\n\x0b\x63\x61tch_up_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x42\x0e\n\x0c_catch_up_ms\"\x82\x01\n\x12SetScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12$\n\ttimetable\x18\x02 \x01(\x0b\x32\x11.ffd.v1.Timetable\x12)\n\nsubmission\x18\x03 \x01(\x0b\x32\x15.ffd.v1.SubmitRequest\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\"\xee\x01\n\x0fScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\n\n\x02\x61t\x18\x04 \x01(\t\x12\x0e\n\x06source\x18\x05 \x01(\x08\x12\x13\n\x0bparams_json\x18\x06 \x01(\x0c\x12<\n\x0bparams_text\x18\x07 \x03(\x0b\x32\'.ffd.v1.ScheduleRequest.ParamsTextEntry\x12\r\n\x05\x66orce\x18\x08 \x01(\x08\x1a\x31\n\x0fParamsTextEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"6\n\x14ListSchedulesRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\t\"S\n\x0bScheduleRun\x12\x11\n\tdue_at_ms\x18\x01 \x01(\x03\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x10\n\x08workflow\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x04 \x01(\t\"\xe3\x03\n\x0eScheduleSource\x12\x10\n\x08\x66ilename\x18\x01 \x01(\t\x12\x0e\n\x06\x66ormat\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\x0c\x12\x38\n\tdocuments\x18\x04 \x03(\x0b\x32%.ffd.v1.ScheduleSource.DocumentsEntry\x12\x13\n\x0bparams_json\x18\x05 \x01(\x0c\x12;\n\x0bparams_text\x18\x06 \x03(\x0b\x32&.ffd.v1.ScheduleSource.ParamsTextEntry\x12\x32\n\x06labels\x18\x07 \x03(\x0b\x32\".ffd.v1.ScheduleSource.LabelsEntry\x12\x10\n\x08no_cache\x18\x08 \x01(\x08\x12\r\n\x05\x61\x66ter\x18\t \x01(\t\x12\x13\n\x0b\x63ode_commit\x18\n \x01(\t\x12\x15\n\rruns_in_place\x18\x0b \x01(\x08\x1a\x30\n\x0e\x44ocumentsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a\x31\n\x0fParamsTextEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xb8\x03\n\x0cSchedulePage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12$\n\ttimetable\x18\x03 \x01(\x0b\x32\x11.ffd.v1.Timetable\x12\r\n\x05owner\x18\x04 \x01(\t\x12\x0e\n\x06paused\x18\x05 \x01(\t\x12\x12\n\nnext_at_ms\x18\x06 \x01(\x03\x12\x18\n\x10last_workflow_id\x18\x07 \x01(\x03\x12\x10\n\x08\x66ilename\x18\x08 \x01(\t\x12\x0c\n\x04\x63ode\x18\t \x01(\t\x12$\n\x07history\x18\n \x03(\x0b\x32\x13.ffd.v1.ScheduleRun\x12\x16\n\x0eupcoming_at_ms\x18\x0b \x03(\x03\x12\x10\n\x08warnings\x18\x0c \x03(\t\x12\x1a\n\x12owner_display_name\x18\r \x01(\t\x12\x19\n\x11is_paused_by_user\x18\x0e \x01(\x08\x12\x13\n\x0bparams_json\x18\x0f \x01(\x0c\x12\x15\n\x08priority\x18\x10 \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06\x64igest\x18\x11 \x01(\t\x12&\n\x06source\x18\x12 \x01(\x0b\x32\x16.ffd.v1.ScheduleSourceB\x0b\n\t_priority\"E\n\x0cScheduleList\x12\'\n\tschedules\x18\x01 \x03(\x0b\x32\x14.ffd.v1.SchedulePage\x12\x0c\n\x04next\x18\x02 \x01(\t2\x95\x03\n\tSchedules\x12\x37\n\x03Set\x12\x1a.ffd.v1.SetScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12:\n\x04List\x12\x1c.ffd.v1.ListSchedulesRequest\x1a\x14.ffd.v1.ScheduleList\x12\x34\n\x03Get\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12\x36\n\x05Pause\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12\x37\n\x06Resume\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12\x33\n\x03Run\x12\x17.ffd.v1.ScheduleRequest\x1a\x13.ffd.v1.SubmitReply\x12\x37\n\x06Remove\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePageb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16\x66\x66\x64/v1/schedules.proto\x12\x06\x66\x66\x64.v1\x1a\x16\x66\x66\x64/v1/workflows.proto\"r\n\tTimetable\x12\x0c\n\x04\x63ron\x18\x01 \x01(\t\x12\x10\n\x08timezone\x18\x02 \x01(\t\x12\x0f\n\x07overlap\x18\x03 \x01(\t\x12\x18\n\x0b\x63\x61tch_up_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\n\n\x02on\x18\x05 \x01(\tB\x0e\n\x0c_catch_up_ms\"\x82\x01\n\x12SetScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12$\n\ttimetable\x18\x02 \x01(\x0b\x32\x11.ffd.v1.Timetable\x12)\n\nsubmission\x18\x03 \x01(\x0b\x32\x15.ffd.v1.SubmitRequest\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\"\xee\x01\n\x0fScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\t\x12\n\n\x02\x61t\x18\x04 \x01(\t\x12\x0e\n\x06source\x18\x05 \x01(\x08\x12\x13\n\x0bparams_json\x18\x06 \x01(\x0c\x12<\n\x0bparams_text\x18\x07 \x03(\x0b\x32\'.ffd.v1.ScheduleRequest.ParamsTextEntry\x12\r\n\x05\x66orce\x18\x08 \x01(\x08\x1a\x31\n\x0fParamsTextEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"6\n\x14ListSchedulesRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\t\"S\n\x0bScheduleRun\x12\x11\n\tdue_at_ms\x18\x01 \x01(\x03\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x10\n\x08workflow\x18\x03 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x04 \x01(\t\"\xe3\x03\n\x0eScheduleSource\x12\x10\n\x08\x66ilename\x18\x01 \x01(\t\x12\x0e\n\x06\x66ormat\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\x0c\x12\x38\n\tdocuments\x18\x04 \x03(\x0b\x32%.ffd.v1.ScheduleSource.DocumentsEntry\x12\x13\n\x0bparams_json\x18\x05 \x01(\x0c\x12;\n\x0bparams_text\x18\x06 \x03(\x0b\x32&.ffd.v1.ScheduleSource.ParamsTextEntry\x12\x32\n\x06labels\x18\x07 \x03(\x0b\x32\".ffd.v1.ScheduleSource.LabelsEntry\x12\x10\n\x08no_cache\x18\x08 \x01(\x08\x12\r\n\x05\x61\x66ter\x18\t \x01(\t\x12\x13\n\x0b\x63ode_commit\x18\n \x01(\t\x12\x15\n\rruns_in_place\x18\x0b \x01(\x08\x1a\x30\n\x0e\x44ocumentsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a\x31\n\x0fParamsTextEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xb8\x03\n\x0cSchedulePage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12$\n\ttimetable\x18\x03 \x01(\x0b\x32\x11.ffd.v1.Timetable\x12\r\n\x05owner\x18\x04 \x01(\t\x12\x0e\n\x06paused\x18\x05 \x01(\t\x12\x12\n\nnext_at_ms\x18\x06 \x01(\x03\x12\x18\n\x10last_workflow_id\x18\x07 \x01(\x03\x12\x10\n\x08\x66ilename\x18\x08 \x01(\t\x12\x0c\n\x04\x63ode\x18\t \x01(\t\x12$\n\x07history\x18\n \x03(\x0b\x32\x13.ffd.v1.ScheduleRun\x12\x16\n\x0eupcoming_at_ms\x18\x0b \x03(\x03\x12\x10\n\x08warnings\x18\x0c \x03(\t\x12\x1a\n\x12owner_display_name\x18\r \x01(\t\x12\x19\n\x11is_paused_by_user\x18\x0e \x01(\x08\x12\x13\n\x0bparams_json\x18\x0f \x01(\x0c\x12\x15\n\x08priority\x18\x10 \x01(\x05H\x00\x88\x01\x01\x12\x0e\n\x06\x64igest\x18\x11 \x01(\t\x12&\n\x06source\x18\x12 \x01(\x0b\x32\x16.ffd.v1.ScheduleSourceB\x0b\n\t_priority\"E\n\x0cScheduleList\x12\'\n\tschedules\x18\x01 \x03(\x0b\x32\x14.ffd.v1.SchedulePage\x12\x0c\n\x04next\x18\x02 \x01(\t2\x95\x03\n\tSchedules\x12\x37\n\x03Set\x12\x1a.ffd.v1.SetScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12:\n\x04List\x12\x1c.ffd.v1.ListSchedulesRequest\x1a\x14.ffd.v1.ScheduleList\x12\x34\n\x03Get\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12\x36\n\x05Pause\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12\x37\n\x06Resume\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePage\x12\x33\n\x03Run\x12\x17.ffd.v1.ScheduleRequest\x1a\x13.ffd.v1.SubmitReply\x12\x37\n\x06Remove\x12\x17.ffd.v1.ScheduleRequest\x1a\x14.ffd.v1.SchedulePageb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,29 +41,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SCHEDULESOURCE_LABELSENTRY']._loaded_options = None
   _globals['_SCHEDULESOURCE_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_TIMETABLE']._serialized_start=58
-  _globals['_TIMETABLE']._serialized_end=160
-  _globals['_SETSCHEDULEREQUEST']._serialized_start=163
-  _globals['_SETSCHEDULEREQUEST']._serialized_end=293
-  _globals['_SCHEDULEREQUEST']._serialized_start=296
-  _globals['_SCHEDULEREQUEST']._serialized_end=534
-  _globals['_SCHEDULEREQUEST_PARAMSTEXTENTRY']._serialized_start=485
-  _globals['_SCHEDULEREQUEST_PARAMSTEXTENTRY']._serialized_end=534
-  _globals['_LISTSCHEDULESREQUEST']._serialized_start=536
-  _globals['_LISTSCHEDULESREQUEST']._serialized_end=590
-  _globals['_SCHEDULERUN']._serialized_start=592
-  _globals['_SCHEDULERUN']._serialized_end=675
-  _globals['_SCHEDULESOURCE']._serialized_start=678
-  _globals['_SCHEDULESOURCE']._serialized_end=1161
-  _globals['_SCHEDULESOURCE_DOCUMENTSENTRY']._serialized_start=1015
-  _globals['_SCHEDULESOURCE_DOCUMENTSENTRY']._serialized_end=1063
-  _globals['_SCHEDULESOURCE_PARAMSTEXTENTRY']._serialized_start=485
-  _globals['_SCHEDULESOURCE_PARAMSTEXTENTRY']._serialized_end=534
-  _globals['_SCHEDULESOURCE_LABELSENTRY']._serialized_start=1116
-  _globals['_SCHEDULESOURCE_LABELSENTRY']._serialized_end=1161
-  _globals['_SCHEDULEPAGE']._serialized_start=1164
-  _globals['_SCHEDULEPAGE']._serialized_end=1604
-  _globals['_SCHEDULELIST']._serialized_start=1606
-  _globals['_SCHEDULELIST']._serialized_end=1675
-  _globals['_SCHEDULES']._serialized_start=1678
-  _globals['_SCHEDULES']._serialized_end=2083
+  _globals['_TIMETABLE']._serialized_end=172
+  _globals['_SETSCHEDULEREQUEST']._serialized_start=175
+  _globals['_SETSCHEDULEREQUEST']._serialized_end=305
+  _globals['_SCHEDULEREQUEST']._serialized_start=308
+  _globals['_SCHEDULEREQUEST']._serialized_end=546
+  _globals['_SCHEDULEREQUEST_PARAMSTEXTENTRY']._serialized_start=497
+  _globals['_SCHEDULEREQUEST_PARAMSTEXTENTRY']._serialized_end=546
+  _globals['_LISTSCHEDULESREQUEST']._serialized_start=548
+  _globals['_LISTSCHEDULESREQUEST']._serialized_end=602
+  _globals['_SCHEDULERUN']._serialized_start=604
+  _globals['_SCHEDULERUN']._serialized_end=687
+  _globals['_SCHEDULESOURCE']._serialized_start=690
+  _globals['_SCHEDULESOURCE']._serialized_end=1173
+  _globals['_SCHEDULESOURCE_DOCUMENTSENTRY']._serialized_start=1027
+  _globals['_SCHEDULESOURCE_DOCUMENTSENTRY']._serialized_end=1075
+  _globals['_SCHEDULESOURCE_PARAMSTEXTENTRY']._serialized_start=497
+  _globals['_SCHEDULESOURCE_PARAMSTEXTENTRY']._serialized_end=546
+  _globals['_SCHEDULESOURCE_LABELSENTRY']._serialized_start=1128
+  _globals['_SCHEDULESOURCE_LABELSENTRY']._serialized_end=1173
+  _globals['_SCHEDULEPAGE']._serialized_start=1176
+  _globals['_SCHEDULEPAGE']._serialized_end=1616
+  _globals['_SCHEDULELIST']._serialized_start=1618
+  _globals['_SCHEDULELIST']._serialized_end=1687
+  _globals['_SCHEDULES']._serialized_start=1690
+  _globals['_SCHEDULES']._serialized_end=2095
 # @@protoc_insertion_point(module_scope)

@@ -7,16 +7,18 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Timetable(_message.Message):
-    __slots__ = ("cron", "timezone", "overlap", "catch_up_ms")
+    __slots__ = ("cron", "timezone", "overlap", "catch_up_ms", "on")
     CRON_FIELD_NUMBER: _ClassVar[int]
     TIMEZONE_FIELD_NUMBER: _ClassVar[int]
     OVERLAP_FIELD_NUMBER: _ClassVar[int]
     CATCH_UP_MS_FIELD_NUMBER: _ClassVar[int]
+    ON_FIELD_NUMBER: _ClassVar[int]
     cron: str
     timezone: str
     overlap: str
     catch_up_ms: int
-    def __init__(self, cron: _Optional[str] = ..., timezone: _Optional[str] = ..., overlap: _Optional[str] = ..., catch_up_ms: _Optional[int] = ...) -> None: ...
+    on: str
+    def __init__(self, cron: _Optional[str] = ..., timezone: _Optional[str] = ..., overlap: _Optional[str] = ..., catch_up_ms: _Optional[int] = ..., on: _Optional[str] = ...) -> None: ...
 
 class SetScheduleRequest(_message.Message):
     __slots__ = ("name", "timetable", "submission", "force")
