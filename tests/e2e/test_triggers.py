@@ -12,6 +12,7 @@ import pytest
 from support.backup.installation import Installation
 from support.e2e.harness import RealDaemon
 from support.e2e.team import team_daemon
+from support.forked_cli import run_ffd
 from support.waiting import eventually, eventually_async
 
 from ffd.errors import Unavailable
@@ -107,7 +108,8 @@ def test_a_restore_keeps_the_trigger_and_the_success_that_it_has_yet_to_handle(t
         site.ffd("run", "lm.yaml")
         eventually(evaluated, what="the first evaluation")
         site.stop()
-        site.ffd("run", "lm.yaml")  # Its temporary daemon runs no schedules.
+        temporary = run_ffd("run", "--state", site.state, "lm.yaml", cwd=tmp_path)  # Its daemon runs no schedules.
+        assert temporary.returncode == 0, temporary.stderr
         site.ffd("backup", "create", "b")
         shutil.rmtree(site.state)
         site.ffd("restore", "b")
