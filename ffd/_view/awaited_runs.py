@@ -1,11 +1,16 @@
-"""Describe the runs that a workflow waits for (`after`)."""
+"""Describe the runs that a workflow waits for (`after`), and those that its inputs came from."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ffd.core._text import some
+
 if TYPE_CHECKING:
-    from ffd.core.pages import WorkflowPage
+    from ffd.core.pages import InputPage, WorkflowPage
+
+LISTED_INPUTS_COUNT = 10
 
 
 def start_text(page: WorkflowPage) -> str:
@@ -18,3 +23,8 @@ def after_text(page: WorkflowPage) -> str:
     """List the runs, with the state of the one that decides, and say where the files are."""
     runs = [f"{run} ({page.after_state})" if run == page.after else run for run in page.after_runs or (page.after,)]
     return "; ".join(filter(None, (", ".join(runs), page.after_files)))
+
+
+def inputs_text(inputs: Sequence[InputPage]) -> str:
+    """Return a text such as `run:lm@prod/train/model from lm.7 by ana`, or "" without such inputs."""
+    return some([f"{each.reference} from {each.handle} by {each.by}" for each in inputs], LISTED_INPUTS_COUNT)

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from ffd._view import formatting, terminal
-from ffd._view.awaited_runs import after_text
+from ffd._view.awaited_runs import after_text, inputs_text
 from ffd._view.expiry import expiry_text
 from ffd._view.time_split import time_facts
 from ffd._view.user_label import user_label
@@ -35,6 +35,7 @@ def describe_workflow(page: WorkflowPage, now_ms: int) -> Facts:
             ("Description", page.description),
             ("Command", page.command),
             ("After", after_text(page) if page.after else ""),
+            ("Inputs", inputs_text(page.inputs)),
             ("Priority", str(page.priority)),
             ("By", user_label(page.by, page.by_display_name)),
             ("Retried by", user_label(page.retried_by, page.retried_by_display_name)),

@@ -29,7 +29,7 @@ from ffd.core._row_parts.peer_evidence import PeerEvidence
 from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core._row_parts.service_restarts import ServiceRestarts
 from ffd.core._row_parts.skip import Skip
-from ffd.core.spec import Request, Resources
+from ffd.core.spec import Request, Resources, RunInput
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
 TaskState = Literal["waiting", "unapproved", "open", "succeeded", "failed", "skipped", "cancelled"]
@@ -602,6 +602,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
     counts: dict[str, int]  # items per state; a task that never opened counts as one item in the task's state
     warning: str = ""  # names the first item that needs attention
     result_count: int = 0  # how many results the workflow declares
+    run_inputs: dict[str, RunInput] = {}
 
 
 class _Periods(msgspec.Struct, frozen=True, array_like=True, gc=False):

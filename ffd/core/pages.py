@@ -38,6 +38,22 @@ class DoubtPage(Page, frozen=True, kw_only=True):
     items: tuple[int, ...] = ()
 
 
+class InputPage(Page, frozen=True, kw_only=True):
+    """An input that names another run's artifact.
+
+    Attributes:
+        reference: The input as it was written, such as `run:lm@prod/train/model`.
+        uri: The stored content that it named at submission.
+        workflow, handle, by: The ID, handle and submitter of the run that it came from, which may no longer exist.
+    """
+
+    reference: str
+    uri: str
+    workflow: int
+    handle: str
+    by: str = ""
+
+
 class WorkflowPage(Page, frozen=True, kw_only=True):
     """The status of a workflow.
 
@@ -74,6 +90,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
             with keys as in `outputs`. A metric that has no finite value has its text, such as "nan".
         command: The command of a one-line job, if `description` no longer has it.
         tags: The run's tags. With `prod`, the reference `NAME@prod` selects this run.
+        inputs: The inputs that name another run's artifact.
     """
 
     id: int
@@ -121,6 +138,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     unranked_metrics: dict[str, Any] = {}
     command: str = ""
     tags: tuple[str, ...] = ()
+    inputs: tuple[InputPage, ...] = ()
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):

@@ -25,6 +25,7 @@ OutputType = Literal["string", "int", "float", "bool", "json", "uri"]
 ParamType = Literal["string", "int", "float", "bool", "json", "list", "map", "secret"]
 PYTHON_RESOLVER: Final = "python_env"  # the name of the first task that the compiler adds for `python`
 STORED_SCHEME: Final = "ffd://"
+RUN_SCHEME: Final = "run:"  # of an input that names another run's artifact
 S3_SCHEME: Final = "s3://"
 SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")  # distinguishes an external URI from a path
 _RUN_DIR_PREFIX: Final = re.compile(r"^\$(FFD_RUN_DIR|\{FFD_RUN_DIR\})(?=/|$)")  # expanded in `checkpoint.path`
@@ -493,6 +494,15 @@ class _RunResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     error: str = ""  # why it can never be evaluated
 
 
+class RunInput(msgspec.Struct, frozen=True, gc=False):
+    """The stored artifact that an input such as `run:lm@prod/train/model` named at submission, and its run."""
+
+    uri: str
+    workflow: int
+    handle: str
+    by: str
+
+
 class Code(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The files that the client sends as a snapshot. `Workflow.code` identifies the snapshot that it sent."""
 
@@ -528,6 +538,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     source: bytes = b""  # the submitted files, which comparisons ignore; see `core._repeats.source_files`
     # The file omits `fail_fast`, so a rejection aborts the run, and a failed run does not wait for approvals.
     is_fail_fast_unset: bool = False
+    run_inputs: dict[str, RunInput] = {}  # by reference; see `core._workflow.files.run_inputs`
 
 
 SEMANTICS_VERSION: Final = 2

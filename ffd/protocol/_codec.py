@@ -70,6 +70,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     Hang: pages_pb2.Hang,
     pages.WorkflowPage: pages_pb2.WorkflowPage,
     pages.DoubtPage: pages_pb2.DoubtPage,
+    pages.InputPage: pages_pb2.InputPage,
     pages.TaskPage: pages_pb2.TaskPage,
     pages.ApprovalPage: pages_pb2.ApprovalPage,
     pages.TimePage: pages_pb2.TimePage,

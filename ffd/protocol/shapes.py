@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from ffd.core.pages import EventPage, PublicEvent
+from ffd.core.pages import EventPage, InputPage, PublicEvent
 from ffd.protocol.role_shapes import RoleBinding
 
 PENDING_CODE = "pending"  # as `Submission.code` in a dry run, stands for a snapshot that has not been uploaded
@@ -141,6 +141,7 @@ class SubmitResult(msgspec.Struct, frozen=True):
         url: The workflow's page in the web interface, if the daemon has a public URL.
         unfit: `gpu-task` or `cpu-task` if such a task cannot fit the nodes even when they are empty, or else "".
         repeat: For a submission with `from_run`, what it keeps and changes. None for a duplicate.
+        inputs: The runs that its `run:` inputs have selected. Empty for a duplicate.
     """
 
     workflow: int
@@ -153,6 +154,7 @@ class SubmitResult(msgspec.Struct, frozen=True):
     url: str = ""
     unfit: str = ""
     repeat: RepeatSummary | None = None
+    inputs: tuple[InputPage, ...] = ()
 
 
 class Caller(msgspec.Struct, frozen=True):

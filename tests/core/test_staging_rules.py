@@ -49,7 +49,7 @@ def run(cluster: Cluster, *tasks: str) -> Cluster:
         ("inputs: {x: s3://bucket/k}, workdir: /data", "error", "private working directory"),
         ("inputs: {x: [s3://bucket/../k]}", "error", "expected a URI such as s3://"),
         ("inputs: {x: ffd://default/abc}", "error", "expected ffd://PROJECT/DIGEST"),
-        ("inputs: {x: /data/x}", "error", "expected an ffd://, s3://, gs:// or az:// URI"),
+        ("inputs: {x: /data/x}", "error", "expected a run:, ffd://, s3://, gs:// or az:// URI"),
         ("inputs: {x: '${{ tasks.p.artifacts.plain.uri }}'}", "error", "needs a stored artifact"),
         ("artifacts: {m: {uri: s3://bucket/k, store: true}}", "error", "cannot have `store`"),
         ("artifacts: {m: {path: m, store: true, to: s3://bucket/k}}", "error", "got both"),

@@ -9,6 +9,7 @@ from random import Random
 import anyio
 import msgspec
 import pytest
+from msgspec.structs import replace
 from support.daemon.world import World, ended, failing, leader_term, submit, submit_of, task
 
 from ffd._daemon import blob_collector
@@ -16,7 +17,7 @@ from ffd._daemon.blob_collector import EVERY_MS, RECORD_ROOTS, marks_in
 from ffd._daemon.project_blobs import UNUSED_RECORDS, BlobId
 from ffd.core.commands import DropResults, Retry
 from ffd.core.model import Origin, Result
-from ffd.core.spec import Cache
+from ffd.core.spec import Cache, RunInput
 from ffd.errors import PluginError, Refusal
 from ffd.plugins._blobs.memory import MemoryBlobStore
 from ffd.plugins._blobs.settings import BlobSettings
@@ -114,6 +115,16 @@ def test_a_digest_is_found_whatever_surrounds_it():
         text = random.choice(("", "ffd://a/", "c")) + digest + "/" * random.choice((0, random.randrange(40)))
         neighbors = [random.choice((48, 57, 97, 102, "f" * 64, None)) for _ in range(6)]
         assert digest[:16].encode() in set(marks_in(msgspec.msgpack.encode([*neighbors[:3], text, *neighbors[3:]])))
+
+
+@in_world
+async def test_the_artifact_of_a_deleted_run_stays_for_a_run_whose_input_named_it(world, daemon):
+    digest = await put(daemon, b"model")
+    command = submit_of(task("a", env={"VIRTUAL_DURATION": "1000h"}))
+    run_inputs = {"run:lm@prod/train/model": RunInput(f"ffd://default/{digest}", 7, "lm.7", "ana")}
+    await daemon.engine.ask(replace(command, spec=replace(command.spec, run_inputs=run_inputs)))
+    await world.collect(daemon, 4)
+    assert await world.has(digest)
 
 
 @in_world

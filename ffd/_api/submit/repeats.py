@@ -18,6 +18,7 @@ from collections.abc import Set
 from functools import partial
 
 import anyio.to_thread
+import msgspec
 from msgspec.structs import replace
 
 from ffd._api.access import Access
@@ -32,7 +33,7 @@ from ffd.core._repeats.stored_run import StoredRun, pinned_lock
 from ffd.core._workflow.files.written_paths import Collision, snapshot_checkpoints
 from ffd.core._workflow.one_line import STDIN_WARNING
 from ffd.core.commands import Submit
-from ffd.core.spec import STORED_SCHEME, Spec
+from ffd.core.spec import STORED_SCHEME, RunInput, Spec
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
 from ffd.protocol.notice_shapes import _NOTIFY_LABEL, _is_wish
@@ -203,6 +204,11 @@ class Repeat:
                 message = f"{row.handle} waited for {run.handle}, which was deleted"
                 raise _conflict(message, "name another run with --after RUN") from None
         return ",".join(str(run.workflow) for run in row._after_runs)
+
+    def kept_inputs(self) -> dict[str, RunInput]:
+        """Return the artifacts of other runs that the original got, except those that the request names again."""
+        given = msgspec.json.encode([self.request.params, self.request.params_text]).decode()
+        return {text: each for text, each in self.original.spec.run_inputs.items() if text not in given}
 
     async def pin_locks(self, review: Review) -> None:
         """Pin the original's Python locks in the reviewed spec."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from ffd._api.engine import Engine
@@ -12,7 +13,7 @@ from ffd._api.submit.local_files import local_files
 from ffd.core._document.staging import LOCAL_SCHEME, STORED_URI
 from ffd.core._packed_env import artifact_locations, has_inputs, input_uris
 from ffd.core._roles import LED_LAUNCHERS, all_role_tasks
-from ffd.core.spec import STORED_SCHEME, Spec, Task, Template
+from ffd.core.spec import RUN_SCHEME, STORED_SCHEME, Spec, Task, Template
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
 
@@ -35,6 +36,8 @@ class StagingNeeds(NamedTuple):
         staged_task: With `is_staged`, the name of the first such task.
         has_sbatch: Whether any task submits a job script.
         local_input: The path of an input that the client has yet to upload, or "".
+        has_inputs: Whether any task has inputs.
+        mentions_runs: Whether it also has the text `run:` anywhere, with which an input names another run.
     """
 
     is_staged: bool
@@ -45,6 +48,12 @@ class StagingNeeds(NamedTuple):
     staged_task: str = ""
     has_sbatch: bool = False
     local_input: str = ""
+    has_inputs: bool = False
+    mentions_runs: bool = False
+
+    def may_name_runs(self, params: Mapping[str, Any]) -> bool:
+        """Return False if certainly no input names another run, without evaluating any."""
+        return self.mentions_runs or (self.has_inputs and RUN_SCHEME.encode() in msgspec.json.encode(params))
 
 
 def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
@@ -83,6 +92,8 @@ def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
         staged_task=staged_task,
         has_sbatch=has_sbatch,
         local_input=next(local_inputs, ""),
+        has_inputs=bool(readers),
+        mentions_runs=bool(readers) and RUN_SCHEME.encode() in msgspec.msgpack.encode(spec),
     )
 
 

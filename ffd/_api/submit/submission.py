@@ -44,11 +44,12 @@ from ffd.core._document import resolve_params
 from ffd.core._key_variables import submitter_keys
 from ffd.core._repeats.source_files import with_source
 from ffd.core._roles import all_role_tasks
+from ffd.core._views.workflows import input_pages
 from ffd.core._workflow.files.written_paths import snapshot_checkpoints
 from ffd.core._workflow.prebuilt import PrebuiltWorkflow
 from ffd.core.commands import Accepted, Answer, Submit
 from ffd.core.pages import WorkflowPage
-from ffd.core.spec import Spec
+from ffd.core.spec import RunInput, Spec
 from ffd.errors import FfdError, Refusal
 from ffd.plugins._interfaces.records import Changes
 from ffd.plugins._secrets import run_secrets
@@ -131,6 +132,7 @@ class Submitter:
         await review.check_workflow(compiled, self._auth)
         review.warnings += run_keys.check_keys(submission, needed_keys, self._capabilities)
 
+        await _resolve_run_inputs(review, compiled, repeat.kept_inputs() if repeat else {})
         if repeat:
             await repeat.pin_locks(review)
         command = await _build_command(review, compiled)
@@ -156,6 +158,7 @@ class Submitter:
             warnings=review.warnings,
             python_modules=review.python_modules,
             repeat=summary,
+            inputs=input_pages(command.spec.run_inputs),
         )
         if not submission.dry_run:
             return result, command
@@ -202,6 +205,7 @@ class Submitter:
             review.submission = msgspec.structs.replace(merged, code=run.code, code_commit=run.code_commit)
             review.warnings += (SAME_CODE_WARNING,)
         await review.check_workflow(compiled, self._auth)
+        await _resolve_run_inputs(review, compiled, msgspec.convert(stored.get("run_inputs", {}), dict[str, RunInput]))
         return await _build_change(review, run, new_params)
 
     async def code_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
@@ -254,6 +258,7 @@ class Submitter:
             url=url,
             unfit=answer.unfit,
             repeat=None if answer.duplicate else prepared.repeat,
+            inputs=() if answer.duplicate else prepared.inputs,
         )
 
     async def typed_params(self, submission: Submission, team: str) -> dict[str, Any]:
@@ -356,6 +361,13 @@ class Submitter:
             results[index] = await self.ask(access, command, prepared)
         except FfdError as error:
             results[index] = error
+
+
+async def _resolve_run_inputs(review: Review, compiled: CompiledFile, kept: dict[str, RunInput]) -> None:
+    if compiled.staging.may_name_runs(review.params):
+        from ffd._api.submit.run_inputs import resolve_run_inputs  # Few commands need these modules.
+
+        await resolve_run_inputs(review, kept)
 
 
 def _records_of_keys(command: Submit, answer: Answer | FfdError | None) -> Changes:

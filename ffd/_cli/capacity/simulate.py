@@ -288,6 +288,7 @@ def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Subm
     import msgspec
 
     from ffd._simulate.diagnostics import InvalidInput
+    from ffd._simulate.pipelines.placeholders import with_placeholder_inputs
     from ffd._source import compile_source
     from ffd.core._document import Given, resolve_params
     from ffd.core.commands import Submit
@@ -303,8 +304,9 @@ def _submit_command(path: str, pairs: tuple[str, ...], session: Session) -> Subm
     if spec is None:
         raise InvalidInput(source.filename, compiled.faults, render_diagnostics(source, compiled.faults))
     params = resolve_params(spec, texts, from_text=True)
-    digest = sha256(msgspec.msgpack.encode(spec)).hexdigest()
     project = session.flags.get("project") or spec.project or default_project
+    spec = with_placeholder_inputs(spec, params, project)
+    digest = sha256(msgspec.msgpack.encode(spec)).hexdigest()
     return Submit(spec=spec, spec_digest=digest, params=params, project=project, by="simulate")
 
 

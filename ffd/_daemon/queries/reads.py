@@ -22,6 +22,7 @@ from ffd._daemon.queries.last_metrics import EndedMetrics, LastMetricsReader, Re
 from ffd._daemon.queries.sized_cache import SizedCache
 from ffd._daemon.queries.unranked_metrics import unranked_metrics
 from ffd._daemon.write_path.commits import Commits
+from ffd.core._document.staging import RunReference
 from ffd.core._limits import Limits
 from ffd.core._state.apply import State
 from ffd.core._state.reload import load_ended, view_and_free
@@ -31,6 +32,7 @@ from ffd.core._views.results import RunResults, run_results
 from ffd.core._views.workflows import page_of, workflow_page
 from ffd.core.model import TERMINAL, Listing, Rows, Workflow
 from ffd.core.pages import WorkflowPage
+from ffd.core.spec import RunInput
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery, WorkflowHistory
 
@@ -185,6 +187,12 @@ class Reads:
             return RunResults({}, {})
         self._results.put((page.id, page.round), results, OUTPUTS_ENTRY_BYTES + len(msgspec.json.encode(results)))
         return results
+
+    async def run_input(self, workflow: int, reference: RunReference) -> RunInput:
+        """Return the workflow's stored artifact that another run's input names."""
+        from ffd.core._views.run_artifacts import find_run_input  # Few commands need this module.
+
+        return await self.read(workflow, lambda state: find_run_input(state.workflows[workflow], reference))
 
     async def cluster(self, view: Callable[[State], T]) -> T:
         """Query the whole cluster by calling `view` with the daemon's in-memory state.

@@ -17,14 +17,17 @@ from contextlib import suppress
 from itertools import islice, product
 from typing import Any
 
+from msgspec.structs import replace
+
 from ffd._simulate.pipelines.output_uses import MAX_HOPS, OutputUses, Path, Use, shared_name
 from ffd.core._expr import ExprError, evaluate, references
 from ffd.core._expr.lexer import TOKEN
 from ffd.core._workflow.expr_context import ExprContext
 from ffd.core._workflow.fanout import binding, item_count
+from ffd.core._workflow.files.run_references import find_references
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import TERMINAL
-from ffd.core.spec import STORED_SCHEME, Param, Task, Template
+from ffd.core.spec import STORED_SCHEME, Param, RunInput, Spec, Task, Template
 
 MAX_TRIALS = 200  # combinations of leaves that one expression tries
 DIGEST = "0" * 64
@@ -42,6 +45,13 @@ _LEAVES: dict[str, tuple[Any, ...]] = {
 
 def placeholder_uri(project: str) -> str:
     return f"{STORED_SCHEME}{project}/{DIGEST}"
+
+
+def with_placeholder_inputs(spec: Spec, params: dict[str, Any], project: str) -> Spec:
+    """Return `spec` with a placeholder for each input that names another run's artifact."""
+    placeholder = RunInput(placeholder_uri(project), workflow=0, handle="", by="")
+    references = find_references(spec, params, project, after="earlier.1")
+    return replace(spec, run_inputs=dict.fromkeys(references, placeholder))
 
 
 class Placeholders:

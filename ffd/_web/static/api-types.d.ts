@@ -52,6 +52,7 @@ declare namespace Api {
   interface IdleReport { replicas?: Array<IdleReplica>; omitted_count?: number; allocated_gpus?: number;
     idle_gpus?: number; unmeasured_gpus?: number; }
   interface IncompleteScore { item: number; value: number; beats_best: boolean; }
+  interface InputPage { reference: string; uri: string; workflow: number; handle: string; by?: string; }
   interface ItemList { items: Array<ItemPage>; next: number | null; }
   interface ItemPage { workflow: string; task: string; item: number; state: string; attempt?: number;
     user_failures?: number; infra_failures?: number; nodes?: Array<string>; since_at_ms?: number; ran_ms?: number;
@@ -144,7 +145,7 @@ declare namespace Api {
     rest_until_at_ms?: number; resting_gpus?: Array<number>; }
   interface SubmitResult { workflow: number; handle: string; project: string; duplicate?: boolean;
     warnings?: Array<string>; code?: CodeRequest | null; python_modules?: Array<string>; url?: string; unfit?: string;
-    repeat?: RepeatSummary | null; }
+    repeat?: RepeatSummary | null; inputs?: Array<InputPage>; }
   interface TaskList { tasks: Array<TaskPage>; next: string | null; }
   interface TaskPage { workflow: string; name: string; state: string; finally_?: boolean; item_count?: number;
     fanout?: boolean; counts?: Record<string, number>; needs?: Array<string>; replicas?: number; attempt?: number;
@@ -191,6 +192,7 @@ declare namespace Api {
     expires_at_ms?: number; will_be_archived?: boolean; doubts?: Array<DoubtPage>; result_count?: number;
     results?: Record<string, any>; missing_results?: Record<string, string>; after?: string; after_state?: string;
     attention?: string; gpu_millis?: number; first_attempt_at_ms?: number | null; after_runs?: Array<string>;
-    after_files?: string; unranked_metrics?: Record<string, any>; command?: string; tags?: Array<string>; }
+    after_files?: string; unranked_metrics?: Record<string, any>; command?: string; tags?: Array<string>;
+    inputs?: Array<InputPage>; }
   interface _NeededFile { task: string; path: string; role: string; python_minor?: number; may_appear?: boolean; }
 }

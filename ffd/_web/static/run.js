@@ -230,6 +230,7 @@ function overview(data) {
     ["Project", run.project],
     ["After", (run.after_runs ?? []).map((one) => (one === run.after ? `${one} (${run.after_state})` : one)).join(", ")],
     ["Awaited files", run.after_files ?? ""],
+    ["Inputs", run.inputs?.map((one) => h("div", {}, `${one.reference} from `, link(href(["runs", one.workflow]), one.handle), ` by ${one.by}`))],
     ["Priority", String(run.priority ?? 500)],
     ["Submitted", format.timestamp(run.accepted_at_ms)],
     ["Ended", format.timestamp(run.ended_at_ms)],

@@ -14,7 +14,8 @@ Items with the same cache key can share a result. The key is a hash of:
 * Whatever else is needed to tell the item from the other items of its fan-out (see `item_identity`).
 
 If the task sets its own `cache.key`, that value is hashed instead of the directory, the definition, the upstream
-attempts and the inputs read through the SDK. Results are then shared between workflows with the same name.
+attempts and the inputs read through the SDK. Results are then shared between workflows with the same name, unless they
+read different artifacts of other runs.
 
 Changing what this module hashes invalidates cached results. If the old results are known to be correct, keep them
 reachable through `TaskFingerprint.legacy`. `misses` names the same parts, to explain why two keys differ.
@@ -37,9 +38,10 @@ from ffd.core._document.cache import RUN_DIR, mentions
 from ffd.core._document.staging import uses_s3
 from ffd.core._expr import ExprError
 from ffd.core._key_variables import submitter_keys
-from ffd.core._packed_env import image_id, map_values, not_confidential
+from ffd.core._packed_env import image_id, input_uris, map_values, not_confidential
 from ffd.core._roles import role_tasks
 from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
+from ffd.core._workflow.files.run_inputs import listed_uris, with_run_inputs
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.same_work import (
     PROGRAM_FIELDS,
@@ -76,7 +78,11 @@ def render_task_or_role(
     live: LiveWorkflow, task: Task, has_expressions: bool, item: int, shared: dict[str, str]
 ) -> RenderedTask:
     """Do the work of `render_task` for a task or one of its gang roles."""
-    return _evaluate_fields(task, ExprContext(live, task, item), shared) if has_expressions else _literal_fields(task)
+    fields = _evaluate_fields(task, ExprContext(live, task, item), shared) if has_expressions else _literal_fields(task)
+    if not live.dag.spec.run_inputs:
+        return fields
+    argv, with_, env, files, workdir, checkpoint_path = fields
+    return argv, with_, with_run_inputs(env, live.dag.spec.run_inputs), files, workdir, checkpoint_path
 
 
 def _literal_fields(task: Task) -> RenderedTask:
@@ -153,6 +159,7 @@ def item_cache_key(
     try:
         if spec.cache.key:
             rendered: Any = [values.string(text) for text in spec.cache.key]
+            rendered += _run_input_uris(live, spec, values, rendered)
         else:
             rendered = render_task(live, task, item, shared)
             if task.vertex.is_staged and uses_s3(rendered[2]):
@@ -169,6 +176,15 @@ def item_cache_key(
     except (ExprError, ValueError, OverflowError):
         return ""  # the item will fail at launch, or it has a value that cannot be encoded
     return blake2b(fingerprint.digest + encoded, digest_size=KEY_BYTES).hexdigest()
+
+
+def _run_input_uris(live: LiveWorkflow, spec: Task, values: ExprContext, key: list[str]) -> list[str]:
+    """Return the URIs of the other runs' artifacts that a task reads or has in its own `key`, since a tag can move."""
+    run_inputs = live.dag.spec.run_inputs
+    if not run_inputs:
+        return []
+    texts = [*key, *[values.string(text) for each in role_tasks(spec) for text in input_uris(each.env).values()]]
+    return [run_inputs[each].uri for text in texts for each in listed_uris(text) if each in run_inputs]
 
 
 def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, item: int, key: str) -> str:

@@ -187,7 +187,7 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
         "system_packages": FieldDoc("Also use the packages of the `python3` on the task's `PATH`, and install only what is missing.", default="false"),
     },
     "input": {
-        "uri": FieldDoc("An `ffd://`, `s3://`, `gs://` or `az://` URI, or a list of them."),
+        "uri": FieldDoc("An `ffd://`, `s3://`, `gs://` or `az://` URI, [another run's artifact](../how-to/artifacts.md#read-another-runs-artifact) such as `run:lm@prod/train/model`, or a list of them."),
         "read_only": FieldDoc("Fetch it [once for each machine and project](../how-to/artifacts.md#share-a-large-input), and give the task a link. The task fails if the input changes while it runs.", default="false"),
     },
     "metrics": {

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import UNSET
 
@@ -21,7 +21,7 @@ from ffd.core._document.raw import RawInput, RawTask
 from ffd.core._document.scalars import is_file_path
 from ffd.core._packed_env import artifact_destinations, input_uris, pack_input
 from ffd.core._roles import role_tasks
-from ffd.core.spec import S3_SCHEME, STORED_SCHEME, Task, Template, Text
+from ffd.core.spec import RUN_SCHEME, S3_SCHEME, STORED_SCHEME, Task, Template, Text
 
 MAX_INPUTS: Final = 1_000
 PATH_CHARS: Final = 1_000
@@ -31,9 +31,26 @@ STORED_URI: Final = re.compile(r"ffd://(\S+)/([0-9a-f]{64})(?:#([A-Za-z0-9_.~%-]
 LOCAL_SCHEME: Final = "ffd-local:"
 BUCKET_SCHEMES: Final = (S3_SCHEME, "gs://", "az://")
 _BUCKET_URI: Final = re.compile(r"(?:s3|gs|az)://[A-Za-z0-9][\w.-]{1,254}(/[^\x00-\x1f]{0,1024})?", re.ASCII)
+_RUN_REFERENCE: Final = re.compile(r"run:([\w.@-]+)/(?:(\w+)(?:\[(\d{1,9})\])?/)?(\w+)", re.ASCII)
 _ARTIFACT_URI: Final = re.compile(r"\btasks\.(\w+)\.(?:succeeded\.)?artifacts\.(\w+)\.uri\b")
 _FETCHED_WHOLE: Final = "a stored directory is fetched whole"
 _SUBPATH_HINT: Final = "remove the path after the URI and open the file inside the input, or store the file by itself"
+
+
+class RunReference(NamedTuple):
+    """The parts of `run:lm@prod/train[2]/model`. `item` is None without one, and `task` is "" for a run's result."""
+
+    run: str
+    task: str
+    item: int | None
+    name: str
+
+
+def parse_run_reference(text: str) -> RunReference | None:
+    match = _RUN_REFERENCE.fullmatch(text)
+    if match is None:
+        return None
+    return RunReference(match[1], match[2] or "", int(match[3]) if match[3] else None, match[4])
 
 
 def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[str, Text]:
@@ -93,8 +110,8 @@ def _parents(path: str) -> Iterator[str]:
 def read_uri(name: str, value: str, path: Path, texts: TextReader, *, is_destination: bool = False) -> Text:
     """Parse a URI of the task `name`. One with expressions is validated at launch instead."""
     text = texts.text(name, value, path)
-    awaits_upload = value.startswith(LOCAL_SCHEME) and not is_destination
-    if "${{" not in value and not awaits_upload and (message := uri_error(value, is_destination=is_destination)):
+    gets_uri_later = not is_destination and (value.startswith(LOCAL_SCHEME) or parse_run_reference(value) is not None)
+    if "${{" not in value and not gets_uri_later and (message := uri_error(value, is_destination=is_destination)):
         texts.faults.add(path, message)
     return text
 
@@ -107,6 +124,10 @@ def uri_error(uri: str, *, is_destination: bool = False, project: str = "") -> s
         is_valid = match and (is_file_path(key) or not (key or is_destination))
         examples = "s3://bucket/key, gs://bucket/key or az://container/key"
         return "" if is_valid else f"expected a URI such as {examples}, got {quote(uri)}"
+    if parse_run_reference(uri) is not None:
+        return f"{quote(uri)} must be known at submission, so it cannot depend on a task's output"
+    if uri.startswith(RUN_SCHEME):
+        return f"expected run:RUN/TASK/ARTIFACT, such as run:lm@prod/train/model, got {quote(uri)}; {_FETCHED_WHOLE}"
     match = STORED_URI.fullmatch(uri)
     if match is None and (directory := STORED_URI.match(uri)) and uri.startswith("/", directory.end()):
         return f"{_FETCHED_WHOLE}, so its URI cannot be followed by {quote(uri[directory.end() :])}; {_SUBPATH_HINT}"
@@ -114,7 +135,7 @@ def uri_error(uri: str, *, is_destination: bool = False, project: str = "") -> s
         return f"expected ffd://PROJECT/DIGEST, as `ffd artifact ls` shows it, got {quote(uri)}"
     if match is None:
         hint = "an artifact has one if it sets `store: true`"
-        return f"expected an ffd://, s3://, gs:// or az:// URI, got {quote(uri)}; {hint}"
+        return f"expected a run:, ffd://, s3://, gs:// or az:// URI, got {quote(uri)}; {hint}"
     if project and match[1] != project:
         return f"the artifact belongs to the project {match[1]}, so a task of the project {project} cannot read it"
     return ""

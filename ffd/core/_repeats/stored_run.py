@@ -58,6 +58,8 @@ def reusable_tasks(live: LiveWorkflow, command: Submit) -> set[str]:
     row = live.row
     if command.no_cache or command.base_dir != row.base_dir:
         return set()
+    if any(command.spec.run_inputs.get(name, old).uri != old.uri for name, old in live.dag.spec.run_inputs.items()):
+        return set()
     diff = diff_spec(live, command.spec, command.params, command.file_digests)
     is_same_code = command.file_digests.get(WHOLE_SNAPSHOT) == row.file_digests.get(WHOLE_SNAPSHOT)
 

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 # The fields of a Spec that the user did not write.
-INTERNAL_FIELDS = ("line", "rules", "file_names", "resources_by_gpus", "is_scratch_private")
+INTERNAL_FIELDS = ("line", "rules", "file_names", "resources_by_gpus", "is_scratch_private", "run_inputs")
 _TASK_WIDE_FIELDS = ("name", "inputs", "artifacts", "metrics", "outputs")  # not repeated in each gang role
 _OPTION_FIELDS = ("stored_on_failure", "optional_checkpoint", "read_only_inputs")  # shown in the entries they name
 SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options

@@ -283,6 +283,7 @@ class LiveWorkflow:
             counts=dict(sorted(counts.items())),
             warning=self.attention_text(),
             result_count=len(self.dag.spec.run_results),
+            run_inputs=self.dag.spec.run_inputs,
         )
 
     def attention_text(self, only_task: str = "", only_item: int = -1) -> str:

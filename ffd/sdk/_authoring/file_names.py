@@ -23,6 +23,7 @@ OUTPUT_SUFFIX = "_filename"
 ARGUMENT_SUFFIX = "-filename"  # No Python parameter can have such a name.
 # The URI of an artifact, or an output that may be a file of a sub-workflow, unless a key of it is read.
 _FILE = re.compile(r'tasks\.(\w+)\.(succeeded\.)?(?:artifacts\.(\w+)\.uri|outputs\.(\w+)\b(?!\.|\[.*"uri"\]|\["))')
+_STORED = re.compile(r"ffd://|run:.+/")  # These do not end in a file's name.
 _PARAM = re.compile(r"\bparams\.(\w+)")
 
 # The file parameters of the sub-workflow that is being built whose names its parent passes.
@@ -83,7 +84,7 @@ def link_as(path: str, name_or_uri: Any) -> str:
     if not isinstance(name_or_uri, str):
         return path
     name = os.path.basename(name_or_uri.rstrip("/"))
-    if name_or_uri.startswith("ffd://") or name in ("", os.curdir, os.pardir, os.path.basename(path)):
+    if _STORED.match(name_or_uri) or name in ("", os.curdir, os.pardir, os.path.basename(path)):
         return path
     import tempfile
 

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 LOCAL_SCHEME = "ffd-local:"  # The compiler has the same constant.
 _SECTIONS = ("tasks", "finally", "on_exit")
-_URI = re.compile(r"[a-z][a-z0-9+.-]*://|" + LOCAL_SCHEME)
+_URI = re.compile(r"[a-z][a-z0-9+.-]*://|run:[^/]+/|" + LOCAL_SCHEME)
 _EXPRESSION = re.compile(r"\$\{\{ ([^+?]*) \}\}")  # It may select values, but neither joins nor tests them.
 _PARAM = re.compile(r"(?<![\w\])]\[)(?<![\w.])params\.(\w+)(?![\w.])")  # a whole parameter that is not an index
 

@@ -77,7 +77,7 @@ class LocalInputs:
         # A value such as "none" is harmless if `when` skips its task. Otherwise, that task fails before it starts.
         if missing and '"when": ' not in request.source:
             path = min(missing)
-            hint = f"name a file or directory, relative to {os.getcwd()}, or an ffd://, s3://, gs:// or az:// URI"
+            hint = f"name a file or directory, relative to {os.getcwd()}, or a run:, ffd://, s3://, gs:// or az:// URI"
             raise Refusal(f"{places[path]} names the input {path[:200]!r}, which does not exist", hint=hint)
 
     async def upload(self, blobs: BlobClient, say: Callable[[str], None]) -> Request:

@@ -182,7 +182,7 @@ def _missing_paths(job: Job, tree: Tree, start: str, shared: list[str]) -> list[
     missing = []
     for word in dict.fromkeys(word.rpartition("=")[2] for word in words):
         path = os.path.normpath(os.path.join(start, word))
-        if word in (job.checkpoint, job.tensorboard) or os.path.isabs(word) or not os.path.exists(path):
+        if word in (job.checkpoint, job.tensorboard, *job.inputs) or os.path.isabs(word) or not os.path.exists(path):
             continue
         is_absent = not is_inside(path, tree.root) or any(is_inside(path, each) for each in left_out)
         if is_absent and not any(is_inside(path, each) for each in shared):

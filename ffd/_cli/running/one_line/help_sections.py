@@ -9,7 +9,7 @@ SECTIONS = {
     DEFAULT_SECTION: "",
     "Resources for COMMAND": "--gpus --gpu-type --cpus --memory --nodes --launcher --timeout --total-timeout --sbatch",
     "Sweeps and metrics for COMMAND": "--sweep --max-parallel --tensorboard --regex --minimize --maximize --mean-over",
-    "Files and environment for COMMAND": "--checkpoint --data --exclude --no-code --image --env --secret",
+    "Files and environment for COMMAND": "--checkpoint --input --data --exclude --no-code --image --env --secret",
     "Workflow": "--name --print --param --params-file --code --priority --after --notify --no-cache --accept-doubt",
     "Repeating a run": "--from --here --keep-checkpoints",
     "Temporary daemon": "--runtime --pretend --containers --state",

@@ -31,7 +31,7 @@ VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 DEFAULT_SECRET = "env"  # `--secret HF_TOKEN` reads the secret env/HF_TOKEN
 NOT_WITH_SBATCH = (
     "gpus", "gpu_type", "cpus", "memory", "nodes", "launcher", "timeout", "image", "checkpoint", "secret",
-    "data", "exclude", "code_dir",
+    "data", "input", "exclude", "code_dir",
 )  # fmt: skip
 
 
@@ -110,6 +110,13 @@ OPTIONS = (
         metavar="PATH",
         help="Let all trials share this path, as they do ./data. Can be repeated.",
     ),
+    click.option(
+        "--input",
+        multiple=True,
+        metavar="PATH=URI",
+        help="Fetch data to PATH first, such as model=run:lm@prod/train/model or data=s3://bucket/data/. COMMAND "
+        "then runs in a copy of the current directory. Can be repeated.",
+    ),
     click.option("--exclude", multiple=True, metavar="PATTERN", help="Leave files out of the code. Can be repeated."),
     click.option("--no-code", is_flag=True, help="Do not copy or send the current directory."),
     click.option(
@@ -133,6 +140,7 @@ class Job(NamedTuple):
         passed_env: The variables from `--env NAME`.
         objective: The output that ranks the trials, or "".
         secrets: The NAME/KEY of each variable from `--secret`, and `@submitter` for each key from `--env`.
+        inputs: The URI of each path from `--input`, in which sweep names are replaced.
         omits_gpus: Neither --gpus nor --gpu-type was given.
     """
 
@@ -161,6 +169,7 @@ class Job(NamedTuple):
     mean_over: tuple[str, ...] = ()
     accept_doubt: tuple[str, ...] = ()
     max_parallel: int = 0
+    inputs: dict[str, str] = {}
 
 
 class OneLineCommand(ClientCommand):
@@ -245,6 +254,7 @@ def parse_job(
     secrets = _parse_secrets(given.get("secret", ()), {**env, **passed_env, **keys})
     job = job._replace(secrets=secrets | dict.fromkeys(keys, SUBMITTER))
     job = job._replace(omits_gpus="gpus" not in given and "gpu_type" not in given)
+    job = job._replace(inputs=_parse_inputs(given.get("input", ())))
     if "name" in given:
         _check_name(job.name)
     if "total_timeout" in given:
@@ -314,6 +324,19 @@ def _parse_env(options: Sequence[str]) -> tuple[dict[str, str], dict[str, str]]:
     return typed, passed
 
 
+def _parse_inputs(options: Sequence[str]) -> dict[str, str]:
+    inputs = {}
+    for option in options:
+        path, _, uri = option.partition("=")
+        if not path or not uri:
+            message = f'"{option}": expected PATH=URI, such as model=run:lm@prod/train/model'
+            raise click.BadParameter(message, param_hint="--input")
+        if path in inputs:
+            raise click.BadParameter(f"{path} is given twice; give each input its own path", param_hint="--input")
+        inputs[path] = uri
+    return inputs
+
+
 def _parse_secrets(options: Sequence[str], env: Mapping[str, str]) -> dict[str, str]:
     """Parse the --secret options into a map from environment variable to secret reference (`NAME/KEY`).
 
@@ -368,7 +391,8 @@ def _objective(given: Mapping[str, Any]) -> str:
 
 def _check_command(job: Job) -> None:
     """Reject the mistakes that would otherwise show only after the wait in the queue, or never."""
-    used = {name for text in (*job.command, *job.env.values()) for name in PLACEHOLDER.findall(text)}
+    texts = (*job.command, *job.env.values(), *job.inputs.values())
+    used = {name for text in texts for name in PLACEHOLDER.findall(text)}
     if name := next((name for name in job.sweep if name not in used), ""):
         raise click.UsageError(f"the command never uses --sweep {name}; write {{{name}}} where its value belongs")
     if job.max_parallel and not job.sweep:

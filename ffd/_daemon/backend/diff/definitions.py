@@ -25,7 +25,7 @@ from ffd.core._workflow.same_work import without_file_versions
 from ffd.core.spec import Task
 
 PYTHON_FIELDS = ("requirements", "project", "extras", "version", "system_packages")  # A repeat adds its lock to these.
-DERIVED_FIELDS = ("source", "is_python", "has_selected_dicts")  # of a workflow
+DERIVED_FIELDS = ("source", "is_python", "has_selected_dicts", "run_inputs")  # of a workflow
 DERIVED_TASK_FIELDS = ("name", "kind", "written_needs")
 _STORED_CONTENT = re.compile(rb'ffd://[^\s"]+/[0-9a-f]{64}')
 

@@ -14,11 +14,12 @@ PYTHON_INPUTS = "ffd-inputs/"  # the directory of a Python task's file arguments
 
 def compare_programs(report: Report, a: RunFacts, b: RunFacts) -> None:
     _compare_awaited_runs(report, a, b)
+    runs = {each.uri: each.handle for run in (a, b) for each in run.definition.run_inputs.values()}
     for task in filter(b.programs.__contains__, a.programs):
         old, new = a.programs[task], b.programs[task]
         _compare_images(report, task, old, new)
         for path in filter(new.inputs.__contains__, old.inputs):  # Any other path is a difference of the definition.
-            _compare_input(report, task, path.removeprefix(PYTHON_INPUTS), old.inputs[path], new.inputs[path])
+            _compare_input(report, task, path.removeprefix(PYTHON_INPUTS), old.inputs[path], new.inputs[path], runs)
         if old.inherits_env or new.inherits_env:
             report.cannot_compare("variable", "inherited variables", "they can be confidential", task)
 
@@ -42,8 +43,8 @@ def _compare_images(report: Report, task: str, a: Program, b: Program) -> None:
         report.cannot_compare("image", a.image, "the same tag can stand for another image", task)
 
 
-def _compare_input(report: Report, task: str, path: str, a: Input, b: Input) -> None:
-    """Compare stored files by their content, and objects in buckets by their URIs."""
+def _compare_input(report: Report, task: str, path: str, a: Input, b: Input, runs: dict[str, str]) -> None:
+    """Compare stored files by their content, and objects in buckets by their URIs. `runs` has the origins of some."""
     if gap := a.gap or b.gap:
         report.cannot_compare("input", path, gap, task)
     is_own_output = a.is_own_output and b.is_own_output
@@ -61,7 +62,7 @@ def _compare_input(report: Report, task: str, path: str, a: Input, b: Input) -> 
         report.cannot_compare("input", path, "ffd does not compare the content of objects in a bucket", task)
     if differing:
         note = f"the first of {counted(len(differing), 'difference')} in {count:,} URIs" if count > 1 else ""
-        report.differs("input", path, *map(_uri_text, differing[0]), task, note=note)
+        report.differs("input", path, *(_uri_text(uri, runs) for uri in differing[0]), task, note=note)
 
 
 def _identity(uri: str) -> str:
@@ -69,5 +70,6 @@ def _identity(uri: str) -> str:
     return match[2] if (match := STORED_URI.fullmatch(uri)) else uri
 
 
-def _uri_text(uri: str) -> str:
-    return f"content {match[2][:DIGEST_CHARS]}" if (match := STORED_URI.fullmatch(uri)) else uri
+def _uri_text(uri: str, runs: dict[str, str]) -> str:
+    text = f"content {match[2][:DIGEST_CHARS]}" if (match := STORED_URI.fullmatch(uri)) else uri
+    return f"{text} from {runs[uri]}" if uri in runs else text

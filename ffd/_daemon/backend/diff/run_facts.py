@@ -12,6 +12,7 @@ from ffd.core._repeats.stored_run import stored_run
 from ffd.core._roles import role_tasks
 from ffd.core._state.apply import State
 from ffd.core._workflow.expr_context import ExprContext
+from ffd.core._workflow.files.run_inputs import resolved_input
 from ffd.core._workflow.files.staging import evaluated_input_uris
 from ffd.core._workflow.inheritance import inheritance_of
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
@@ -139,6 +140,7 @@ class _InputEvaluator:
                 break
             try:
                 evaluated = ExprContext(self._live, role, item if item < len(task.items) else -1).string(text)
+                evaluated = resolved_input(evaluated, self._live.dag.spec.run_inputs)
                 found = evaluated_input_uris(path, evaluated, self._live.row.project)
             except (ExprError, ValueError, OverflowError):
                 gap = "its expression has no value in one of the runs"

@@ -25,10 +25,13 @@ from ffd.core._packed_env import (
     artifact_locations,
     declared_variables,
     has_inputs,
+    input_uris,
 )
+from ffd.core._roles import role_tasks
 from ffd.core._text import utc_text
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.fanout import binding, item_count
+from ffd.core._workflow.files.run_inputs import resolved_input
 from ffd.core.commands import Submit
 from ffd.core.effects import split_variables
 from ffd.core.model import Workflow
@@ -206,8 +209,19 @@ def written_paths(dag: Dag, row: Workflow) -> list[WrittenPath]:
     return paths
 
 
+def planned_inputs(dag: Dag, row: Workflow, after: str) -> Iterator[tuple[str, str]]:
+    """Yield the task and the text of each input, with `UNKNOWN` or `OWN` for what only the run will compute.
+
+    `after` is the value of `run.after`.
+    """
+    for task, unknown_item, items in _evaluators(dag, row, _input_paths, ITEMS_COUNT, after):
+        for item in (unknown_item,) if items is None else items:
+            for text in item.inputs():
+                yield task.name, text
+
+
 def _evaluators(
-    dag: Dag, row: Workflow, names_of: Callable[[Task], list[str]], items_count: int
+    dag: Dag, row: Workflow, names_of: Callable[[Task], list[str]], items_count: int, after: str | None = None
 ) -> Iterator[tuple[Task, _Evaluator, list[_Evaluator] | None]]:
     """Yield each task that has such names, with the evaluators of an unknown item and, if they are known, its items."""
     dag = dag.with_templates()
@@ -217,6 +231,8 @@ def _evaluators(
     run_values["run.name"] = row.name
     run_values["run.project"] = row.project
     run_values["run.scheduled_at"] = row.scheduled_at or utc_text(row.accepted_at_ms)
+    if after is not None:
+        run_values["run.after"] = after
 
     items_left = items_count
     for task in dag.tasks.values():
@@ -229,6 +245,10 @@ def _evaluators(
         else:
             items_left -= len(bindings)
             yield task, unknown_item, [_Evaluator(dag, task, row, run_values | values) for values in bindings]
+
+
+def _input_paths(task: Task) -> list[str]:
+    return [path for each in role_tasks(task) for path in input_uris(each.env)]
 
 
 def _written_names(task: Task) -> list[str]:
@@ -255,7 +275,13 @@ class _Evaluator:
         self._values = values
 
     def arguments(self) -> dict[str, Any]:
-        return {name: value for name, value in self._values.items() if not name.startswith("run.")}
+        arguments = {name: value for name, value in self._values.items() if not name.startswith("run.")}
+        if run_inputs := self._dag.spec.run_inputs:
+            arguments["inputs"] = [resolved_input(text, run_inputs) for text in self.inputs()]
+        return arguments
+
+    def inputs(self) -> list[str]:
+        return [self._text(text) for each in role_tasks(self._task) for text in input_uris(each.env).values()]
 
     def is_skipped(self) -> bool:
         return bool(self._task.when) and self._evaluate(self._task.when, is_once=True) is False

@@ -17,6 +17,20 @@ class AttemptId(_message.Message):
     attempt: int
     def __init__(self, workflow: _Optional[int] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
 
+class InputPage(_message.Message):
+    __slots__ = ("reference", "uri", "workflow", "handle", "by")
+    REFERENCE_FIELD_NUMBER: _ClassVar[int]
+    URI_FIELD_NUMBER: _ClassVar[int]
+    WORKFLOW_FIELD_NUMBER: _ClassVar[int]
+    HANDLE_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    reference: str
+    uri: str
+    workflow: int
+    handle: str
+    by: str
+    def __init__(self, reference: _Optional[str] = ..., uri: _Optional[str] = ..., workflow: _Optional[int] = ..., handle: _Optional[str] = ..., by: _Optional[str] = ...) -> None: ...
+
 class Cause(_message.Message):
     __slots__ = ("kind", "message", "rank", "exit_code", "signal", "tail", "task", "item", "attempt", "node", "reason", "lost_input", "tail_rank", "hang", "streak", "hint")
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -68,7 +82,7 @@ class Hang(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., text: _Optional[str] = ..., rank: _Optional[int] = ..., replica: _Optional[int] = ..., node: _Optional[str] = ...) -> None: ...
 
 class WorkflowPage(_message.Message):
-    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived", "outputs_json", "omitted_outputs_count", "retried_by", "by_display_name", "retried_by_display_name", "warning", "expires_at_ms", "will_be_archived", "doubts", "after", "after_state", "after_runs", "after_files", "result_count", "results_json", "missing_results", "attention", "gpu_millis", "first_attempt_at_ms", "unranked_metrics_json", "command", "tags")
+    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived", "outputs_json", "omitted_outputs_count", "retried_by", "by_display_name", "retried_by_display_name", "warning", "expires_at_ms", "will_be_archived", "doubts", "after", "after_state", "after_runs", "after_files", "inputs", "result_count", "results_json", "missing_results", "attention", "gpu_millis", "first_attempt_at_ms", "unranked_metrics_json", "command", "tags")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -126,6 +140,7 @@ class WorkflowPage(_message.Message):
     AFTER_STATE_FIELD_NUMBER: _ClassVar[int]
     AFTER_RUNS_FIELD_NUMBER: _ClassVar[int]
     AFTER_FILES_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
     RESULT_COUNT_FIELD_NUMBER: _ClassVar[int]
     RESULTS_JSON_FIELD_NUMBER: _ClassVar[int]
     MISSING_RESULTS_FIELD_NUMBER: _ClassVar[int]
@@ -171,6 +186,7 @@ class WorkflowPage(_message.Message):
     after_state: str
     after_runs: _containers.RepeatedScalarFieldContainer[str]
     after_files: str
+    inputs: _containers.RepeatedCompositeFieldContainer[InputPage]
     result_count: int
     results_json: bytes
     missing_results: _containers.ScalarMap[str, str]
@@ -180,7 +196,7 @@ class WorkflowPage(_message.Message):
     unranked_metrics_json: bytes
     command: str
     tags: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ..., retried_by: _Optional[str] = ..., by_display_name: _Optional[str] = ..., retried_by_display_name: _Optional[str] = ..., warning: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., will_be_archived: bool = ..., doubts: _Optional[_Iterable[_Union[DoubtPage, _Mapping]]] = ..., after: _Optional[str] = ..., after_state: _Optional[str] = ..., after_runs: _Optional[_Iterable[str]] = ..., after_files: _Optional[str] = ..., result_count: _Optional[int] = ..., results_json: _Optional[bytes] = ..., missing_results: _Optional[_Mapping[str, str]] = ..., attention: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., unranked_metrics_json: _Optional[bytes] = ..., command: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ..., retried_by: _Optional[str] = ..., by_display_name: _Optional[str] = ..., retried_by_display_name: _Optional[str] = ..., warning: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., will_be_archived: bool = ..., doubts: _Optional[_Iterable[_Union[DoubtPage, _Mapping]]] = ..., after: _Optional[str] = ..., after_state: _Optional[str] = ..., after_runs: _Optional[_Iterable[str]] = ..., after_files: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InputPage, _Mapping]]] = ..., result_count: _Optional[int] = ..., results_json: _Optional[bytes] = ..., missing_results: _Optional[_Mapping[str, str]] = ..., attention: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., unranked_metrics_json: _Optional[bytes] = ..., command: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DoubtPage(_message.Message):
     __slots__ = ("kind", "text", "task", "items")

@@ -161,7 +161,7 @@ class SubmitPart(_message.Message):
     def __init__(self, header: _Optional[_Union[SubmitRequest, _Mapping]] = ..., source: _Optional[bytes] = ...) -> None: ...
 
 class SubmitReply(_message.Message):
-    __slots__ = ("accepted", "warnings", "code", "python_modules", "url", "repeat", "shared")
+    __slots__ = ("accepted", "warnings", "code", "python_modules", "url", "repeat", "shared", "inputs")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
@@ -169,6 +169,7 @@ class SubmitReply(_message.Message):
     URL_FIELD_NUMBER: _ClassVar[int]
     REPEAT_FIELD_NUMBER: _ClassVar[int]
     SHARED_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
     accepted: _pages_pb2.Accepted
     warnings: _containers.RepeatedScalarFieldContainer[str]
     code: CodeRequest
@@ -176,7 +177,8 @@ class SubmitReply(_message.Message):
     url: str
     repeat: RepeatSummary
     shared: SharedPlaces
-    def __init__(self, accepted: _Optional[_Union[_pages_pb2.Accepted, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., code: _Optional[_Union[CodeRequest, _Mapping]] = ..., python_modules: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., repeat: _Optional[_Union[RepeatSummary, _Mapping]] = ..., shared: _Optional[_Union[SharedPlaces, _Mapping]] = ...) -> None: ...
+    inputs: _containers.RepeatedCompositeFieldContainer[_pages_pb2.InputPage]
+    def __init__(self, accepted: _Optional[_Union[_pages_pb2.Accepted, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., code: _Optional[_Union[CodeRequest, _Mapping]] = ..., python_modules: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., repeat: _Optional[_Union[RepeatSummary, _Mapping]] = ..., shared: _Optional[_Union[SharedPlaces, _Mapping]] = ..., inputs: _Optional[_Iterable[_Union[_pages_pb2.InputPage, _Mapping]]] = ...) -> None: ...
 
 class RepeatSummary(_message.Message):
     __slots__ = ("original", "kept", "changed")

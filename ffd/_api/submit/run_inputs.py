@@ -1,0 +1,104 @@
+"""Resolve the inputs that name another run's artifact, such as `run:lm@prod/train/model`.
+
+A reference is resolved once, with the submitter's rights. Retries, restarts and repeats keep that content even if the
+tag has moved or the run is deleted: the URI is part of the definition, where the blob collector finds it.
+
+In a run that comes `after` a run of `lm`, the names `lm`, `lm@latest` and `lm@succeeded` mean that run. That is how a
+triggered run reads the artifacts of its trigger.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import anyio.to_thread
+from msgspec.structs import replace
+
+from ffd._api.access import Access
+from ffd._api.submit.review import Review
+from ffd.core._document.staging import STORED_URI, RunReference
+from ffd.core._workflow.files.run_references import find_references
+from ffd.core.pages import WorkflowPage
+from ffd.core.spec import RunInput
+from ffd.errors import Refusal
+
+NEWEST_SELECTORS = ("", "latest", "succeeded")
+
+
+async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput]) -> None:
+    """Add `run_inputs` to the reviewed spec. Raise `Refusal` if one of them names no stored artifact of the project.
+
+    `kept` has the references that an earlier version of the run has resolved. A schedule may name a run that does not
+    exist yet, so setting one only warns.
+    """
+    resolver = _Resolver(review.access, review.project)
+    awaited = await _awaited_handles(review, resolver)
+    after = awaited[-1] if awaited else ""
+    references = await anyio.to_thread.run_sync(find_references, review.spec, review.params, review.project, after)
+    run_inputs = {}
+    for text, reference in references.items():
+        handle = _awaited_handle(reference, awaited)
+        found = kept.get(text)
+        try:
+            if found is None or handle not in ("", found.handle):
+                found = await resolver.find(reference._replace(run=handle or reference.run))
+            await resolver.require_content(found)
+        except Refusal as refusal:
+            message = f"the input {text}: {refusal.message}"
+            if review.access.verb != "set_schedule" or refusal.code not in ("not_found", "conflict"):
+                raise Refusal(message, code=refusal.code, field="inputs", hint=refusal.hint) from None
+            review.warnings += (f"{message}; until that changes, the schedule starts no run",)
+        else:
+            run_inputs[text] = found
+    if run_inputs:
+        review.spec = replace(review.spec, run_inputs=run_inputs)
+
+
+async def _awaited_handles(review: Review, resolver: _Resolver) -> list[str]:
+    if review.run is not None:
+        return list(review.run.after_runs)
+    after = review.submission.after or review.spec.after
+    return [(await resolver.locate(ref.strip())).handle for ref in after.split(",") if ref]
+
+
+def _awaited_handle(reference: RunReference, awaited: list[str]) -> str:
+    """Return the run in `after` that a reference such as `lm` or `lm@succeeded` means, or ""."""
+    name, _, selector = reference.run.partition("@")
+    matches = [handle for handle in awaited if handle.rpartition(".")[0] == name]
+    return matches[-1] if matches and selector in NEWEST_SELECTORS else ""
+
+
+class _Resolver:
+    """The lookups of one request. Each name is resolved once, so a tag that moves meanwhile cannot mix two runs."""
+
+    def __init__(self, access: Access, project: str) -> None:
+        self._access = access
+        self._project = project
+        self._runs: dict[str, WorkflowPage] = {}
+
+    async def locate(self, ref: str) -> WorkflowPage:
+        if ref not in self._runs:
+            self._runs[ref] = await self._access.engine.workflow(await self._access.locate(ref, self._project))
+        return self._runs[ref]
+
+    async def find(self, reference: RunReference) -> RunInput:
+        run = await self.locate(reference.run)
+        if run.project != self._project:
+            message = f"{run.handle} belongs to the project {run.project}, but the workflow runs in {self._project}"
+            hint = "projects do not share stored artifacts; submit the workflow to the artifact's project"
+            raise Refusal(message, code="forbidden", hint=hint)
+        return await self._access.engine.run_input(run.id, reference)
+
+    async def require_content(self, found: RunInput) -> None:
+        """Check that the artifact is still stored, which also protects it from the blob collector."""
+        match = STORED_URI.fullmatch(found.uri)
+        assert match is not None
+        try:
+            await self._access.engine.project_blobs().require_content(self._project, match[2])
+        except Refusal as refusal:
+            if refusal.code != "not_found":
+                raise
+            message = f"the artifact of {found.handle} is no longer stored"
+            raise Refusal(
+                message, code="not_found", hint="name another run; a tagged run keeps its artifacts"
+            ) from None
