@@ -110,7 +110,7 @@ def read_params(path: str | None) -> dict[str, Any]:
     if path is None:
         return {}
     from ffd._source import parse_source
-    from ffd.core._document.diagnostics import Diagnostics
+    from ffd.core._document.diagnostics import Compiled, Diagnostics, refuse_mistakes
 
     source = read_source(path)
     parsed = parse_source(source.data, source.filename)
@@ -124,7 +124,11 @@ def read_params(path: str | None) -> dict[str, Any]:
     for name, value in parsed.mapping.items():
         if isinstance(value, str):
             diagnostics.warn_of_quotes(value, (name,))
-    for text in render_diagnostics(source, diagnostics.sorted_warnings()):
+    checked = refuse_mistakes(Compiled(None, warnings=diagnostics.sorted_warnings()))
+    if checked.faults:
+        print_diagnostics(source, checked.faults)
+        raise click.UsageError(f"{source.filename} is not a valid parameter file")
+    for text in render_diagnostics(source, checked.warnings):
         terminal.say(f"warning: {text}")
     return parsed.mapping
 

@@ -12,8 +12,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import NamedTuple
 
+from ffd._portable.mistakes import ScriptFinding, as_warning
+from ffd._portable.script_endings import find_abandoned_job, find_unended_heredoc, unconditional_commands
 from ffd._portable.shell_commands import SCRIPT_CHARS, ShellCommand, ShellScript, is_shell
 
 MISTAKES_COUNT = 5  # of one script
@@ -29,62 +30,67 @@ _JOINED_BACKSLASH = re.compile(r"\\[ \t]*\r?\n")
 _FOLDING_HINT = "; under `run: >`, indent all lines equally and leave no blank line"
 
 
-class CutOff(NamedTuple):
-    """A warning about the text at `offset`."""
-
-    offset: int
-    message: str
-    hint: str
-
-
 @lru_cache(REMEMBERED_COUNT)
-def find_cut_offs(script: str, *, starts_with_options: bool = False) -> tuple[CutOff, ...]:
-    """Return a warning for each command that the shell ends early.
+def find_cut_offs(script: str, *, starts_with_options: bool = False) -> tuple[ScriptFinding, ...]:
+    """Return a finding for each command that the shell ends early.
 
-    `starts_with_options` says that a launcher's name is put before the script.
+    It is not certain in a branch that the script may skip. `starts_with_options` says that a launcher's name is put
+    before the script.
     """
     if not _CLUES.search(script, 0, SCRIPT_CHARS):
         return ()
     parsed = ShellScript(script)
     blanks = {offset for offset in parsed.escaped_blanks if _END_OF_LINE.match(script, offset)}
-    found: list[CutOff] = []
+    found: list[ScriptFinding] = []
+    unconditional = {id(command) for command in unconditional_commands(parsed)}
     was_cut = False
     for previous, command in zip(parsed.commands, parsed.commands[1:]):
         if not previous.words or not command.words or previous.end != "\n":
             continue
         mistake = _cut_between(script, previous, command, blanks)
         if mistake and not was_cut:  # A command gets one warning, even if none of its lines has a `\`.
-            found.append(mistake)
+            found.append(mistake if id(command) in unconditional else mistake._replace(is_certain=False))
         was_cut = mistake is not None
         if len(found) == MISTAKES_COUNT:
             break
     if parsed.commands and not starts_with_options:
         found += _leading_option(script, parsed.commands[0])
-    return tuple(found)
+    exit_offset = parsed.exit_offset()
+    return tuple(each for each in found if each.offset < exit_offset)
 
 
-def script_file_warnings(path: str, script: str) -> list[str]:
-    """Return the warnings about a file, if its #! line or its name shows that it is a shell script."""
+def script_file_warnings(path: str, script: str, *, ends_task: bool = False) -> list[str]:
+    """Return the warnings about a file, if its #! line or its name shows that it is a shell script.
+
+    `ends_task` says that the task ends with the script, and has no use for its background jobs.
+    """
     first_line = script.partition("\n")[0]
     if first_line.startswith("#!"):
         is_shell_script = any(map(is_shell, first_line[2:].split()))
     else:
         is_shell_script = path.endswith((".sh", ".bash", ".sbatch", ".slurm"))
+    if not is_shell_script:
+        return []
+    findings = find_cut_offs(script) + find_unended_heredoc(script)
+    if ends_task:
+        findings += find_abandoned_job(script)
     warnings = []
-    for offset, message, hint in find_cut_offs(script) if is_shell_script else ():
+    for offset, message, hint, is_certain in findings:
         line = script.count("\n", 0, offset) + 1
-        warnings.append(f"in line {line} of {path}, {message}; {hint.removesuffix(_FOLDING_HINT)}")
+        warnings.append(
+            as_warning(f"in line {line} of {path}, {message}", hint.removesuffix(_FOLDING_HINT), is_certain)
+        )
     return warnings
 
 
-def _leading_option(script: str, command: ShellCommand) -> list[CutOff]:
+def _leading_option(script: str, command: ShellCommand) -> list[ScriptFinding]:
     """Return a warning if the script's first command is an option, as when the program's line is commented out."""
     if command.words and _OPTION.match(script, command.words[0].start):
         return [_stray_option(command)]
     return []
 
 
-def _cut_between(script: str, previous: ShellCommand, command: ShellCommand, blanks: set[int]) -> CutOff | None:
+def _cut_between(script: str, previous: ShellCommand, command: ShellCommand, blanks: set[int]) -> ScriptFinding | None:
     """Return a warning if `command` was meant to continue the `previous` one."""
     last = previous.words[-1]
     start = command.words[0].start
@@ -94,18 +100,18 @@ def _cut_between(script: str, previous: ShellCommand, command: ShellCommand, bla
     backslash = script.rfind("\\", last.start, last.end)
     if backslash in blanks and (is_continued or backslash == last.start):
         message = "this `\\` does not continue the command, because a space or a comment follows it"
-        return CutOff(backslash, message, "make the `\\` the last character of its line")
+        return ScriptFinding(backslash, message, "make the `\\` the last character of its line", is_continued)
     if is_continued and len(gap) > 2 and gap[0] == "\\" and gap[1].startswith("#"):
         message = "this comment ends the command, so the program does not get the lines after it"
-        return CutOff(script.index("#", last.end), message, "delete the line, or move it above the command")
+        return ScriptFinding(script.index("#", last.end), message, "delete the line, or move it above the command")
     return _stray_option(command) if is_option else None
 
 
-def _stray_option(command: ShellCommand) -> CutOff:
+def _stray_option(command: ShellCommand) -> ScriptFinding:
     word = command.words[0]
     name = word.text.partition("=")[0][:SHOWN_CHARS]
     message = f"`{name}` starts a new command, so the program before it does not get this option"
-    return CutOff(word.start, message, f"end the previous line with `\\`{_FOLDING_HINT}")
+    return ScriptFinding(word.start, message, f"end the previous line with `\\`{_FOLDING_HINT}")
 
 
 def _indent(script: str, offset: int) -> int:
@@ -113,7 +119,7 @@ def _indent(script: str, offset: int) -> int:
     return len(line) - len(line.lstrip())
 
 
-def find_folding_mistakes(script: str, source: str) -> list[CutOff]:
+def find_folding_mistakes(script: str, source: str) -> list[ScriptFinding]:
     """Return the warnings about a script whose lines YAML has joined. The offsets refer to `source`.
 
     `source` is the block below `run: >`. It differs from `script` only in white space, so the Nth `#` or backslash of
@@ -127,13 +133,13 @@ def find_folding_mistakes(script: str, source: str) -> list[CutOff]:
     for in_script, in_source in _occurrences("#", script, source):
         if in_script in comment_ends and _hides_code(script[in_script : comment_ends[in_script]], source, in_source):
             message = "YAML joins the lines after `>`, so this comment also hides the lines below it from the shell"
-            found.append(CutOff(in_source, message, "delete the comment, or move it above `run`"))
+            found.append(ScriptFinding(in_source, message, "delete the comment, or move it above `run`"))
     blanks = set(parsed.escaped_blanks)
     for in_script, in_source in _occurrences("\\", script, source):
         is_joined = _JOINED_BACKSLASH.match(source, in_source) and not _END_OF_LINE.match(script, in_script)
         if in_script in blanks and is_joined:
             message = "YAML joins the lines after `>`, so this `\\` makes a space part of the next argument"
-            found.append(CutOff(in_source, message, "write `run: |`, or remove the `\\` from each line"))
+            found.append(ScriptFinding(in_source, message, "write `run: |`, or remove the `\\` from each line"))
             break
     return found[:MISTAKES_COUNT]
 

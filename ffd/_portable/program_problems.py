@@ -4,7 +4,7 @@ The daemon lists the files (`_api.submit.task_programs`). Whoever has them check
 because a dry run uploads nothing and only the client knows what it left out, and the daemon in other cases.
 
 Syntax is checked in a child process with a time limit, because deeply nested source can stall or crash a parser.
-Nothing that a file contains is executed.
+Nothing that a file contains is executed. A problem that nothing can cure before the task starts is a `CertainMistake`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,9 @@ import time
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import NamedTuple, Protocol
+
+from ffd._portable.mistakes import CertainMistake, as_warning, prefixed
+from ffd._portable.shell_commands import ShellScript
 
 PARSED_BYTES = 512 << 10  # The syntax of a larger file is not checked.
 PARSE_TIMEOUT_S = 3.0  # for all files of one submission
@@ -43,6 +46,8 @@ except SyntaxError as error:
         sys.stderr.write(f"line {error.lineno}: syntax error: {error.msg}")
 """
 _SYNTAX_ERROR = re.compile(r"line (\d+): (?:syntax error:? ?|(?=unexpected EOF))(.*)")
+_BLOCKS = ({"if": 1, "fi": -1}, {"if": 1, "elif": 1, "then": -1}, {"do": 1, "done": -1}, {"{": 1, "}": -1})
+_LOOPS = {"for": 1, "while": 1, "until": 1, "select": 1, "do": -1}
 _SHELL_SHEBANG = re.compile(rb"#! ?(?:/usr)?/bin/(?:env )?(?:ba)?sh\b")
 _COMMAND_WITH_CR = re.compile(rb"^[^#\n]*\r$", re.MULTILINE)
 # Bash may never parse the text after `exit` or `exec`, such as an archive, and an alias can change the syntax.
@@ -139,7 +144,7 @@ class ProgramCheck:
             problem = self._problem(needed)
             if problem:
                 verb = {"argument": "names", "directory": "works in"}.get(needed.role, "runs")
-                warnings[needed.path] = f"task {needed.task} {verb} {printable(needed.path)}, which {problem}"
+                warnings[needed.path] = prefixed(f"task {needed.task} {verb} {printable(needed.path)}, which ", problem)
         return list(warnings.values())
 
     def _problem(self, needed: NeededFile) -> str:
@@ -147,18 +152,24 @@ class ProgramCheck:
         if kind == "missing":
             if needed.may_appear or needed.role == "argument":
                 return ""
-            return f"{self._absence}{self._suggestion(needed.path)}"
+            hint = self._suggestion(needed.path)
+            if self._absence != NOT_IN_SNAPSHOT:  # The user can still create it.
+                return as_warning(self._absence, hint, is_certain=False)
+            return CertainMistake(self._absence, hint or "correct the path, which is relative to the code directory")
         if kind == "other" or needed.role == "directory":
             return ""
         if reason := self._omission(needed.path):
             if needed.may_appear:
                 return ""
-            return f"the code snapshot leaves out ({reason}); if the task reads it, add it to `code.include`"
+            hint = "if the task reads it, add it to `code.include`"
+            return as_warning(f"the code snapshot leaves out ({reason})", hint, needed.role != "argument")
         if needed.role == "argument":
             return ""
         if needed.role == "executable" and kind != "executable":
-            return "" if needed.may_appear else "is not executable; use `chmod +x`, or put its interpreter before it"
-        return self.content_problem(needed, self._files.read(needed.path))
+            hint = "use `chmod +x`, or put its interpreter before it"
+            return "" if needed.may_appear else as_warning("is not executable", hint, self._absence == NOT_IN_SNAPSHOT)
+        problem = self.content_problem(needed, self._files.read(needed.path))
+        return str(problem) if needed.may_appear else problem  # An earlier task may replace the file.
 
     def _omission(self, path: str) -> str:
         parts = path.split("/")
@@ -175,14 +186,18 @@ class ProgramCheck:
             beside = [posixpath.basename(each) for each in known if posixpath.dirname(each) == directory]
             similar = get_close_matches(name, beside[:LISTED_COUNT], n=1, cutoff=0.75)
             matches = [posixpath.join(directory, each) for each in similar]
-        return f"; did you mean {printable(matches[0])}?" if matches else ""
+        return f"did you mean {printable(matches[0])}?" if matches else ""
+
+    def script_problem(self, script: str) -> str:
+        """Return what keeps a `run` script from running, or ""."""
+        return self.content_problem(NeededFile("", "", "shell"), script.encode()) if _may_be_malformed(script) else ""
 
     def content_problem(self, needed: NeededFile, content: bytes) -> str:
         """Return what keeps a script from running, such as "has a syntax error in line 3: ...", or ""."""
         first_line = content.partition(b"\n")[0]
         has_broken_shebang = needed.role == "executable" and first_line.startswith(b"#!") and first_line.endswith(b"\r")
         if has_broken_shebang or (needed.role == "shell" and _COMMAND_WITH_CR.search(content)):
-            return "has Windows line endings (CRLF); save it with LF line endings"
+            return as_warning("has Windows line endings (CRLF)", "save it with LF line endings", has_broken_shebang)
         if needed.role == "python":
             is_parser_new_enough = OLDEST_PYTHON_MINOR <= needed.python_minor <= sys.version_info.minor
             if is_parser_new_enough and needed.path.endswith(".py"):
@@ -208,7 +223,16 @@ class ProgramCheck:
         error = _SYNTAX_ERROR.search(result.stderr.decode(errors="replace"))
         if not error:
             return ""
-        return f"has a syntax error in line {error[1]}: {printable(error[2][:MESSAGE_CHARS])}"
+        return CertainMistake(f"has a syntax error in line {error[1]}: {printable(error[2][:MESSAGE_CHARS])}", "")
+
+
+def _may_be_malformed(script: str) -> bool:
+    """Return whether a script is worth a parser's process. Most scripts are plain commands and balanced blocks."""
+    parsed = ShellScript(script)
+    if not parsed.is_flat:
+        return True
+    names = [command.words[0].text for command in parsed.commands if command.words]
+    return any(sum(block.get(name, 0) for name in names) for block in (*_BLOCKS, _LOOPS))
 
 
 def printable(text: str) -> str:

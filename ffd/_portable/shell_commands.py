@@ -59,22 +59,26 @@ class ShellScript:
 
     Attributes:
         commands: The commands in order. A keyword such as `if` or `done` is a command of its own.
+        background_ends: The offset after each `&` that starts a background job.
         comments: The start and end of each comment.
         heredocs: The text of each here-document, by the offset of its delimiter.
+        unended_heredocs: The delimiters that no line matches.
         escaped_blanks: The offset of each unquoted backslash before a space or a tab.
         is_flat: Whether the script has no parentheses, no `case` and no unclosed quote.
     """
 
     def __init__(self, text: str) -> None:
         self.commands: list[ShellCommand] = []
+        self.background_ends: set[int] = set()
         self.comments: list[tuple[int, int]] = []
         self.heredocs: dict[int, str] = {}
+        self.unended_heredocs: list[ShellWord] = []
         self.escaped_blanks: list[int] = []
         self.is_flat = True
         self._text = text[:SCRIPT_CHARS]
         self._words: list[ShellWord] = []
         self._redirected: list[ShellWord] = []
-        self._delimiters: list[ShellWord] = []  # of the here-documents that start on the next line
+        self._delimiters: list[tuple[ShellWord, str]] = []  # of the next line's here-documents, with their operators
         self._substitutions: list[str] = []  # of the current word
         self._depth = 0
         self._shared_depth = 0
@@ -96,6 +100,22 @@ class ShellScript:
                 yield word, _ESCAPED_IN_QUOTES.sub(r"\1", code) if self._text.endswith('"', 0, word.end) else code
         if has_shell:
             yield from ((word, self.heredocs[word.start]) for word in command.redirected if word.start in self.heredocs)
+
+    def exit_offset(self) -> int:
+        """Return the offset after which the shell may read nothing, because of an unindented `exit` or `exec`.
+
+        The command that follows an `exec` still counts, because it may be a lost part of the `exec` itself.
+        """
+        for index, command in enumerate(self.commands):
+            if not command.words or self._text[command.words[0].start - 1 : command.words[0].start] not in ("\n", ""):
+                continue
+            name = command.words[0].text
+            if name == "exit":
+                return command.words[0].start
+            if name == "exec" and len(command.words) > 1:
+                following = [word.end for each in self.commands[index + 1 : index + 2] for word in each.words]
+                return max([command.words[-1].end, *following])
+        return len(self._text)
 
     def _skip_blanks(self, offset: int) -> int:
         blanks = _BLANKS.match(self._text, offset)
@@ -120,13 +140,15 @@ class ShellScript:
             return end
         operator = _OPERATOR.match(text, offset)
         if operator:
+            if operator[0] == "&":
+                self.background_ends.add(operator.end())
             self._end_command(operator[0])
             return self._skip_heredocs(operator.end()) if operator[0] == "\n" else operator.end()
         redirection = _REDIRECTION.match(text, offset)
         if redirection:
             target = self._read_word(self._skip_blanks(redirection.end()))
             if redirection[1] in ("<<", "<<-"):
-                self._delimiters.append(target)
+                self._delimiters.append((target, redirection[1]))
             self._redirected.append(target)
             return target.end
         word = self._read_word(offset)
@@ -168,15 +190,17 @@ class ShellScript:
             self.is_flat = False
 
     def _skip_heredocs(self, offset: int) -> int:
-        for delimiter in self._delimiters:
+        for delimiter, operator in self._delimiters:
             lines = []
             while offset < len(self._text):
                 end = self._find("\n", offset)
-                line = self._text[offset:end].lstrip("\t")
+                line = self._text[offset:end].lstrip("\t" if operator == "<<-" else "")
                 offset = end + 1
                 if line == delimiter.text:
                     break
                 lines.append(line)
+            else:
+                self.unended_heredocs.append(delimiter)
             self.heredocs[delimiter.start] = "\n".join(lines)
         self._delimiters = []
         return offset

@@ -11,6 +11,7 @@ from typing import Any
 
 # Marks a document that `@ffd.workflow` submits. Stored runs and schedules have this label.
 PYTHON_LABEL = "ffd-python"
+ONE_LINE_TASK = "main"  # the task that `ffd run -- COMMAND` builds
 _SHORT_FORMS = {"retry": "max", "gang": "replicas", "timeout": "run", "topology": "level"}
 _PACKAGE_FIELDS = ("requirements", "project", "extras")
 _TYPED_GPUS = re.compile(r"((?:[A-Za-z]|[0-9]{3})[A-Za-z0-9_.-]{0,62}):([0-9]{1,4})")

@@ -15,6 +15,7 @@ import msgspec
 
 from ffd._portable.cut_off_commands import find_folding_mistakes
 from ffd.core._document import DocumentLimits, Fault, Path, show_path
+from ffd.core._document.diagnostics import MISTAKE
 
 FENCE_HINT = "remove the ``` lines, which mark a code block in Markdown"
 WRAP_COLUMN = 80  # YAML libraries wrap a long string at the first space after this column.
@@ -275,15 +276,15 @@ class Builder:
             start = properties.end()
         if text.startswith(">", start):
             body = text.find("\n", start, end) + 1 or end
-            for offset, message, hint in find_folding_mistakes(script, text[body:end]):
-                self._warn(message, body + offset, hint)
+            for mistake in find_folding_mistakes(script, text[body:end]):
+                self._warn(mistake.message, body + mistake.offset, mistake.hint, MISTAKE)
         elif _joins_commands(script, text, start, end):
             hint = "write `run: |` to keep the line breaks, or `run: >` if you meant a single line"
             self._warn("YAML joins the lines of this script into one", start, hint)
 
-    def _warn(self, message: str, offset: int, hint: str) -> None:
+    def _warn(self, message: str, offset: int, hint: str, code: str = "invalid") -> None:
         if len(self.warnings) < self.limits.faults_count:
-            self.warnings.append(Fault(message, "", *self.positions.at(offset), hint))
+            self.warnings.append(Fault(message, "", *self.positions.at(offset), hint, code))
 
     def _report_duplicate(self, key: str, first: Mark) -> None:
         if len(self.faults) >= self.limits.faults_count:

@@ -275,6 +275,7 @@ class Launch(Effect, frozen=True, gc=False):
     submitted: _Submitted | None = None  # set like `secret_values` if the task runs in the user's directory
     artifact_directories: dict[str, _ArtifactDirectory] = {}  # by artifact; they are added like `secret_values`
     inheritance: _Inheritance = "basic"  # what the task inherits (`Capabilities.inherits_env`)
+    checks_waits: bool = False  # a bare `wait` in `script` fails with its jobs; false in runs from before 0.12.0
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, with a leading $FFD_RUN_DIR replaced by `run_dir`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd._api.submit.capability_warnings import capability_warnings
+from ffd._api.submit.capability_warnings import capability_mistakes, capability_warnings
 from ffd.core._document import compile_document
 from ffd.plugins.ports import Capabilities
 
@@ -34,10 +34,6 @@ EVERYTHING = Capabilities(runs_images=True, claims=(), secrets=(), templates={})
             Capabilities(runs_images=True, places_itself=True),
             "`topology` is not guaranteed",
         ),
-        ({}, Capabilities(needs_image=True), "tasks without an `image` will fail"),
-        ({"run": None, "call": "a:b"}, Capabilities(runs_functions=False), "tasks with `call` will fail"),
-        ({"resources": {"gpus": 0.5}}, Capabilities(shares_gpus=False), "tasks that request a fraction of a GPU"),
-        ({"gang": {"replicas": 2, "launcher": "mpi"}}, Capabilities(spans_mpi=False), "gangs with `launcher: mpi`"),
     ],
 )
 def test_unsupported_feature_produces_one_warning(
@@ -57,3 +53,23 @@ def test_plain_workflow_produces_no_warnings() -> None:
     spec = compile_document({"tasks": tasks}).spec
     assert spec is not None
     assert capability_warnings(spec, Capabilities(has_files=False, places_itself=True)) == ()
+
+
+@pytest.mark.parametrize(
+    ("fields", "capabilities", "expected"),
+    [
+        ({}, Capabilities(needs_image=True), "a task without an `image` would fail"),
+        ({"run": None, "call": "a:b"}, Capabilities(runs_functions=False), "a task with `call` would fail"),
+        ({"resources": {"gpus": 0.5}}, Capabilities(shares_gpus=False), "a task that requests a fraction of a GPU"),
+        ({"gang": {"replicas": 2, "launcher": "mpi"}}, Capabilities(spans_mpi=False), "a gang with `launcher: mpi`"),
+    ],
+)
+def test_a_feature_with_which_a_task_would_fail_is_a_certain_mistake(
+    fields: dict[str, object], capabilities: Capabilities, expected: str
+) -> None:
+    task = {key: value for key, value in {"run": "true", **fields}.items() if value is not None}
+    spec = compile_document({"tasks": dict.fromkeys(("a", "b"), task)}).spec
+    assert spec is not None
+    (mistake,) = capability_mistakes(spec, capabilities)
+    assert mistake.message.startswith(f"task a: {expected}") and mistake.hint
+    assert capability_mistakes(spec, Capabilities()) == ()

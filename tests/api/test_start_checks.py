@@ -6,6 +6,7 @@ import json
 import os
 import sys
 import threading
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from ffd._cli.main import main
 from ffd._portable.program_problems import DiskFiles, NeededFile, ProgramCheck
 from ffd._source import compile_source
 from ffd.client._code_client import with_snapshot
+from ffd.errors import Refusal
 from ffd.plugins._support.local_capabilities import local_capabilities
 from ffd.plugins.ports import Capabilities
 from ffd.protocol.shapes import Submission
@@ -36,6 +38,8 @@ FILES = {
     "crlf.sh": "#!/bin/sh\r\ntrue\r\n",
     "archive.sh": "tail -n 1 $0\nexit 0\n)(",
     "plain.sh": "true",
+    "here.sh": "cat <<EOF\n  EOF\npython train.py",
+    "launch.sh": "nohup python train.py &\necho started",
     "src/model.py": "",
     ".env.yaml": "a: 1",
 }
@@ -192,23 +196,56 @@ def test_source_that_overwhelms_a_parser_gets_no_warning(project, text):
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("dry_run", [True, False])
-async def test_the_client_checks_a_snapshot(tmp_path, project, dry_run):
-    others = {"b": {"run": "python bad.py", "needs": ["t"]}, "c": {"run": "bash cut.sh"}}
-    others["d"] = {"run": "python model.py --config=.env.yaml --out .env.out", "needs": ["t"]}
+@pytest.mark.parametrize(
+    ("script", "says", "hint"),
+    [
+        ("python bad.py", "task t runs bad.py, which has a syntax error in line 2: invalid syntax", ""),
+        ("python model.py", "task t runs model.py, which is not in the code snapshot", "did you mean src/model.py?"),
+        ("./plain.sh", "task t runs plain.sh, which is not executable", "use `chmod +x`"),
+        ("bash cut.sh", "in line 2 of cut.sh, `--amp` starts a new command", "end the previous line with"),
+        ("bash here.sh", "in line 1 of here.sh, this here-document has no end", "end it with a line"),
+    ],
+)
+async def test_a_snapshot_with_a_certain_mistake_is_refused(tmp_path, project, dry_run, script, says, hint):
+    async with daemon(tmp_path) as client:
+        with pytest.raises(Refusal) as refused:
+            request = Submission(source=document(script), dry_run=dry_run)
+            submission, _ = await with_snapshot(client, request, str(project))
+            await client.submit_one(submission)
+    assert refused.value.message.startswith(says)
+    assert refused.value.hint.startswith(hint)
+
+
+@pytest.mark.anyio
+async def test_a_file_that_a_task_may_not_need_gets_only_a_warning(tmp_path, project):
     (project / ".env.out").touch()
     async with daemon(tmp_path) as client:
-        request = Submission(source=document("true", **others), dry_run=dry_run)
-        submission, snapshot = await with_snapshot(client, request, str(project))
-        warnings = [*snapshot.warnings, *(await client.submit_one(submission)).warnings]
-        if not dry_run:
-            await ended(client, "w")
-    assert [warning.partition(";")[0] for warning in warnings] == [
-        "task b runs bad.py, which has a syntax error in line 2: invalid syntax",
-        "task d runs model.py, which is not in the code snapshot",
-        "task d names .env.yaml, which the code snapshot leaves out (may contain secrets)",
-        "in line 2 of cut.sh, `--amp` starts a new command, so the program before it does not get this option",
+        request = Submission(source=document("python train.py --config=.env.yaml --out .env.out"), dry_run=True)
+        _, snapshot = await with_snapshot(client, request, str(project))
+    assert [warning.partition(";")[0] for warning in snapshot.warnings] == [
+        "task t names .env.yaml, which the code snapshot leaves out (may contain secrets)"
     ]
-    assert warnings[1].endswith("did you mean src/model.py?")
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("task", "says"),
+    [
+        ("python bad.py", "has a syntax error in line 2"),
+        ("if true; then", "has a `run` script that has a syntax error"),
+        ("bash cut.sh", "in line 2 of cut.sh"),
+        ("set -x; bash launch.sh", "in line 1 of launch.sh, the script ends right after this `&`"),
+        ("python missing.py", ""),
+        ("bash launch.sh; python train.py", ""),
+        ({"run": "bash launch.sh", "accept_doubts": ["background"]}, ""),
+        ("cd src; bash cut.sh", ""),
+    ],
+)
+async def test_in_the_users_directory_only_a_certain_mistake_is_refused(tmp_path, project, task, says):
+    request = Submission(source=document(task), base_dir=str(project), dry_run=True)
+    async with daemon(tmp_path) as client:
+        with pytest.raises(Refusal, match=says) if says else nullcontext():
+            await client.submit_one(request)
 
 
 @pytest.mark.anyio
@@ -217,8 +254,8 @@ async def test_the_daemon_checks_the_snapshot_of_a_retry(tmp_path, project):
         submission, _ = await with_snapshot(client, Submission(source=document("false")), str(project))
         await client.submit_one(submission)
         await ended(client, "w")
-        plan = await client.preview_retry("w", document=replace(submission, source=document("python trian.py")))
-    assert "task t runs trian.py, which is not in the code snapshot; did you mean train.py?" in plan.warnings
+        with pytest.raises(Refusal, match=r"task t runs trian\.py, which is not in the code snapshot"):
+            await client.preview_retry("w", document=replace(submission, source=document("python trian.py")))
 
 
 @pytest.mark.anyio

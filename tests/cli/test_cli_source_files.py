@@ -10,6 +10,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
+import click
 import pytest
 import yaml
 
@@ -154,3 +155,10 @@ def test_extension_of_a_subworkflow_may_be_upper_case() -> None:
 def test_syntax_error_names_a_common_cause(name: str, text: str, hint: str) -> None:
     write(name, text)
     assert hint in by_cli(name).faults[0].hint
+
+
+def test_parameter_file_with_a_leading_zero_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    write("params.yaml", "shard: 007\n")
+    with pytest.raises(click.UsageError):
+        read_params("params.yaml")
+    assert "params.yaml:1:8: shard: this value is parsed as the number 7" in capsys.readouterr().err

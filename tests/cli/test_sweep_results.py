@@ -167,7 +167,7 @@ def test_a_rewritten_file_that_is_passed_on_gets_no_doubt(user: User) -> None:
 def test_killed_background_work_gets_a_doubt(user: User, script: str, options: tuple[str, ...], count: str) -> None:
     for name in ("train.py", "monitor.py"):
         user.write(name, "import sys, time; time.sleep(0 if sys.argv[1:] == ['0'] else 60)")
-    user.write("launch.sh", script)
+    user.write("launch.sh", f"{script}\nsleep 0")  # A script that ends with its `&` is refused.
     doubts = user.doubts(*options, "--", "bash", "launch.sh")
     assert list(doubts) == (["background"] if count else [])
     assert all(text.startswith(f"stopped {count} that") for text in doubts.values())
@@ -317,6 +317,13 @@ def test_a_key_of_an_earlier_release_still_matches(user: User, version: str) -> 
     for handle, words in jobs.items():
         assert handle in user.ffd("submit", "--idempotency-key", handle, *words)
     assert "echo.5" not in user.ffd("ls")
+
+
+def test_a_job_script_hides_that_its_program_was_killed(user: User) -> None:
+    user.write("train.py", "import os; os.kill(os.getpid(), 9)")
+    user.write("job.sh", "python3 train.py; echo done")
+    [(kind, text)] = user.doubts("--", "bash", "job.sh").items()
+    assert kind == "uncaught_exception" and "(Killed: python3 train.py)" in text
 
 
 def test_a_job_script_hides_a_crash_and_drops_the_swept_values(user: User) -> None:

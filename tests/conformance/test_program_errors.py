@@ -172,3 +172,17 @@ def test_only_an_uncaught_exception_counts_after_exit_code_0(name: str) -> None:
     log, expected = SUCCESSES[name]
     found = uncaught_exception((STEP + log).encode())
     assert (found[1] if found else "") == expected
+
+
+@pytest.mark.parametrize(
+    ("log", "message"),
+    [
+        ("job.sh: line 2:  4711 Killed                  python train.py\ndone\n", "Killed: python train.py"),
+        (" 40%|##  |job.sh: line 9: 12 Segmentation fault      (core dumped) ./fit\n", "Segmentation fault: ./fit"),
+        ("job.sh: line 2:  4711 Killed                  timeout -s KILL 5 probe\n", None),
+        ("job.sh: line 2:  4711 Terminated              server\n", None),
+        ("job.sh: line 2:  4711 Killed                  probe\n" + "step\n" * 30, None),
+    ],
+)
+def test_bashs_report_of_a_killed_program_counts_near_the_end_of_a_log(log: str, message: str | None) -> None:
+    assert uncaught_exception(log.encode()) == (message and ("<killed>", message))

@@ -17,7 +17,7 @@ from ffd._source import compile_source
 def warnings(script: str, style: str = "|", fields: str = "") -> list[tuple[int, str]]:
     """Return the line in `script`, counting from 1, and the message of each warning."""
     source = f"tasks:\n  t:\n    run: {style}\n{textwrap.indent(script, ' ' * 6)}\n    {fields}\n"
-    compiled = compile_source(source.encode(), "w.yaml")
+    compiled = compile_source(source.encode(), "w.yaml", allows_mistakes=True)
     assert compiled.spec is not None, compiled.faults
     return [(warning.line - 3, warning.message) for warning in compiled.warnings]
 
@@ -95,7 +95,9 @@ def test_a_field_of_awk_is_no_variable_reference():
     ],
 )
 def test_the_script_of_a_shell_command_is_checked(command, count):
-    compiled = compile_source(json.dumps({"tasks": {"t": {"command": command}}}).encode(), "w.json")
+    compiled = compile_source(
+        json.dumps({"tasks": {"t": {"command": command}}}).encode(), "w.json", allows_mistakes=True
+    )
     assert compiled.spec is not None and len(compiled.warnings) == count
 
 

@@ -26,12 +26,12 @@ def new_warnings(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Return a function that gives a workflow's warnings of this kind, and checks that they change nothing else."""
 
     def compare(text: str, **options: Any) -> list[str] | None:
-        compiled = compile_source(text.encode(), format="yaml", **options)
+        compiled = compile_source(text.encode(), format="yaml", allows_mistakes=True, **options)
         with monkeypatch.context() as patch:
             patch.setattr(tasks, "warn_of_program", lambda *_: None)
             patch.setattr(roles, "warn_of_split_ray_cluster", lambda *_: None)
             patch.setattr(compiler, "warn_of_unknown_states", lambda *_: None)
-            unchecked = compile_source(text.encode(), format="yaml", **options)
+            unchecked = compile_source(text.encode(), format="yaml", allows_mistakes=True, **options)
         assert (compiled.spec, compiled.faults) == (unchecked.spec, unchecked.faults)
         if compiled.spec is None:
             return None
@@ -51,7 +51,8 @@ def warnings_of(new_warnings: Any) -> Any:
         warnings: list[str] | None = new_warnings(json.dumps(document))
         assert warnings is not None, compile_document(document).faults
         as_json = compile_source(json.dumps(document).encode())  # The fast path for JSON must not lose a warning.
-        assert as_json.warnings == compile_source(json.dumps(document).encode(), format="yaml").warnings
+        as_yaml = compile_source(json.dumps(document).encode(), format="yaml")
+        assert (as_json.warnings, as_json.faults) == (as_yaml.warnings, as_yaml.faults)
         return warnings
 
     return of_task
@@ -514,3 +515,8 @@ def test_the_examples_of_the_manual_get_no_warning(new_warnings):
     results = [(name, new_warnings(text)) for name, text in manual_examples()]
     assert [(name, warnings) for name, warnings in results if warnings] == []
     assert sum(warnings == [] for _, warnings in results) > 100
+
+
+def test_no_example_of_the_manual_is_refused_as_a_mistake():
+    faults = [(name, fault) for name, text in manual_examples() for fault in compile_source(text.encode()).faults]
+    assert [(name, fault) for name, fault in faults if fault.code == "mistake"] == []

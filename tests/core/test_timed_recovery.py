@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from support import effort
 from support.core.busy_cluster import HOUR, MINUTE, SECOND, Busy
 
-from ffd._api.submit.recovery_hints import recovery_hints
 from ffd._view.time_split import time_facts
 from ffd.core import events as ev
 from ffd.core._quota.goodput import time_page
@@ -17,8 +16,8 @@ from ffd.core._workflow.progress import stalled_ms
 from ffd.core.commands import Cancel, Cordon, Restart, Resume, Suspend
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, _CheckpointFound
-from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
-from ffd.testing._builders import from_yaml, spec, task
+from ffd.core.spec import Gang, Retry, Timeouts
+from ffd.testing._builders import from_yaml
 
 WINDOW = Retry(window_ms=2 * HOUR, jitter=0.0)
 
@@ -185,14 +184,6 @@ def test_the_window_is_compiled(text, retry):
 def test_a_window_that_could_do_nothing_is_an_error(window, message):
     with pytest.raises(ValueError, match=message):
         from_yaml(f"name: w\ntasks: {{t: {{run: x, retry: {{window: {window}}}}}}}")
-
-
-def test_submission_suggests_what_a_long_run_lacks():
-    gang = {"gang": Gang(2), "checkpoint": Checkpoint()}
-    complete = task("c", retry=WINDOW, timeouts=Timeouts(idle_ms=MINUTE), **gang)
-    others = (complete, task("d", gang=Gang(2)), task("e", checkpoint=Checkpoint()))
-    both, idle = recovery_hints(spec(task("a", **gang), task("b", retry=WINDOW, **gang), *others))
-    assert "window: 6h" in both and "idle: 15m" in both and idle.startswith("`b`") and "window" not in idle
 
 
 # -------------------------------------------------------------------------------------------------------- avoided nodes

@@ -88,27 +88,24 @@ tasks:
   train:
     gang: 1
     resources: {gpus: 2}
-    env: {OUT: a, NNODES: 5}
-    run: echo "$(OUT)" --nnodes=$WORLD_SIZE; bash job.sh
+    env: {NNODES: 5}
+    run: echo --nnodes=$WORLD_SIZE; bash job.sh
   pinned: {resources: {gpus: 1}, env: {CUDA_VISIBLE_DEVICES: 7}, run: "true"}
-finally:
-  alert: {when: run.state == "Failed", run: "true"}
 ```
 ```python file=habits.py
 import ffd
 
 @ffd.workflow
 def habits():
-    train = ffd.step("train", gang=1, env={"NNODES": 5}, run="true")
-    ffd.step("publish", when=train.state != "Failed", needs={"train": "not-failed"}, run="true")
+    ffd.step("train", gang=1, env={"NNODES": 5}, run="true")
 
 if __name__ == "__main__":
     habits.execute()
 ```
 """
-FROM_YAML = ("sets NNODES itself", "does not replace $(OUT)", "train.run: $WORLD_SIZE is used", "is never `Failed`")
+FROM_YAML = ("sets NNODES itself", "train.run: $WORLD_SIZE is used")
 FROM_DAEMON = ("in job.sh, which `train` runs", "CUDA_VISIBLE_DEVICES in `env` is ignored")
-FROM_PYTHON = ("habits.py:5: task `train`, argument `env.NNODES`", "habits.py:6: task `publish`, argument `when`")
+FROM_PYTHON = ("habits.py:5: task `train`, argument `env.NNODES`",)
 COMMANDS = {
     "ffd lint habits.yaml": FROM_YAML,
     "ffd run habits.yaml": FROM_YAML + FROM_DAEMON,
@@ -144,3 +141,47 @@ def test_a_foreign_file_exits_like_any_invalid_one(tmp_path: Path, command: str)
         runner.run(f"```console exit=3\n$ ffd daemon run &\n$ ffd {command} job.yaml\n{expected}\n```\n")
     finally:
         runner.close()
+
+
+MISTAKES = """
+```yaml file=cut.yaml
+tasks:
+  train:
+    run: |
+      touch ran
+        --epochs 3
+```
+```yaml file=syntax.yaml
+tasks:
+  train:
+    run: touch ran; if true; then
+```
+```python file=state.py
+import ffd
+
+@ffd.workflow
+def state():
+    train = ffd.step("train", run="touch ran")
+    ffd.step("publish", when=train.state != "Failed", needs={"train": "not-failed"}, run="true")
+```
+```console
+$ ffd daemon run &
+```
+"""
+REFUSALS = {
+    "cut.yaml": "...cut.yaml:5:9: tasks.train.run: `--epochs` starts a new command...",
+    "syntax.yaml": "...has a `run` script that has a syntax error in line 2...",
+    "state.py": "...state.py:6: task `publish`, argument `when`: `tasks.train.state` is never `Failed`...",
+}
+
+
+def test_every_command_refuses_a_certain_mistake(tmp_path: Path) -> None:
+    runner = PageRunner(tmp_path)
+    try:
+        runner.run(MISTAKES)
+        for file, expected in REFUSALS.items():
+            for command in ("lint", "run", "submit --dry-run", "schedule set s --cron @daily"):
+                runner.run(f"```console exit=3\n$ ffd {command} {file}\n{expected}\n```\n")
+    finally:
+        runner.close()
+    assert not (tmp_path / "work/ran").exists()

@@ -1,6 +1,6 @@
 """Warn at submission about workflow features that the daemon's runtime does not support.
 
-Each feature has one entry in the table below. These checks never reject a workflow.
+Each feature has one entry in the table below. A feature with which a task would fail is refused instead.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import NamedTuple
 from ffd._host.variables import GPU_LIST
 from ffd.core._document import has_file_artifacts
 from ffd.core._document.cache import RUN_DIR, mentions
+from ffd.core._document.diagnostics import Fault, task_mistake
 from ffd.core._expr import references
 from ffd.core._packed_env import declared_variables, entry_values, inherits_env
 from ffd.core._roles import all_role_tasks
@@ -29,12 +30,14 @@ class CapabilityCheck(NamedTuple):
         is_there: Returns whether the runtime supports the feature.
         warning: The message to show if the feature is used but not supported.
         unless_code: Whether a code snapshot makes the feature work on every runtime.
+        hint: The way out of a refusal.
     """
 
     is_asked: Callable[[Task], bool]
     is_there: Callable[[Capabilities], bool]
     warning: str
     unless_code: bool = False
+    hint: str = ""
 
 
 CAPABILITY_CHECKS = (
@@ -101,30 +104,36 @@ CAPABILITY_CHECKS = (
         "`topology` is not guaranteed: the cluster's own scheduler chooses the nodes",
     ),
     CapabilityCheck(
-        lambda task: not task.image,
-        lambda capabilities: not capabilities.needs_image,
-        "tasks without an `image` will fail: this daemon runs containers and has no default image configured",
-    ),
-    CapabilityCheck(
-        lambda task: bool(task.function),
-        lambda capabilities: capabilities.runs_functions,
-        "tasks with `call` will fail: this daemon supports only `run` and `command`",
-    ),
-    CapabilityCheck(
-        lambda task: task.resources.gpu_count > 0 and task.resources.gpu_millis < WHOLE_MILLIS,
-        lambda capabilities: capabilities.shares_gpus,
-        "tasks that request a fraction of a GPU will fail: this daemon allocates only whole GPUs or MIG profiles",
-    ),
-    CapabilityCheck(
-        lambda task: task.gang.launcher == "mpi" and task.gang.replicas > 1,
-        lambda capabilities: capabilities.spans_mpi,
-        "gangs with `launcher: mpi` will fail: this daemon supports MPI only on a single node",
-    ),
-    CapabilityCheck(
         lambda task: mentions(task, RUN_DIR) or _saves_in_run_dir(task),
         lambda capabilities: capabilities.has_run_dir,
         "$FFD_RUN_DIR is not set, because this daemon's tasks share no directory: pass files with `store: true` and "
         "`inputs`, or ask the operator to set kubernetes.run_claim",
+    ),
+)
+FATAL_CHECKS = (
+    CapabilityCheck(
+        lambda task: not task.image,
+        lambda capabilities: not capabilities.needs_image,
+        "a task without an `image` would fail: this daemon runs containers and has no default image configured",
+        hint="set `image`",
+    ),
+    CapabilityCheck(
+        lambda task: bool(task.function),
+        lambda capabilities: capabilities.runs_functions,
+        "a task with `call` would fail: this daemon supports only `run` and `command`",
+        hint="call the function from a script",
+    ),
+    CapabilityCheck(
+        lambda task: task.resources.gpu_count > 0 and task.resources.gpu_millis < WHOLE_MILLIS,
+        lambda capabilities: capabilities.shares_gpus,
+        "a task that requests a fraction of a GPU would fail: this daemon allocates only whole GPUs or MIG profiles",
+        hint="request a whole GPU, or use `mig`",
+    ),
+    CapabilityCheck(
+        lambda task: task.gang.launcher == "mpi" and task.gang.replicas > 1,
+        lambda capabilities: capabilities.spans_mpi,
+        "a gang with `launcher: mpi` would fail: this daemon supports MPI only on a single node",
+        hint="use one replica, or another launcher",
     ),
 )
 RESOLVED_BY_CODE = frozenset(check.warning for check in CAPABILITY_CHECKS if check.unless_code)
@@ -137,6 +146,16 @@ def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ..
     warnings = tuple(check.warning for check in missing if any(map(check.is_asked, tasks)))
     has_pods = capabilities.runs_images and not capabilities.identify_image
     return warnings + (_run_dir_warnings(spec) if has_pods and capabilities.has_run_dir else ())
+
+
+def capability_mistakes(spec: Spec, capabilities: Capabilities) -> tuple[Fault, ...]:
+    """Return a certain mistake for each feature with which a task would fail on this runtime."""
+    tasks = all_role_tasks(spec.tasks + spec.finally_tasks)
+    mistakes = []
+    for check in FATAL_CHECKS:
+        if not check.is_there(capabilities) and (task := next(filter(check.is_asked, tasks), None)):
+            mistakes.append(task_mistake(task, check.warning, check.hint))
+    return tuple(mistakes)
 
 
 def _run_dir_warnings(spec: Spec) -> tuple[str, ...]:

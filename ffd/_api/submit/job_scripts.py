@@ -9,7 +9,7 @@ ffd sets no job ID, because MPI and training libraries would then expect Slurm t
 
 These scripts, those of `sbatch` tasks and all `run` texts also get the check in `cut_off_arguments`. Job scripts
 also get the checks in `cut_off_commands` and `mistakes.foreign_variables`, and in a gang those in
-`mistakes.distributed`.
+`mistakes.distributed`. A warning that is a `CertainMistake` refuses the submission.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ from typing import NamedTuple
 
 from ffd._portable.command_words import COMMENT, SHELL_SUFFIXES, join_path, parse_command
 from ffd._portable.cut_off_commands import script_file_warnings
+from ffd._portable.mistakes import CertainMistake, as_warning
 from ffd._portable.program_files import FILE_BYTES, Read
+from ffd._portable.shell_commands import ShellScript
 from ffd.core._document.mistakes.distributed import (
     is_rank_unset,
     may_have_several_gpus,
@@ -30,6 +32,7 @@ from ffd.core._document.mistakes.distributed import (
     sets_world_size,
 )
 from ffd.core._document.mistakes.foreign_variables import foreign_variable_mistakes, provided_variables
+from ffd.core._document.mistakes.programs import may_leave_jobs
 from ffd.core._document.sbatch import script_candidates
 from ffd.core._document.script import command_of
 from ffd.core._packed_env import declared_variables, inherits_env
@@ -71,12 +74,16 @@ class JobScripts(NamedTuple):
         paths: The other scripts, relative to the submit directory or snapshot, with one task for each kind of use.
         sbatch_paths: The files that may be the scripts of `sbatch` tasks.
         fanout_paths: Those of them that a fan-out submits once for each item, with the task's name.
+        last_paths: The files with which a task ends, so that their background jobs would be killed.
+        run_paths: The files that a task certainly runs. After `cd sub; bash job.sh`, `paths` also has ./job.sh.
     """
 
     inline: tuple[str, ...]
     paths: dict[tuple[str, _Use], str]
     sbatch_paths: tuple[str, ...] = ()
     fanout_paths: dict[str, str] = {}
+    last_paths: frozenset[str] = frozenset()
+    run_paths: frozenset[str] = frozenset()
 
     @property
     def files(self) -> list[str]:
@@ -87,14 +94,18 @@ class JobScripts(NamedTuple):
         scripts = {path: (read(path) or b"")[:FILE_BYTES] for path in self.files}
         warnings = []
         for (path, use), task in self.paths.items():
-            warnings += _check(task, path, scripts[path], use)
+            warnings += self._findings(path, _check(task, path, scripts[path], use))
         for path, script in scripts.items():
             text = script.decode(errors="replace")
             warnings += cut_off_warnings(path, text)
-            warnings += script_file_warnings(path, text)
+            warnings += self._findings(path, script_file_warnings(path, text, ends_task=path in self.last_paths))
             if path in self.fanout_paths and _asks_for_mail(text):
                 warnings.append(_mail_warning(self.fanout_paths[path]))
         return tuple(warnings)
+
+    def _findings(self, path: str, warnings: list[str]) -> list[str]:
+        """Make plain warnings of the mistakes in a file that may not run at all."""
+        return warnings if path in self.run_paths else [str(each) for each in warnings]
 
 
 def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobScripts:
@@ -102,10 +113,16 @@ def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobSc
     names: dict[str, str] = {}  # of the scripts in the workflow file, by their text
     sbatch_paths: dict[str, None] = {}
     fanout_paths: dict[str, str] = {}
+    last_paths: set[str] = set()
+    run_paths: set[str] = set()
+    mistakes: list[str] = []  # of the first inline file that has any, which need not be the first with a warning
     for task in tasks:
         names.setdefault(task.script or _quoted_command(task), f"the script of `{task.name}`")
         if task.kind == "sbatch":
             sbatch_paths |= dict.fromkeys(_sbatch_paths(task))
+            run_paths.update(_sbatch_paths(task)[:1])
+            if not may_leave_jobs(task):
+                last_paths.update(_sbatch_paths(task)[:1])
             arguments = " ".join(word for word in task.argv if isinstance(word, str))
             if task.is_fanout and _MAIL_OPTION.search(arguments):
                 inline = inline or [_mail_warning(task.name)]
@@ -122,18 +139,37 @@ def job_scripts(tasks: Iterable[Task], inherits_terminal: bool = False) -> JobSc
         has_world_size = is_gang and may_have_several_gpus(task) and not sets_world_size(command)
         lacks_rank = is_rank_unset(task) and not sets_rank(command)
         inherits_all = inheritance_of(task, inherits_terminal) == "all"
+        run_scripts = {word.path for word in parse_command(command) if word.role in ("script", "executable")}
+        last_scripts = set() if may_leave_jobs(task) else _last_scripts(command)
         for path, may_refuse in scripts.items():
             use = _Use(variables, may_refuse and inherits_all, task.gang.launcher, has_world_size, lacks_rank)
             if (content := task.files.get(path)) is not None:
                 script = content if isinstance(content, str) else "?".join(content.parts[::2])
                 names.setdefault(script, path)
-                found = _check(task.name, path, script.encode(), use) + script_file_warnings(path, script)
+                found = _check(task.name, path, script.encode(), use)
+                found += script_file_warnings(path, script, ends_task=path in last_scripts)
                 inline = inline or found
+                mistakes = mistakes or [each for each in found if isinstance(each, CertainMistake)]
             elif isinstance(task.workdir, str) and len(paths) < SCRIPTS_COUNT:
                 paths.setdefault((join_path(task.workdir, path), use), task.name)
+                if path in run_scripts:
+                    run_paths.add(join_path(task.workdir, path))
+                if path in last_scripts:
+                    last_paths.add(join_path(task.workdir, path))
     cut_off = (warning for text, name in names.items() for warning in cut_off_warnings(name, text))
     inline += islice(cut_off, CUT_OFF_WARNINGS_COUNT)
-    return JobScripts(tuple(inline), paths, tuple(sbatch_paths)[:SCRIPTS_COUNT], fanout_paths)
+    warnings = tuple(dict.fromkeys((*mistakes, *inline)))
+    sbatch_files = tuple(sbatch_paths)[:SCRIPTS_COUNT]
+    return JobScripts(warnings, paths, sbatch_files, fanout_paths, frozenset(last_paths), frozenset(run_paths))
+
+
+def _last_scripts(command: str) -> set[str]:
+    """Return the scripts that the last command of a task runs in the foreground."""
+    commands = [each for each in ShellScript(command).commands if each.words]
+    if not commands or commands[-1].end == "&":
+        return set()
+    names = {word.text for word in commands[-1].words} - {word.text for each in commands[:-1] for word in each.words}
+    return {word.path for word in parse_command(command) if word.role == "script" and word.text in names}
 
 
 def _quoted_command(task: Task) -> str:
@@ -186,7 +222,10 @@ def _check(task: str, path: str, script: bytes, use: _Use) -> list[str]:
         code, launcher=use.launcher, has_world_size=use.has_world_size, lacks_rank=use.lacks_rank
     )
     mistakes += foreign_variable_mistakes(code, provided_variables(use.variables, code))
-    warnings += [f"in {path}, which `{task}` runs, {mistake.message}; {mistake.hint}" for mistake in mistakes]
+    for mistake in mistakes:
+        warnings.append(
+            as_warning(f"in {path}, which `{task}` runs, {mistake.message}", mistake.hint, mistake.is_certain)
+        )
     if not (unset := sorted(set(_READ.findall(commands)) - use.variables - _handled(commands))[:NAMES_COUNT]):
         return warnings
     problem = f"{path} reads ${', $'.join(unset)}, which `{task}` does not get"

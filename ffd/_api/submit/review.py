@@ -11,7 +11,7 @@ Files on the daemon's machine are searched only for the user who runs the daemon
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -35,10 +35,12 @@ from ffd._api.submit.staging_checks import check_staging
 from ffd._api.submit.start_checks import StartChecks, may_have_faults
 from ffd._api.submit.submission_compiler import CompiledFile
 from ffd._api.submit.task_environments import with_image_ids
+from ffd._portable.mistakes import CertainMistake
 from ffd._portable.program_files import Read, read_file
 from ffd._portable.program_problems import NeededFile
 from ffd.core._document import cache_file_paths, render
-from ffd.core._document.diagnostics import MISTAKE
+from ffd.core._document.arithmetic import arithmetic_error
+from ffd.core._document.diagnostics import MISTAKE, Fault, task_mistake
 from ffd.core._document.params import number_warnings
 from ffd.core._roles import all_role_tasks
 from ffd.core._text import doubt_text
@@ -123,6 +125,14 @@ class Review(msgspec.Struct):
         hint = f"; {refusal.hint}" if refusal.hint else ""
         self.warnings += (f"{WOULD_BE_REFUSED}{refusal.message}{hint}",)
 
+    def _add_findings(self, warnings: Iterable[str]) -> None:
+        """Add warnings, and refuse the certain mistakes among them."""
+        for warning in warnings:
+            if isinstance(warning, CertainMistake):
+                self.refuse_mistake(DocumentRefusal((Fault(warning.message, hint=warning.hint, code=MISTAKE),)))
+            else:
+                self.warnings += (warning,)
+
     async def find_mistakes(self, compiled: CompiledFile) -> tuple[str, ...]:
         """Return the warnings about a stored definition's certain mistakes. This asks for no permission."""
         self._add_compiler_warnings(compiled)
@@ -135,6 +145,7 @@ class Review(msgspec.Struct):
         submission = self.submission
         engine = self.access.engine
         self._add_compiler_warnings(compiled)
+        self._check_arithmetic()
         await self._check_policy(compiled)
         if self.uses_snapshot and not submission.code and not submission.dry_run:
             raise missing_snapshot_error()
@@ -201,6 +212,17 @@ class Review(msgspec.Struct):
             if not (self.uses_snapshot and warning in RESOLVED_BY_CODE):
                 self.warnings += (warning,)
 
+    def _check_arithmetic(self) -> None:
+        """Refuse a parameter with text that a script uses in Bash arithmetic, for which its task would fail."""
+        texts = {f"params.{name}": value for name, value in self.params.items() if isinstance(value, str)}
+        for task in self.spec.tasks if texts else ():
+            if not task.bindings or task.when:
+                continue
+            env = {variable: texts[source] for variable, source in task.bindings.items() if source in texts}
+            if env and (problem := arithmetic_error(task.script, env)):
+                self.refuse_mistake(DocumentRefusal((task_mistake(task, problem),), self.submission.filename))
+                return
+
     async def _check_policy(self, compiled: CompiledFile) -> None:
         """Check that the project may use what the workflow requests.
 
@@ -216,6 +238,8 @@ class Review(msgspec.Struct):
         except Refusal as refusal:
             raise self.access.refused(refusal, self.project) from None
         warnings = await check_secrets(self.access, compiled.asked.secrets, self.project, self.capabilities)
+        if self.capabilities.delivers_secrets and not self.access.is_daemon_user:
+            warnings = tuple(map(_for_remote_user, warnings))
         self.missing_secrets = {each.name: str(each) for each in warnings if isinstance(each, MissingSecretWarning)}
         self.warnings += tuple(map(str, warnings))
 
@@ -262,10 +286,10 @@ class Review(msgspec.Struct):
         if self.inherits_terminal and (scripts.inline or scripts.paths):  # The compiler cannot know what they inherit.
             tasks = all_role_tasks(self.spec.tasks + self.spec.finally_tasks)
             scripts = await anyio.to_thread.run_sync(job_scripts, tasks, True)
-        self.warnings += scripts.inline
+        self._add_findings(scripts.inline)
 
         def check(read: Read) -> None:
-            self.warnings += scripts.warnings(read)
+            self._add_findings(scripts.warnings(read))
             self._check_variables(read)
 
         def read_script(snapshot: Archive, path: str) -> bytes | None:
@@ -312,12 +336,20 @@ class Review(msgspec.Struct):
             )
         if scope.cancelled_caught:
             return
-        self.warnings += tuple(warnings)
-        if self.run and self.snapshot:  # An update has no dry run that could tell the client what to check.
-            self.warnings += tuple(await self._inspect(checks.snapshot_warnings))
+        self._add_findings(warnings)
+        if self.snapshot and (self.run or self._is_stored_definition):  # No dry run has told a client what to check.
+            self._add_findings(await self._inspect(checks.snapshot_warnings))
 
     async def _inspect(self, work: Callable[[Archive], T]) -> T:
         return await self.snapshots.inspect(self.access.engine, self.project, self.snapshot, work)
+
+
+def _for_remote_user(warning: str) -> str:
+    """Replace the advice to write a missing secret to a file on the daemon's machine."""
+    if not isinstance(warning, MissingSecretWarning):
+        return warning
+    name = warning.name
+    return MissingSecretWarning.about(name, f"secret {name} does not exist; store it with `ffd secret set {name}`")
 
 
 async def _read_files(work: Callable[..., T], *arguments: object) -> T:

@@ -1,4 +1,4 @@
-"""Warn about the tasks whose program cannot start, before they wait for their GPUs.
+"""Find the tasks whose program cannot start, before they wait for their GPUs.
 
 | What is checked             | Where                                 | For whom                          |
 |-----------------------------|---------------------------------------|-----------------------------------|
@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ffd._api.submit.python_versions import minor_version
 from ffd._api.submit.task_programs import FirstProgram
 from ffd._portable.command_words import join_path
+from ffd._portable.mistakes import prefixed
 from ffd._portable.program_problems import (
     NOT_IN_SNAPSHOT,
     PARSED_BYTES,
@@ -31,7 +32,6 @@ from ffd._portable.program_problems import (
     ProgramCheck,
     printable,
 )
-from ffd._portable.shell_commands import ShellScript
 from ffd.core._packed_env import declared_variables, python_lock, shell_settings
 from ffd.core._roles import all_role_tasks
 from ffd.core.spec import Spec, Task
@@ -48,8 +48,6 @@ FILES_COUNT = 200
 _PYTHON_IMAGE = re.compile(r"(?:docker\.io/)?(?:library/)?python:3\.(\d{1,2})\b")
 _HAS_SYNTAX = re.compile(r"""['"(\n;]""")
 _SYSTEM_DIRECTORIES = ("/usr/", "/bin/")
-_BLOCKS = ({"if": 1, "fi": -1}, {"if": 1, "elif": 1, "then": -1}, {"do": 1, "done": -1}, {"{": 1, "}": -1})
-_LOOPS = {"for": 1, "while": 1, "until": 1, "select": 1, "do": -1}
 
 
 class _Start(NamedTuple):
@@ -99,7 +97,7 @@ class StartChecks:
         files: list[NeededFile] = []
         for start in self._starts:
             for problem in (*self._inline_problems(start, check), *self._command_problems(start)):
-                warnings.setdefault(problem, f"task {start.task.name} {problem}")
+                warnings.setdefault(problem, prefixed(f"task {start.task.name} ", problem))
             files += self._files_on_machine(start)
         return [*warnings.values(), *check.warnings(_distinct(files))][:WARNINGS_COUNT]
 
@@ -134,16 +132,15 @@ class StartChecks:
 
     def _inline_problems(self, start: _Start, check: ProgramCheck) -> Iterator[str]:
         task = start.task
-        script = NeededFile(task.name, "", "shell")
-        if _may_be_malformed(task.script) and (problem := check.content_problem(script, task.script.encode())):
-            yield f"has a `run` script that {problem}"
+        if problem := check.script_problem(task.script):
+            yield prefixed("has a `run` script that ", problem)
         inline = _inline_files(task)
         for file in start.program.files:
             content = inline.get(file.path)
             if not isinstance(content, str) or file.role not in ("python", "shell"):
                 continue
             if problem := check.content_problem(self._completed(file, start), content.encode()):
-                yield f"runs {file.path}, which {problem}"
+                yield prefixed(f"runs {file.path}, which ", problem)
 
     def _command_problems(self, start: _Start) -> Iterator[str]:
         name = start.program.command
@@ -251,15 +248,6 @@ def _distinct(files: Iterable[NeededFile]) -> list[NeededFile]:
 
 def _inline_files(task: Task) -> dict[str, object]:
     return {join_path(str(task.workdir), path): content for path, content in task.files.items()}
-
-
-def _may_be_malformed(script: str) -> bool:
-    """Return whether a script is worth a parser's process. Most scripts are plain commands and balanced blocks."""
-    parsed = ShellScript(script)
-    if not parsed.is_flat:
-        return True
-    names = [command.words[0].text for command in parsed.commands if command.words]
-    return any(sum(block.get(name, 0) for name in names) for block in (*_BLOCKS, _LOOPS))
 
 
 class _ArchiveFiles:

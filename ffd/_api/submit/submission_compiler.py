@@ -23,10 +23,9 @@ import msgspec
 
 from ffd._api.auth.request_context import DEFAULT_PROJECT
 from ffd._api.limits import ApiLimits
-from ffd._api.submit.capability_warnings import capability_warnings, shared_files_warnings
+from ffd._api.submit.capability_warnings import capability_mistakes, capability_warnings, shared_files_warnings
 from ffd._api.submit.job_scripts import JobScripts, job_scripts
 from ffd._api.submit.local_files import LocalFiles, local_files
-from ffd._api.submit.recovery_hints import recovery_hints
 from ffd._api.submit.staging_checks import StagingNeeds, staging_needs
 from ffd._api.submit.task_environments import without_inherit_env
 from ffd._source import compile_source, compile_worker
@@ -264,7 +263,7 @@ def _compile(
     # because a task with a template is assumed to get its files from there.
     needed_files = local_files(written_spec, capabilities.runs_images)
     spec = _adjusted_to_runtime(written_spec, submitted_project(submission, written_spec), capabilities)
-    runtime_warnings = capability_warnings(spec, capabilities) + recovery_hints(spec)
+    runtime_warnings = capability_warnings(spec, capabilities)
 
     # Ignore `inherit_env` if the runtime cannot give tasks the daemon's environment.
     written_tasks = all_role_tasks(written_spec.tasks + written_spec.finally_tasks)
@@ -281,7 +280,7 @@ def _compile(
         spec_digest=sha256(encoded_spec).hexdigest(),
         source_digest=source_digest,
         kept_bytes=max(source_bytes(submission), len(encoded_spec)),  # the size that counts against the cache
-        warnings=compiled.warnings,
+        warnings=compiled.warnings + capability_mistakes(spec, capabilities),
         lacking=runtime_warnings,
         by_params=compiled.by_params,
         asked=tenant_policy.requested_resources(spec),  # what needs permission, such as secrets

@@ -58,7 +58,7 @@ def lint(files: tuple[str, ...], form: str) -> int:
 
     FILE is YAML, JSON or Python (see `ffd docs python-workflows`).
     """
-    results = [(source, _compile(source)) for source in map(read_source, files)]
+    results = [(source, _with_syntax_errors(_compile(source))) for source in map(read_source, files)]
     if form == "text":
         for source, compiled in results:
             _lint_text(source, compiled)
@@ -68,6 +68,27 @@ def lint(files: tuple[str, ...], form: str) -> int:
     else:
         output.write(output.encode(sarif(results), indent=2) + "\n")
     return exit_codes.INVALID if any(compiled.faults for _, compiled in results) else exit_codes.OK
+
+
+def _with_syntax_errors(compiled: Compiled) -> Compiled:
+    """Add the syntax errors of the `run` scripts, as a submission does. The compiler itself starts no process."""
+    from msgspec.structs import replace
+
+    from ffd._portable.mistakes import CertainMistake
+    from ffd._portable.program_problems import DiskFiles, ProgramCheck
+    from ffd.core._document.diagnostics import task_mistake
+    from ffd.core._roles import all_role_tasks
+
+    if compiled.spec is None:
+        return compiled
+    check = ProgramCheck(DiskFiles("/"), absence="")
+    tasks = all_role_tasks(compiled.spec.tasks + compiled.spec.finally_tasks)
+    faults = []
+    for script, task in {task.script: task for task in reversed(tasks)}.items():
+        problem = check.script_problem(script)
+        if isinstance(problem, CertainMistake):
+            faults.append(task_mistake(task, f"it has a `run` script that {problem}"))
+    return replace(compiled, faults=tuple(sorted(faults, key=lambda fault: fault.line)))
 
 
 def _lint_text(source: Source, compiled: Compiled) -> None:

@@ -11,6 +11,7 @@ import time
 from string import Template
 from typing import Any
 
+from ffd._portable.background_jobs import with_checked_waits
 from ffd._portable.checkpoint_dir import CheckpointLink, is_inside
 from ffd._runner.setup import Setup, failing_as
 from ffd._runner.shell import COMMAND, TASK_COMMAND
@@ -114,7 +115,7 @@ def _write_task_command(directory: str, program: dict[str, Any], sdk: str) -> No
         script = f"export {shlex.join(variables)}\n{launcher or 'python3 '}{shlex.quote(f'{directory}/call.py')}"
     else:
         script = launcher + (program["script"].lstrip() or shlex.join(program["argv"]))
-    _write(f"{directory}/task.sh", script)
+    _write(f"{directory}/task.sh", with_checked_waits(script))
     path = shlex.quote(f"{directory}/task.sh")
     lines = (f"cd {shlex.quote(os.getcwd())} || exit", f"command -v bash >/dev/null && exec bash -euo pipefail {path}")
     _write(f"{directory}/bin/{TASK_COMMAND}", "\n".join(("#!/bin/sh", *lines, f"exec sh -eu {path}\n")))

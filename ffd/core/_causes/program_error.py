@@ -36,6 +36,7 @@ MESSAGE_CHARS: Final = 200
 GAP: Final = "..."
 SUCCESS_SEARCHED_BYTES: Final = 64 << 10  # of the log of a replica that exited with 0
 CRASH_DISTANCE: Final = 5  # from the end of such a log, for a traceback that the program may have printed itself
+KILLED: Final = "<killed>"  # replaces the main file of an uncaught exception if a signal has killed the program
 
 _STYLE: Final = re.compile(r"\x1b\[[0-9;:?]*[A-Za-z]")
 _PROCESS: Final = re.compile(r"(?:\[rank\d+\]: ?|\[[a-z_]+\d+\]:|\[\d+,\d+\]<std(?:out|err)>: ?)+")
@@ -82,6 +83,11 @@ _EPILOGUE: Final = re.compile(
     re.MULTILINE,
 )
 _HANDLED_HEADING: Final = re.compile(r"Exception ignored |\bERROR\b")  # Python's own, and that of `logging.exception`
+# Bash's report, as in `job.sh: line 2: 4711 Killed    python train.py`. `timeout` kills on purpose.
+_KILLED_PROGRAM: Final = re.compile(
+    r": line \d+: +\d+ (Killed|Segmentation fault|Aborted|Bus error|Illegal instruction|Floating point exception)"
+    r" ++(?:\(core dumped\) ++)?+(?!timeout )(\S.*)"
+)
 _REQUESTED_STOP: Final = re.compile(r"KeyboardInterrupt|BrokenPipeError")  # as after `timeout -s INT` or `| head`
 
 
@@ -153,11 +159,15 @@ def without_preamble(error: str) -> str:
 def uncaught_exception(log: bytes) -> tuple[str, str] | None:
     """Return the uncaught exception at the end of a successful replica's log, as (main file, message), or None.
 
-    The main file is that of the outermost frame. It is "" if a launcher or Hydra has reported the crash.
+    The main file is that of the outermost frame. It is "" if a launcher or Hydra has reported the crash, and
+    `KILLED` if Bash has reported a program's death.
     """
-    if b'  File "' not in log:  # Most logs need no parsing.
-        return None
     text = log.decode(errors="replace")
+    ending = "\n".join(text.rstrip().rsplit("\n", LAST_LINES_COUNT)[-LAST_LINES_COUNT:])
+    if killed := _KILLED_PROGRAM.search(ending):
+        return KILLED, _message(f"{killed[1]}: {killed[2]}")
+    if '  File "' not in text:  # Most logs need no parsing.
+        return None
     text = _EPILOGUE.sub("", _STYLE.sub("", _TORCHRUN_TABLE.sub("", text)))
     last_lines = _last_lines(text.rstrip())[-CRASH_DISTANCE - 2 :]
     if _REPORTED_CRASH.search("\n".join(last_lines)):

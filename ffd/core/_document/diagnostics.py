@@ -15,7 +15,7 @@ import msgspec
 
 from ffd.core._document.mistakes.typography import is_in_curly_quotes
 from ffd.core._expr import render_string
-from ffd.core.spec import Spec
+from ffd.core.spec import Spec, Task
 
 Path = tuple[str | int, ...]
 # The `Fault.code` of a certain mistake, such as a cut-off command. The file compiles, but does not do what it says.
@@ -23,7 +23,7 @@ MISTAKE = "mistake"
 _SHOWN_COLUMNS = 120
 _COUNTED_PER_LISTED = 10
 _TASK_FIELD = re.compile(r"tasks\.([^.]+)\.(?:with\.|matrix\.|inputs\.ffd-inputs/)?(.+)")
-ZERO_PADDED_NUMBER = re.compile(r"[-+]?(0[0-9]+(\.[0-9]*)?|[0-9]*\.[0-9]+0)", re.ASCII)
+ZERO_PADDED_NUMBER = re.compile(r"[-+]?(?:(?P<leading>0[0-9]+(\.[0-9]*)?)|[1-9][0-9]*\.[0-9]+0)", re.ASCII)
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -120,6 +120,11 @@ class Compiled(msgspec.Struct, frozen=True):
     by_params: bool = False
 
 
+def task_mistake(task: Task, message: str, hint: str = "") -> Fault:
+    """Return a certain mistake that was found in a compiled task, which has only the line of its name."""
+    return Fault(f"task {task.name}: {message}", line=task.line, column=1, hint=hint, code=MISTAKE)
+
+
 def refuse_mistakes(compiled: Compiled) -> Compiled:
     """Turn the certain mistakes among the warnings into errors. Only a stored schedule may run with them."""
     mistakes = [fault for fault in compiled.warnings if fault.code == MISTAKE]
@@ -191,6 +196,11 @@ class Diagnostics:
             self._repeated_count += 1
             self._stop_if_too_many()
 
+    def add_finding(self, path: Path, message: str, hint: str, *, is_certain: bool, text: str, skip: int = 0) -> None:
+        """Record a certain mistake, or else a warning."""
+        code = MISTAKE if is_certain else "invalid"
+        self.add(path, message, hint=hint, code=code, text=text, skip=skip, warning=True)
+
     def include(self, fault: Fault, *, warning: bool = False) -> None:
         """Record an error or warning from a sub-workflow, keeping its original position."""
         if self._is_strict:
@@ -219,7 +229,7 @@ class Diagnostics:
             self.add(path, message, hint="replace them with straight quotes, or remove them", warning=True)
 
     def warn_of_numbers(self, value: Any, path: Path) -> None:
-        """Warn about numbers anywhere in `value` that were probably meant as strings, such as `3.10` or `007`."""
+        """Report the numbers in `value` that lose a zero. `007` is a certain mistake, and `3.10` may be a version."""
         if not self._locate.is_respelt:
             return
         if isinstance(value, dict):
@@ -228,9 +238,13 @@ class Diagnostics:
         elif isinstance(value, list):
             for index, child in enumerate(value):
                 self.warn_of_numbers(child, (*path, index))
-        elif isinstance(value, int | float) and ZERO_PADDED_NUMBER.fullmatch(self._locate.written(self.origin(path))):
-            message = f"this value is parsed as the number {render_string(value)}"
-            self.add(path, message, hint="quote the value if you meant a string, such as a version", warning=True)
+        elif isinstance(value, int | float):
+            number = ZERO_PADDED_NUMBER.fullmatch(self._locate.written(self.origin(path)))
+            message = f"this value is parsed as the number {render_string(value)}" if number else ""
+            if number and number["leading"]:
+                self.add(path, message, hint="quote the value to keep its zeros, or remove them", code=MISTAKE)
+            elif number:
+                self.add(path, message, hint="quote the value if you meant a string, such as a version", warning=True)
 
     def _count_omitted(self, warning: bool) -> None:
         if not warning:

@@ -20,6 +20,7 @@ from ffd.core._explain.queued_answer import BASES, NEEDS_ACTION
 from ffd.core._explain.recovery import hold_of, own_hold_notes, own_hold_text, stall_notes
 from ffd.core._explain.sentences import LINE_COLUMNS, clauses, sentence, shell_ref
 from ffd.core._explain.shortfall import basis_of
+from ffd.core._packed_env import python_lock
 from ffd.core._scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core._scheduler.pending_item import label, time_until_text
 from ffd.core._scheduler.recovery_holds import active_holds
@@ -35,6 +36,7 @@ MAX_NEEDS_SHOWN = 5
 MAX_HOLDS_SHOWN = 5
 MIN_ERROR_CHARS = 20  # of a program's error that is cut to fit in the first sentence
 SHELL_SIGNAL_CODES = range(129, 160)  # a shell exits with 128 + N when signal N kills its command
+BROKEN_PIPE_CODE = 141  # SIGPIPE
 # The short form of each cause, for messages that do not fit in the first sentence.
 CAUSE_TEXTS = {
     "error": "a program reported an error",
@@ -99,9 +101,20 @@ def _with_cause(
     omitted = [] if whole.rstrip(".") in answer.summary else [source + message]
     is_retryable = verb == "failed" and cause.kind in RUNTIME_CAUSES and cause.kind != "error"
     kind = [f"in `retry.causes`, this failure is called {cause.kind}"] if is_retryable else []
-    return replace(
-        with_details(answer, *_hang_details(cause), *omitted, *_cause_details(cause), *kind), tail=cause.tail
-    )
+    packages = _packages_hint(live, cause.task or task, cause)
+    details = (*_hang_details(cause), *omitted, *_cause_details(cause), *packages, *kind)
+    return replace(with_details(answer, *details), tail=cause.tail)
+
+
+def _packages_hint(live: LiveWorkflow, name: str, cause: Cause) -> list[str]:
+    """Explain a missing module if the task has the user's code, but nothing that could supply its packages."""
+    task = live.dag.tasks.get(name)
+    is_remote = bool(live.row.code) and not live.row.submit_dir
+    if task is None or not is_remote or "ModuleNotFoundError" not in cause.message:
+        return []
+    if task.image or python_lock(task.env) is not None:
+        return []
+    return ["ffd installed no packages; list them in requirements.txt, which a workflow file must name in `python`"]
 
 
 def _verdict_texts(cause: Cause) -> list[str]:
@@ -183,6 +196,11 @@ def _cause_details(cause: Cause) -> Iterator[str]:
         yield f"the log is that of rank {cause.tail_rank}, whose program failed first"
     if cause.signal and "signal" not in cause.message and "SIG" not in cause.message:
         yield f"the process was killed by signal {cause.signal}"
+    elif cause.exit_code == BROKEN_PIPE_CODE:
+        yield (
+            f"exit code {BROKEN_PIPE_CODE} usually means that a command such as `head` closed a pipe early, which "
+            "fails a script with `pipefail`; write `{ COMMAND || true; } | head`"
+        )
     elif cause.exit_code in SHELL_SIGNAL_CODES:
         yield f"exit code {cause.exit_code} usually means that signal {cause.exit_code - 128} killed the program"
     elif cause.exit_code > 1 and f"code {cause.exit_code}" not in cause.message:

@@ -6,6 +6,7 @@ import posixpath
 import re
 from typing import Any, Final
 
+from ffd.core._causes.program_error import KILLED
 from ffd.core._document.script import command_of
 from ffd.core._handlers.doubts import raise_doubt
 from ffd.core._handlers.step_context import StepContext
@@ -17,6 +18,7 @@ from ffd.core.model import Attempt
 from ffd.core.reports import ReplicaExited
 from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL, Task
 
+_KILLS: Final = re.compile(r"\b(?:p?kill|killall) +-")  # The script may have sent the signal itself.
 _PYTHON_COMMAND: Final = re.compile(r"(?:exec )?\S*python[\d.]*['\"]? ([^|;&]*)")
 
 
@@ -56,11 +58,14 @@ def exit_doubts(
 def crash_doubts(uncaught: tuple[str, str], spec: Task, hides_log: bool) -> Doubts:
     """Return the doubt for `ReplicaExited.uncaught`, unless the exit code shows that the exception was handled."""
     main_file, message = uncaught
-    if _exits_with(spec, main_file):
+    if main_file == KILLED and _KILLS.search(command_of(spec)):
         return ()
+    if main_file != KILLED and _exits_with(spec, main_file):
+        return ()
+    event = "a signal killed one of its programs" if main_file == KILLED else "an uncaught exception"
     quote = "see its log" if hides_log else message
     text = (
-        f"the task exited with 0 right after an uncaught exception ({quote}); "
+        f"the task exited with 0 right after {event} ({quote}); "
         "to make a Bash script fail with its program, start it with `set -eo pipefail`"
     )
     return (new_doubt("uncaught_exception", text),)

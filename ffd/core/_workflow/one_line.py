@@ -6,12 +6,12 @@ import posixpath
 import re
 from typing import Final
 
+from ffd._portable.task_fields import ONE_LINE_TASK as ONE_LINE_TASK
 from ffd.core._packed_env import artifact_variable
 from ffd.core.effects import Launch
 from ffd.core.spec import Spec
 
 COMMAND_FILENAME: Final = "<command>"  # what clients call the file that they build for a one-line job
-ONE_LINE_TASK: Final = "main"
 ONE_LINE_ARTIFACT: Final = "files"
 STDIN_WARNING: Final = "the command does not get this standard input; use `-- sh -c 'COMMAND < FILE'`"
 SPLIT_DATA_VARIABLE: Final = "_FFD_SPLIT_DATA"  # `Staging.split_data` as JSON

@@ -6,7 +6,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ffd._portable.cut_off_commands import script_file_warnings
+from ffd._portable.mistakes import CertainMistake
 from ffd._portable.program_problems import NOT_IN_SNAPSHOT, DiskFiles, NeededFile, ProgramCheck
+from ffd.errors import Refusal
 from ffd.sdk._code.tree import Tree
 
 
@@ -24,7 +26,10 @@ class _TreeFiles(DiskFiles):
 def program_warnings(
     tree: Tree, entries: Iterable[Mapping[str, Any]], *, names_left_out: bool, is_dry_run: bool
 ) -> list[str]:
-    """Check the entries of `CodeRequest.needed_files`. `names_left_out` is false if another check reports those."""
+    """Check the entries of `CodeRequest.needed_files`. Raise `Refusal` for a certain mistake.
+
+    `names_left_out` is false if another check reports the files that the snapshot leaves out.
+    """
     needed = [NeededFile(**{name: entry[name] for name in NeededFile._fields}) for entry in entries]
     needed = [file for file in needed if not file.path.startswith("/") and ".." not in file.path.split("/")]
     files = _TreeFiles(tree)
@@ -34,4 +39,7 @@ def program_warnings(
         scripts = {file.path for file in needed if file.role in ("shell", "executable") and file.path in tree.files}
         for path in sorted(scripts):
             warnings += script_file_warnings(path, files.read(path).decode(errors="replace"))
+    for warning in warnings:
+        if isinstance(warning, CertainMistake):
+            raise Refusal(warning.message, field="code", hint=warning.hint)
     return warnings

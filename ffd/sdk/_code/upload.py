@@ -116,8 +116,6 @@ def take_snapshot(
     except ArchiveTooLarge:
         problem = f"is larger than {size_text(ARCHIVE_BYTES)} after compression"
         raise too_large_error(problem, tree.files, "code") from None
-    digest = sha256(archive).hexdigest() if blobs is None else blobs.put(archive)
-    size_bytes, sent_bytes = sum(tree.files.values()), 0 if blobs is None else blobs.sent_bytes
     warnings = tree_warnings(tree)
     if code.get("needed_files"):
         from ffd.sdk._code.program_warnings import program_warnings
@@ -126,6 +124,8 @@ def take_snapshot(
         names_left_out = filename != ONE_LINE_FILENAME
         found = program_warnings(tree, code["needed_files"], names_left_out=names_left_out, is_dry_run=blobs is None)
         warnings += tuple(found)
+    digest = sha256(archive).hexdigest() if blobs is None else blobs.put(archive)
+    size_bytes, sent_bytes = sum(tree.files.values()), 0 if blobs is None else blobs.sent_bytes
     return Snapshot(digest, tree.commit, len(tree.files), size_bytes, sent_bytes, warnings, tree.ignored_paths())
 
 

@@ -68,12 +68,10 @@ async def print_results(client: Client, workflow: Workflow, ref: str, handle: st
 
 
 def print_next_steps(workflow: Workflow, handle: str, ffd: str = "ffd") -> None:
-    """Print how to get the results of a job that this command does not wait for."""
+    """Print how to rank a sweep that this command does not wait for."""
     job = workflow.job
     if job.sweep:
         terminal.say(f"to compare the trials: {ffd} {items_command(handle, job.objective, job.is_maximized)}")
-    elif download := download_line(workflow, handle, ffd, None):
-        terminal.say(download)
 
 
 async def _print_location(client: Client, ref: str) -> None:

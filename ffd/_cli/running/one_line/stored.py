@@ -1,4 +1,4 @@
-"""Recognize a one-line sweep from its stored definition, so that later commands can print its results."""
+"""Recognize a one-line job from its stored definition, so that later commands can print its results."""
 
 from __future__ import annotations
 
@@ -15,7 +15,13 @@ if TYPE_CHECKING:
 
 
 async def stored_sweep(client: Client, page: WorkflowPage, code_dir: str) -> Workflow | None:
-    """Rebuild enough of an `ffd run --sweep` job to print its results. Return None if the run is not such a job.
+    """Return the `stored_job` of a run if it is a sweep."""
+    workflow = await stored_job(client, page, code_dir)
+    return workflow if workflow and workflow.job.sweep else None
+
+
+async def stored_job(client: Client, page: WorkflowPage, code_dir: str) -> Workflow | None:
+    """Rebuild enough of a one-line job to print its results. Return None if the run is not such a job.
 
     `page` is the run's status. `code_dir` is the directory given with --code, or "". The printed results suggest
     downloading a trial's files next to that directory.
@@ -24,13 +30,13 @@ async def stored_sweep(client: Client, page: WorkflowPage, code_dir: str) -> Wor
         return None
     spec = await client.spec(str(page.id))
     task = next((task for task in spec["tasks"] if task["name"] == TASK), None)
-    if task is None or not task.get("matrix"):
+    if task is None or not (task.get("matrix") or spec.get("description")):
         return None
     objective = page.labels.get(_MAXIMIZE_LABEL) or page.labels.get(_MINIMIZE_LABEL, "")
     job = Job(
         command=(),
         fields={},
-        sweep=task["matrix"],
+        sweep=task.get("matrix", {}),
         env={},
         passed_env={},
         objective=objective.removeprefix(f"{TASK}."),

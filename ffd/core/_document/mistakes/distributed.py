@@ -10,11 +10,16 @@ import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from ffd._portable.script_endings import reached_commands
+from ffd._portable.shell_commands import ShellScript
 from ffd.core._document.diagnostics import Diagnostics, Path
 from ffd.core._packed_env import declared_variables
 from ffd.core.spec import Task
 
 _RAY_JOB: Final = re.compile(r"(?<![\w.-])ray[ \t\n\\]+job[ \t\n\\]+submit\b")
+_OTHER_RAY_CLUSTER: Final = re.compile(
+    r"""\bray[ \t]+start\b|(?:--address[= ]|_ADDRESS=)(?!["']?(?:http://)?(?:127\.0\.0\.1|localhost)\b)"""
+)
 # An option or variable for the number of nodes, as in `--nnodes=$WORLD_SIZE` or `trainer.num_nodes "${WORLD_SIZE}"`.
 _WORLD_SIZE_AS_NODES: Final = re.compile(
     r"""(?<![A-Za-z0-9])(?i:n[-_]?nodes|num[-_]nodes|num[-_]machines)(?:=|[ \t\n\\]+)["']?\$[{(]?WORLD_SIZE\b"""
@@ -31,11 +36,12 @@ _MPIRUN: Final = re.compile(r"(?<![\w.-])(mpirun|mpiexec|horovodrun)[ \t\n\\]+-(
 
 
 class Mistake(NamedTuple):
-    """A warning, with the `text` of the script that it points to."""
+    """A finding, with the `text` of the script that it points to."""
 
     message: str
     hint: str
     text: str
+    is_certain: bool = False
 
 
 def script_mistakes(commands: str, *, launcher: str, has_world_size: bool, lacks_rank: bool) -> list[Mistake]:
@@ -50,11 +56,12 @@ def script_mistakes(commands: str, *, launcher: str, has_world_size: bool, lacks
     if launcher == "mpi" and (match := _MPIRUN.search(commands)):
         message = f"`launcher: mpi` already starts the processes, so each of them would run `{match[1]}` again"
         hint = f"remove `{match[1]}` and its options, and move the variables of `-x` to `env`"
-        mistakes.append(Mistake(message, hint, match[1]))
+        mistakes.append(Mistake(message, hint, match[1], _always_runs(commands, match[1])))
     if launcher == "ray" and (match := _RAY_JOB.search(commands)):
         message = "`ray job submit` does not work under `launcher: ray`, which starts Ray without its job server"
         hint = "run the command after `--` directly, and move the `env_vars` of its runtime environment to `env`"
-        mistakes.append(Mistake(message, hint, match[0]))
+        is_certain = _always_runs(commands, "ray", "job", "submit") and not _OTHER_RAY_CLUSTER.search(commands)
+        mistakes.append(Mistake(message, hint, match[0], is_certain))
     match = _WORLD_SIZE_AS_NODES.search(commands) if has_world_size and "WORLD_SIZE" in commands else None
     if match and not sets_world_size(commands[: match.start()]):
         message = "$WORLD_SIZE is used as the number of nodes, but it counts processes, one for each GPU of the gang"
@@ -65,6 +72,15 @@ def script_mistakes(commands: str, *, launcher: str, has_world_size: bool, lacks
         message = "$RANK is used as the node's rank, but it is not set in a replica with several GPUs"
         mistakes.append(Mistake(message, "write $NODE_RANK", match[0]))
     return mistakes
+
+
+def _always_runs(script: str, *words: str) -> bool:
+    """Return whether every successful run of a script reaches a command that starts with `words`."""
+    for command in reached_commands(ShellScript(script)):
+        texts = tuple(word.text for word in command.words if word.text != "exec")
+        if texts[: len(words)] == words:
+            return True
+    return False
 
 
 def sets_world_size(commands: str) -> bool:

@@ -1,4 +1,4 @@
-"""Warn about a comparison with a state that never occurs, such as Argo's `Failed`.
+"""Refuse a comparison with a state that never occurs, such as Argo's `Failed`.
 
 Such a comparison always has the same result, so `when: tasks.train.state != "Failed"` publishes a failed training.
 
@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from ffd._portable.command_words import COMMENT
-from ffd.core._document.diagnostics import Diagnostics, Path, quote
+from ffd.core._document.diagnostics import MISTAKE, Diagnostics, Path, quote
 from ffd.core._document.interpolation import Site
 from ffd.core._document.limits import DocumentLimits
 from ffd.core._expr import read
@@ -72,7 +72,7 @@ def warn_of_unknown_states(sites: Iterable[Site], faults: Diagnostics, limits: D
                     text=site.source,
                     template=site.template,
                     offset=literal.start,
-                    warning=True,
+                    code=MISTAKE,
                 )
 
 
@@ -83,11 +83,11 @@ def warn_of_unknown_states_in_script(script: str, path: Path, faults: Diagnostic
         for match in pattern.finditer(commands):
             if problem := _describe(match["state"], match["word"]):
                 message, hint = problem
-                faults.add(path, message, hint=hint, text=match[0], warning=True)
+                faults.add(path, message, hint=hint, text=match[0], code=MISTAKE)
 
 
 def _describe(variable: str, value: str) -> tuple[str, str] | None:
-    """Return the warning and its hint if a state variable never has this value."""
+    """Return the message and its hint if a state variable never has this value."""
     states = RUN_STATES if variable == "run.state" else TASK_STATES
     if value in states:
         return None

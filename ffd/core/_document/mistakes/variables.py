@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import UNSET
 
 from ffd._portable.gang_variables import RAY_SETTINGS, RAY_VARIABLES, rendezvous_env
+from ffd._portable.task_fields import ONE_LINE_TASK
 from ffd.core._document.diagnostics import Diagnostics, Path
 from ffd.core._document.raw import RawTask
 from ffd.core._document.shell import ShellReader
@@ -70,7 +71,11 @@ def warn_of_overridden_env(raw: RawTask, task: Task, path: Path, faults: Diagnos
 
 
 def warn_of_references(text: str, names: Collection[str], path: Path, faults: Diagnostics, is_script: bool) -> None:
-    """Warn about the first `$(NAME)` of each of the task's variables."""
+    """Report the first `$(NAME)` of each of the task's variables.
+
+    It is a certain mistake, unless NAME could be a command, or single quotes pass it on to a program such as make. The
+    arguments of a one-line job were typed in a shell, so there it is meant literally too.
+    """
     skipped: set[str] = set()
     if is_script:
         skipped = {*_COMMANDS, *(declared or defined for declared, defined in _FUNCTION.findall(text))}
@@ -97,4 +102,7 @@ def warn_of_references(text: str, names: Collection[str], path: Path, faults: Di
             hint = f'use `run` instead of `command`, and write "${{{name}}}"'
         skipped.add(name)
         message = f"unlike Kubernetes, ffd does not replace {match[0]} with the value of the variable {name}"
-        faults.add(path, message, hint=hint, text=match[0], warning=True)
+        is_certain = path[1] != ONE_LINE_TASK
+        if is_script:
+            is_certain = name.isupper() and shell.place != "single"
+        faults.add_finding(path, message, hint, is_certain=is_certain, text=match[0])

@@ -30,7 +30,7 @@ from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import SESSION_FILE
 from ffd.plugins._runtime.kubernetes.manifest.user_commands import PATH_BY_PYTHON, PATH_BY_SHELL
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._runtime.launch import NO_BASH, Unstartable, with_stop_traps
+from ffd.plugins._runtime.launch import NO_BASH, Unstartable, shell_script
 from ffd.plugins._runtime.launcher_command import under_launcher
 from ffd.plugins._runtime.shell_wrapper.artifacts import (
     RECORDS_DIR,
@@ -64,8 +64,7 @@ PYTHON = re.compile(r"(.*/)?python[\d.]*")
 def container_command(settings: KubernetesSettings, launch: Launch, link_script: str = "") -> list[str]:
     torchrun = ("torchrun",) if launch.launcher == "torchrun" else ()
     if launch.script:
-        script = " ".join((*torchrun, launch.script.lstrip())) if torchrun else launch.script
-        argv: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", with_stop_traps(script))
+        argv: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", shell_script(launch))
     elif launch.function:
         argv = (*(torchrun or ("python3",)), "-m", "ffd.sdk.call", launch.function)
     else:
