@@ -527,7 +527,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     timeout_ms: int = 0
     ttl_success_ms: int = 0  # 0 = the store's retention policy
     ttl_failure_ms: int = 0
-    rules: int = 1  # version of the failure semantics (see `Dag.is_failure_allowed`); new specs use the latest
+    rules: int = 1  # version of the semantics (see `_keeps_values` and `Dag.is_failure_allowed`)
     subworkflows: tuple[SubworkflowCopy, ...] = ()  # a copy precedes the copies that are nested in it
     code: Code | None = None
     results: dict[str, _Result] = {}  # the top-level `outputs` of a sub-workflow
@@ -540,8 +540,13 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_fail_fast_unset: bool = False
     run_inputs: dict[str, RunInput] = {}  # by reference; see `core._workflow.files.run_inputs`
 
+    @property
+    def _keeps_values(self) -> bool:
+        """Whether values arrive unchanged, and a lost result fails its task. Runs from before 0.12.0 do neither."""
+        return self.rules >= 3
 
-SEMANTICS_VERSION: Final = 2
+
+SEMANTICS_VERSION: Final = 3
 WHOLE_SNAPSHOT: Final = "."  # the entry of `Workflow.file_digests` that covers all files of a code snapshot
 SUBWORKFLOW_SEPARATOR: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit
 _MINIMIZE_LABEL: Final = "ffd-minimize"  # a workflow label whose value, TASK.OUTPUT, ranks the trials of a sweep

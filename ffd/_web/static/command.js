@@ -24,10 +24,10 @@ export function commandText({ script, bindings = {}, argv = [], function: called
   }
   // A value that the shell would interpret stays in its variable, as it does when the task runs.
   const assignments = new Set();
-  const text = script.replace(/\$\{(FFD_EXPR_\d+)\}/g, (reference, name) => (name in bindings ? fill(bindings[name], (value) => {
+  const text = script.replace(/\$\{(FFD_EXPR_\d+)\}/g, (reference, name, offset) => (name in bindings ? fill(bindings[name], (value) => {
     if (quoted(value) === value) return value;
     assignments.add(`${name}=${quoted(value)}`);
-    return reference;
+    return script[offset - 1] === '"' ? reference : `\${${name}+"$${name}"}`;
   }) : reference));
   return [...assignments, text.trimEnd()].join("\n");
 }

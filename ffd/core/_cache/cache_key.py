@@ -35,6 +35,7 @@ from ffd.core._cache.item_identity import ItemIdentity, identity_values, item_id
 from ffd.core._cache.selected_dicts import selected_orders
 from ffd.core._cache.upstream_files import upstream_checksums
 from ffd.core._document.cache import RUN_DIR, mentions
+from ffd.core._document.script_values import split_variables, yaml_variables
 from ffd.core._document.staging import uses_s3
 from ffd.core._expr import ExprError
 from ffd.core._key_variables import submitter_keys
@@ -99,6 +100,10 @@ def _evaluate_fields(task: Task, values: ExprContext, shared: dict[str, str]) ->
     """
     env = map_values(task.env, values.string)
     env.update((name, values.source_string(source)) for name, source in task.bindings.items())
+    if task.bindings and values.keeps_values:
+        for name, yaml_name in yaml_variables(task.script).items():
+            if name in task.bindings and (text := values.yaml_string(task.bindings[name])) != env[name]:
+                env[yaml_name] = text
     return (
         tuple(values.string(text) for text in task.argv),
         values.render_json(task.with_),
@@ -156,6 +161,7 @@ def item_cache_key(
     if not fingerprint.digest or spec.cache is None:
         return ""
     values = ExprContext(live, spec, item)
+    split: list[str] = []
     try:
         if spec.cache.key:
             rendered: Any = [values.string(text) for text in spec.cache.key]
@@ -166,9 +172,15 @@ def item_cache_key(
                 return ""  # an object can change while its URI stays the same
             if spec.role_programs:
                 rendered = [render_task_or_role(live, each, True, item, shared) for each in role_tasks(spec)]
+                for role, fields in zip(role_tasks(spec), rendered, strict=True):
+                    split += split_variables(role.script, fields[2])
+            elif spec.bindings:
+                split = split_variables(spec.script, rendered[2])
         identity = fingerprint.identity if fingerprint.names_item else "index"
         item_values = identity_values(spec, identity, item, values.binding()) if spec.is_fanout else None
         encoded = encode((rendered, item_values))
+        if split and values.keeps_values:  # excludes the results for which the shell split these values
+            encoded += encode(split)
         if live.dag.spec.is_python and not spec.cache.key and (orders := selected_orders(live, spec, item)):
             encoded += encode(orders)
         if spec.request_fields and not spec.cache.key:

@@ -17,11 +17,10 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
-from ffd.core._document.script import VARIABLE
+from ffd.core._document.script import REFERENCE, VARIABLE
 from ffd.core._document.shell import COMMAND_START, LOOKBEHIND_CHARS, SUBSTITUTIONS, ShellReader
 
 SHOWN_CHARS = 60
-_REFERENCE = re.compile(rf"\$\{{({VARIABLE}\d+)\}}")
 # A number can have letters, as in 0x1f or 1e-05, but no name starts with a digit.
 _HARMLESS = re.compile(r"true|false|(?:[0-9][0-9A-Za-z#]*+|[-+*/%()<>=!&|^~?:,.\s])*+", re.ASCII)
 _HARMLESS_KEY = re.compile(r"[^$`\[\]]*")
@@ -80,7 +79,7 @@ def arithmetic_error(script: str, env: Mapping[str, str]) -> str:
 @lru_cache(maxsize=256)
 def _evaluated_variables(script: str) -> tuple[tuple[str, _Use], ...]:
     """Return the variables of the expressions whose values Bash evaluates."""
-    parts = _REFERENCE.split(script)
+    parts = REFERENCE.split(script)
     maps = {name for names in _MAP_DECLARATION.findall(script) for name in _DECLARED_NAME.findall(names)}
     reader = _ArithmeticReader(maps)
     variables = []

@@ -5,21 +5,16 @@ This pass runs after the parameters and the outputs of all tasks are known.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from ffd.core._document.diagnostics import Diagnostics
+from ffd.core._document.diagnostics import MISTAKE, Diagnostics
 from ffd.core._document.interpolation import Site
 from ffd.core._document.item_requests import FIELD_TYPES, request_field
 from ffd.core._document.limits import DocumentLimits
-from ffd.core._expr import ExprError, Program, Scope, compile_expr, element_type, evaluate
+from ffd.core._expr import ExprError, Program, Scope, compile_expr, evaluate
 from ffd.core.spec import Spec, Task, Template
-
-_WORD = re.compile(r"[A-Za-z0-9_./:=@%+,-]+", re.ASCII)
-_SINGLE_WORD_TYPES = ("int", "float", "bool")
-Values = Mapping[str, tuple[object, ...]]  # Maps a variable name to its possible values.
 
 
 def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits: DocumentLimits) -> None:
@@ -29,7 +24,6 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits
     base = Scope.of_spec(spec)
     tasks = {task.name: task for task in (*spec.tasks, *spec.finally_tasks)}
     final = {task.name for task in spec.finally_tasks}
-    enums = {f"params.{param.name}": param.enum for param in spec.params if param.enum}
     scopes: dict[tuple[str, bool], Scope] = {}
     for site in sites:
         if faults.is_full:
@@ -58,8 +52,8 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits
             continue
         if field:
             _check_request(site, program, task, field, faults)
-        if site.place:
-            _check_quoting(site, program, task, base, enums, faults)
+        if site.place in ("single", "literal heredoc"):
+            _refuse_unexpanded(site, program, faults)
         _check_outputs(site, program, task, tasks, faults)
         if site.path[-1] == "when":
             _check_states(site, program, task, tasks, faults)
@@ -149,55 +143,16 @@ def _check_constant(site: Site, program: Program, faults: Diagnostics) -> None:
     faults.add(site.path, f"this condition is always {consequence}", hint=hint, text=site.source, warning=True)
 
 
-def _check_quoting(site: Site, program: Program, task: Task, base: Scope, enums: Values, faults: Diagnostics) -> None:
+def _refuse_unexpanded(site: Site, program: Program, faults: Diagnostics) -> None:
+    """Report an expression in a part of a script where the shell expands nothing."""
     expression = "${{ " + program.source + " }}"
-    if site.place in ("single", "literal heredoc"):
-        quoted = "single quotes" if site.place == "single" else "a here-document with a quoted delimiter"
-        faults.add(
-            site.path,
-            f"{expression} is inside {quoted}, so the shell will not replace it with its value",
-            hint="use double quotes" if site.place == "single" else "write <<EOF instead of <<'EOF'",
-            text=site.source,
-            template=site.template,
-            warning=True,
-        )
-    elif site.place == "bare" and not _is_one_word(program, task, base, enums):
-        faults.add(
-            site.path,
-            f"{expression} is unquoted, so the shell will split its value at spaces and expand `*`",
-            hint='wrap the expression in double quotes: "' + expression + '"',
-            text=site.source,
-            template=site.template,
-            warning=True,
-        )
-
-
-def _is_one_word(program: Program, task: Task, base: Scope, enums: Values) -> bool:
-    """Return whether the expression always yields a single shell word, so that it needs no quotes.
-
-    This holds for numbers, booleans, states, and known values without spaces or special characters.
-    """
-    if program.type in _SINGLE_WORD_TYPES:
-        return True
-    if task.follows_checkpoints and program.source == "item.step":
-        return True
-    if not program.only_slot or not program.inputs:
-        return False
-    name = program.inputs[0].name
-    if name == "run.after_dir":
-        return False
-    if name.startswith("run.") or name.endswith(".state") or (".artifacts." in name and name.endswith(".sha256")):
-        return True
-    fixed: Values = {**enums, **{f"matrix.{key}": values for key, values in task.matrix.items()}}
-    if isinstance(task.foreach, tuple):
-        fixed = {**fixed, "item": task.foreach}
-    elif task.foreach is not None and name == "item":
-        source = task.foreach.expressions[0]
-        try:
-            return element_type(compile_expr(source, base.for_task_once(), expect="list").type) in _SINGLE_WORD_TYPES
-        except ExprError:
-            return True  # The invalid `foreach` is reported separately.
-    values = fixed.get(name)
-    return values is not None and all(
-        isinstance(value, (str, int, float)) and _WORD.fullmatch(str(value)) for value in values
+    quoted = "single quotes" if site.place == "single" else "a here-document with a quoted delimiter"
+    remedy = "use double quotes" if site.place == "single" else "write <<EOF instead of <<'EOF'"
+    faults.add(
+        site.path,
+        f"{expression} is inside {quoted}, so the shell will not replace it with its value",
+        hint=f"{remedy}; if the text is a program, pass the value in `env` and read that variable",
+        text=site.source,
+        template=site.template,
+        code=MISTAKE,
     )

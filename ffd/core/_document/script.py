@@ -1,12 +1,13 @@
 """Compile a `run` script by replacing each `${{ }}` expression with an environment variable reference.
 
-A reference such as `${FFD_EXPR_0}` works unquoted, in double quotes and in a here-document. Values are passed through
-the environment and never pasted into the script, so the shell does not parse them as code. Bash arithmetic is
-the exception, which `arithmetic` guards.
+Values are passed through the environment and never pasted into the script, so the shell does not parse them as code.
+Bash arithmetic is the exception, which `arithmetic` guards. The compiled script has plain references, such as
+`${FFD_EXPR_0}`, and is part of the cache key. `script_values` keeps each value one argument when an attempt starts.
 """
 
 from __future__ import annotations
 
+import re
 import shlex
 from typing import NamedTuple
 
@@ -17,6 +18,9 @@ from ffd.core._packed_env import artifact_locations
 from ffd.core.spec import Task, Template
 
 VARIABLE = "FFD_EXPR_"
+# Matches a plain reference, or the quoted form `${FFD_EXPR_0+"$FFD_EXPR_0"}`.
+REFERENCE = re.compile(rf"""\$\{{({VARIABLE}\d+)(?:\+"\$\1")?\}}""")
+_RUNS_VARIABLE = re.compile(r"""\beval |sh +-\w*c +"?\$""")  # as in `bash -c "$command"`
 
 
 class Use(NamedTuple):
@@ -50,13 +54,17 @@ def compile_script(source: str) -> Script:
     uses: list[Use] = []
     pieces: list[str] = []
     reader = ShellReader()
+    runs_variables = _RUNS_VARIABLE.search(source) is not None
     for index, part in enumerate(parsed.parts):
         if index % 2 == 0:
             pieces.append(part)
             reader.feed(part)
             continue
         variable = variables.setdefault(part, f"{VARIABLE}{len(variables)}")
-        uses.append(Use(part, variable, reader.place))
+        place = reader.final_place
+        if runs_variables and place in ("single", "literal heredoc") and "=" in reader.opener:
+            place = "bare"  # The text is stored in a variable, which the script may run.
+        uses.append(Use(part, variable, place))
         pieces.append(f"${{{variable}}}")
         reader.feed("x")  # A placeholder for the expression's value.
     return Script("".join(pieces), {variable: part for part, variable in variables.items()}, tuple(uses))

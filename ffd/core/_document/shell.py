@@ -1,7 +1,6 @@
 """Track the quoting context in a shell script, such as single quotes, double quotes or a here-document.
 
-The result is used only for warnings and never changes how a script runs. The scanner therefore handles common shell
-syntax and ignores anything that it does not recognize.
+The scanner handles common shell syntax, and ignores anything that it does not recognize.
 """
 
 from __future__ import annotations
@@ -13,12 +12,21 @@ Place = Literal["bare", "assignment", "double", "single", "heredoc", "literal he
 
 # Matches text that ends inside an assignment, such as `v=` or `A=1 B=x/`, where the shell does no word splitting.
 _ASSIGNS = re.compile(
-    r"(?:^|[\n;&|(]|\b(?:then|do|else)\b)[ \t]*(?:[A-Za-z_]\w*=[^\s;&|()]*[ \t]+)*[A-Za-z_]\w*\+?=[^\s;&|()]*$"
+    r"(?:^|(?<!\\)\n|[;&|(]|\b(?:then|do|else|export|local)\b)[ \t]*"
+    r"(?:[A-Za-z_]\w*=[^\s;&|()]*[ \t]+)*[A-Za-z_]\w*\+?=[^\s;&|()]*$"
+)
+# Matches a command that runs quoted text as shell code, or saves it as a script.
+_RUNS_SHELL = re.compile(
+    r"""(?<![\w.-]) (?: (?:(?:ba|da|a|k|z)?sh|\$\{?(?:SHELL|BASH)\}?"?) (?=\s*(?:$|[-<]))   # not `bash train.sh`
+                      | (?:eval|trap|alias|parallel|flock|watch|sbatch) \s )
+        | >\s*\S+\.(?:sh|bash|sbatch|slurm)\b""",
+    re.VERBOSE,
 )
 LOOKBEHIND_CHARS = 300  # How far to look back for an assignment or an arithmetic context.
 COMMAND_START = r"(?:^|[\n;&|(]|\b(?:then|do|else)\b)[ \t]*"
 SUBSTITUTIONS = ("$(", "`")
 _PLAIN = re.compile(r"[^\\'\"`$(){}#<\n]+")
+_ESCAPED_TEXT = re.compile(r"\$'(?:[^'\\]|\\.){0,1000}+'")  # $'it\'s'
 _HEREDOC = re.compile(r"<<(-?)[ \t]*(?:'([^'\n]*)'|\"([^\"\n]*)\"|\\?([A-Za-z0-9_.+-]+))")
 
 
@@ -36,6 +44,26 @@ class ShellReader:
         self._line = ""  # The current, incomplete line of a here-document.
         self._last_char = "\n"
         self._lookbehind = ""
+        self._before_piece = ""  # The end of the text that came before the current piece.
+        self._is_same_word = False  # No space has followed the last single quote, as in 'a'"$b"'c'.
+        self.opener = ""  # The command line that opened the latest single quote or here-document.
+        self._inner: ShellReader | None = None  # reads that text, if the command passes it to another shell
+        self._is_inner = False
+
+    @property
+    def final_place(self) -> Place:
+        """The quoting for the shell that expands the next character, which is the inner one in `sh -c '...'`."""
+        place = self.place
+        if place not in ("single", "literal heredoc"):
+            return place
+        if "envsubst" in self.opener:
+            return "double"
+        return place if self._inner is None else self._inner.place
+
+    @property
+    def is_in_heredoc_substitution(self) -> bool:
+        """Whether a command substitution may be open in the current line of a here-document."""
+        return self._heredoc is not None and any(start in self._line[-LOOKBEHIND_CHARS:] for start in SUBSTITUTIONS)
 
     @property
     def place(self) -> Place:
@@ -43,13 +71,18 @@ class ShellReader:
             return "literal heredoc" if self._heredoc[1] else "heredoc"
         if self._inside:
             return "single" if self._inside == "'" else "comment"
-        if '"' in self._stack[-1:] or self._stack[-2:] == ['"', "{"]:
+        if self._is_in_double_quotes:
             return "double"
         if self._stack[-1:] == ["(("]:  # The shell expands arithmetic as if it were in double quotes.
             return "double"
         return "assignment" if _ASSIGNS.search(self._lookbehind) else "bare"
 
+    @property
+    def _is_in_double_quotes(self) -> bool:
+        return '"' in self._stack[-1:] or self._stack[-2:] == ['"', "{"]
+
     def feed(self, text: str) -> None:
+        self._before_piece = self._lookbehind
         self._lookbehind = (self._lookbehind + text)[-LOOKBEHIND_CHARS:]
         offset = 0
         while offset < len(text):
@@ -63,6 +96,8 @@ class ShellReader:
     def _read_heredoc(self, text: str, offset: int) -> int:
         end = text.find("\n", offset)
         self._line += text[offset:] if end < 0 else text[offset:end]
+        if self._inner is not None:
+            self._inner.feed(text[offset:] if end < 0 else text[offset : end + 1])
         if end < 0:
             return len(text)
         if self._heredoc and self._line.lstrip("\t") == self._heredoc[0]:
@@ -72,17 +107,32 @@ class ShellReader:
         return end + 1
 
     def _read_inside(self, text: str, offset: int) -> int:
-        end = text.find("'" if self._inside == "'" else "\n", offset)
+        is_comment = self._inside == "#"
+        end = text.find("\n" if is_comment else "'", offset)
+        if self._inner is not None and not is_comment:
+            self._inner.feed(text[offset:] if end < 0 else text[offset:end])
         if end < 0:
             return len(text)
-        is_comment = self._inside == "#"
         self._inside = ""
+        self._is_same_word = not is_comment
         return end if is_comment else end + 1
+
+    def _start_quoted_text(self, text: str, offset: int) -> None:
+        """Note the command line before a single quote or a here-document, and whether it passes the text to a shell."""
+        before = (self._before_piece + text[max(offset - LOOKBEHIND_CHARS, 0) : offset])[-LOOKBEHIND_CHARS:]
+        self.opener = before.replace("\\\n", " ").rpartition("\n")[2]
+        self._inner = None
+        is_script_file = text.startswith("\n#!", offset)
+        if not self._is_inner and (is_script_file or _RUNS_SHELL.search(self.opener)):
+            self._inner = ShellReader()
+            self._inner._is_inner = True
 
     def _read_code(self, text: str, offset: int) -> int:
         plain = _PLAIN.match(text, offset)
         if plain:
             self._last_char = text[plain.end() - 1]
+            if self._is_same_word and " " in plain.group() and not self._is_in_double_quotes:
+                self._is_same_word = False
             return plain.end()
         char = text[offset]
         last, self._last_char = self._last_char, char
@@ -93,16 +143,23 @@ class ShellReader:
             self._toggle('"')
         elif char == "`":
             self._toggle("`")
-        elif char == "'" and top != '"':
+        elif char == "'" and not self._is_in_double_quotes:
             self._inside = "'"
+            if not self._is_same_word:
+                self._start_quoted_text(text, offset)
+        elif char == "$" and top != '"' and (escaped := _ESCAPED_TEXT.match(text, offset)):
+            return escaped.end()
         elif char == "#" and top != '"' and last in " \t\n;(":
             self._inside = "#"
         elif char == "$" or (char == "(" and top != '"'):
             return self._open(text, offset, char)
         elif char == "<" and top not in ('"', "(("):
             return self._read_heredoc_operator(text, offset)
-        elif char == "\n" and self._pending_heredocs:
-            self._heredoc = self._pending_heredocs.pop(0)
+        elif char == "\n":
+            self._is_same_word = False
+            if self._pending_heredocs:
+                self._heredoc = self._pending_heredocs.pop(0)
+                self._start_quoted_text(text, offset)
         elif char in ")}":
             self._close(char, text, offset)
         return offset + 1

@@ -25,7 +25,7 @@ from ffd.core._expr.evaluate import evaluate
 from ffd.core._expr.lexer import read, references, renamed
 from ffd.core._expr.limits import LIMITS, Expect, ExprError, ExprLimits, NoValue, Problem
 from ffd.core._expr.program import Program, compile_expr
-from ffd.core._expr.scope import Scope, declared_type, element_type, nearest, value_type
+from ffd.core._expr.scope import Scope, declared_type, nearest, value_type
 from ffd.core._expr.text import parse_text, render_content, render_string, render_text
 
 __all__ = [
@@ -40,7 +40,6 @@ __all__ = [
     "Scope",
     "compile_expr",
     "declared_type",
-    "element_type",
     "evaluate",
     "nearest",
     "parse_text",

@@ -6,6 +6,7 @@ expressions in shell scripts.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -16,6 +17,11 @@ from ffd.core._expr.limits import LIMITS, ExprError, Problem
 from ffd.core.spec import Template, Text
 
 OPEN, CLOSE = "${{", "}}"
+YAML_FILE = re.compile(r"\.ya?ml\b")
+CONTEXT_CHARS = 100  # how much of the text around an expression `is_yaml_value` needs
+_BEFORE_VALUE = re.compile(r"(?:(?:\A|[\n\[,])[ \t]*|[:-][ \t]+)\Z")
+_AFTER_VALUE = re.compile(r"""[ \t]*(?:\Z|[\r\n,\]}"]|[ \t][#>])""")
+_STRING_OR_EXPONENT = re.compile(r'"(?:[^"\\]++|\\.)*+"|(\d++)(\.\d++)?e([-+]?)')
 
 
 def parse_text(source: str) -> Text:
@@ -86,20 +92,22 @@ def render_text(text: Text, evaluate: Callable[[str], Any], *, limit_bytes: int 
     return _check_string(_render_up_to(text, evaluate, limit_bytes), limit_bytes)
 
 
-def render_content(text: Text, evaluate: Callable[[str], Any]) -> str:
+def render_content(text: Text, evaluate: Callable[[str], Any], *, is_yaml: bool = False) -> str:
     """Render a template as the contents of a file, in which any character is allowed.
+
+    With `is_yaml`, an expression that is a whole YAML value is written by `yaml_text`.
 
     Raise `ExprError` if the rendered template has more than `LIMITS.files_bytes` characters.
     """
     if isinstance(text, str):
         return text
-    content = _render_up_to(text, evaluate, LIMITS.files_bytes)
+    content = _render_up_to(text, evaluate, LIMITS.files_bytes, is_yaml)
     if len(content) > LIMITS.files_bytes:
         raise ExprError(f"a file in `files` is longer than {LIMITS.files_bytes:,} bytes", field="files_bytes")
     return content
 
 
-def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: int) -> str:
+def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: int, is_yaml: bool = False) -> str:
     """Render a template, but stop as soon as the result is longer than `limit_chars`.
 
     A result over the limit may be incomplete, so the caller must check the length and reject it.
@@ -109,7 +117,8 @@ def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: i
     for index, part in enumerate(text.parts):
         piece = part
         if index % 2:
-            piece = stringify(evaluate(part))
+            write = yaml_text if is_yaml and _is_whole_value(text, index) else stringify
+            piece = write(evaluate(part))
         pieces.append(piece)
         length += len(piece)
         if length > limit_chars:
@@ -133,6 +142,40 @@ def stringify(value: Any) -> str:
         return msgspec.json.encode(value).decode()
     except UnicodeEncodeError:
         raise ExprError("the value contains a string that is not valid Unicode") from None
+
+
+def yaml_text(value: Any) -> str:
+    """Convert a value like `stringify`, but write 1e-8 as `1.0e-8` and 2e16 as `2.0e+16`.
+
+    YAML 1.1, and so PyYAML, reads an exponent form without a point and a sign as a string. Other text keeps the short
+    form, because it may be a path that must not change, such as `out/lr1e-8`.
+    """
+    if isinstance(value, str):
+        return value
+    return _STRING_OR_EXPONENT.sub(_with_point_and_sign, stringify(value))
+
+
+def _with_point_and_sign(match: re.Match[str]) -> str:
+    digits, fraction, sign = match.groups()
+    if digits is None:
+        return match.group()
+    return f"{digits}{fraction or '.0'}e{sign or '+'}"
+
+
+def is_yaml_value(before: str, after: str) -> bool:
+    """Return whether an expression between these texts is a whole value, as in `lr: X`, and not as in `out/lr_X`."""
+    return _BEFORE_VALUE.search(before[-CONTEXT_CHARS:]) is not None and _AFTER_VALUE.match(after) is not None
+
+
+def _is_whole_value(text: Template, index: int) -> bool:
+    """Apply `is_yaml_value` to the expression in `text.parts[index]`. An `x` stands for each adjacent expression."""
+    before = text.parts[index - 1][-CONTEXT_CHARS:]
+    if index > 1:
+        before = f"x{before}"
+    after = text.parts[index + 1][:CONTEXT_CHARS]
+    if index + 2 < len(text.parts):
+        after = f"{after}x"
+    return is_yaml_value(before, after)
 
 
 def _check_string(text: str, limit_bytes: int) -> str:

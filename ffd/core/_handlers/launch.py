@@ -21,6 +21,7 @@ from ffd.core._cache.reads import recording_of
 from ffd.core._cache.work_digest import work_digest
 from ffd.core._causes.reasons import HANGS
 from ffd.core._document.arithmetic import arithmetic_error
+from ffd.core._document.script_values import executed_script
 from ffd.core._expr import ExprError
 from ffd.core._handlers.claimed_inputs import with_claimed_paths
 from ffd.core._handlers.faults.driver_problems import is_cuda_failure_overridden
@@ -265,7 +266,7 @@ def _basic_request(
         live.row.project,
         running.places,
         # The program
-        script=task.script,
+        script=executed_script(task.script, env) if task.bindings and live.dag.spec._keeps_values else task.script,
         argv=argv,
         function=task.function,
         with_=with_,

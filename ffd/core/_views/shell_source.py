@@ -20,6 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd.core._cache.cache_key import render_task
+from ffd.core._document.script_values import executed_script
 from ffd.core._expr import ExprError
 from ffd.core._packed_env import artifact_locations, artifact_variable, shell_settings, without_entries
 from ffd.core._roles import lead_task
@@ -73,7 +74,8 @@ def shell_source(live: LiveWorkflow, name: str, item: int) -> ShellSource:
     whole, generation = live.spec_of(name, item), checkpoint_generation(task, item)
     spec, role = lead_task(whole), whole.gang.role_of(whole.gang.lead_rank)
     is_managed = checkpoint_owner(live, name) == "ffd"
-    program = {"script": spec.script, "argv": argv, "function": spec.function, "with": with_}
+    script = executed_script(spec.script, env) if live.dag.spec._keeps_values else spec.script
+    program = {"script": script, "argv": argv, "function": spec.function, "with": with_}
     outputs = [output for output in spec.outputs if not spec.is_artifact(output)]
     settings = {
         "source": ref,

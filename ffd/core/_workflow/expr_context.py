@@ -28,7 +28,7 @@ from ffd.core._expr import (
     render_text,
 )
 from ffd.core._expr.key_order import KeyOrder
-from ffd.core._expr.text import stringify
+from ffd.core._expr.text import YAML_FILE, stringify, yaml_text
 from ffd.core._packed_env import entry_value
 from ffd.core._text import utc_text
 from ffd.core._workflow.checkpoints.kept import available, value_of
@@ -76,6 +76,7 @@ class ExprContext(Mapping[str, Any]):
         self._index = index
         self._meter = meter
         self.key_order = KeyOrder() if live.dag.spec.is_python else None
+        self.keeps_values = live.dag.spec._keeps_values
         self._rendered_chars = 0
         self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
         self._results: dict[tuple[str, str], list[Any]] = {}  # see `_copy_results`
@@ -109,6 +110,10 @@ class ExprContext(Mapping[str, Any]):
 
     def source_string(self, source: str) -> str:
         return self.string(Template(("", source, "")))
+
+    def yaml_string(self, source: str) -> str:
+        """Render one expression for a script that writes it to a YAML file."""
+        return yaml_text(self.evaluate_source(source))
 
     def string(self, text: Text) -> str:
         """Render a template as a string for a command argument or an environment variable."""
@@ -163,7 +168,11 @@ class ExprContext(Mapping[str, Any]):
                 )
             if path in contents:
                 raise ExprError(f"files: two entries evaluate to the same path {path!r:.80}")
-            contents[path] = shared[name] if name in shared else render_content(text, self.evaluate_source)
+            if name in shared:
+                contents[path] = shared[name]
+            else:
+                is_yaml = self.keeps_values and YAML_FILE.search(path) is not None
+                contents[path] = render_content(text, self.evaluate_source, is_yaml=is_yaml)
             if isinstance(text, Template) and not _depends_on_item(text):
                 shared[name] = contents[path]
             remaining_bytes -= len(contents[path].encode("utf-8", "replace"))
