@@ -6,6 +6,7 @@ import importlib
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,6 +17,7 @@ from support.doc_pages import PageRunner
 from ffd._cli.running.new_code import _ignored_edits
 from ffd._cli.running.stored_graph import check_graph, is_built_from_python
 from ffd.errors import Refusal
+from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.sdk._code.archive import Archive, pack
 from ffd.sdk._code.upload import warn_of_missing_code
 
@@ -152,7 +154,7 @@ def test_a_module_that_autoreload_has_patched_is_current(load, tmp_path, capsys,
 
 
 @pytest.mark.parametrize(
-    ("text", "change", "is_warned"),
+    ("text", "change", "is_refused"),
     [
         ("RATE = 1", "RATE = 2", True),
         ("RATE: float = 1", "RATE = 2", True),
@@ -167,13 +169,13 @@ def test_a_module_that_autoreload_has_patched_is_current(load, tmp_path, capsys,
         ("RATE = 1\ndef configure():\n    global RATE\n    RATE = 2\nconfigure()", "", False),
     ],
 )
-def test_a_constant_that_changed_only_in_memory_gets_a_warning(load, tmp_path, capsys, text, change, is_warned):
+def test_a_constant_that_changed_only_in_memory_is_refused(load, tmp_path, text, change, is_refused):
     source = FILES["edited_flow.py"].replace("describe(lr), os", "RATE, os")
     (tmp_path / "edited_flow.py").write_text(f"{source}\n{text}\n")
     workflow = load()
     exec(change, vars(sys.modules["edited_flow"]))  # noqa: S102
-    workflow.source_text()
-    assert ("was changed in this process" in capsys.readouterr().err) == is_warned
+    with pytest.raises(AuthoringError, match="was changed in this process") if is_refused else nullcontext():
+        assert workflow.source_text()
 
 
 def test_reloading_only_the_workflow_leaves_the_warning_about_its_library(load, tmp_path, capsys):
@@ -298,7 +300,9 @@ def test_what_the_client_saw_stays_with_the_run(tmp_path_factory):
         assert "changed after the import" not in user._ffd("why", "main").stdout
 
         with open(work / "edited_lib.py") as data:
-            run([sys.executable, "-m", "ffd", "run", "--", "wc"], stdin=data)
+            refused = run([sys.executable, "-m", "ffd", "run", "--", "wc"], stdin=data, check=False)
+            assert refused.returncode == 2 and refused.stderr.count("does not get this standard input") == 1
+            run(["bash", "-c", '"$0" -m ffd run -- wc; true', sys.executable], stdin=data)  # It is only inherited.
         assert "does not get this standard input" in user._ffd("why", "wc").stdout
     finally:
         user._ffd("daemon", "stop")

@@ -100,6 +100,7 @@ def text_mismatch(function: Callable[..., Any], document: str, root: str, code_d
     """Return a warning if the snapshot's files differ from the program in memory in a way that matters, or else "".
 
     `function` built `document` from the files in `root`. `code_dir` is the directory that is sent instead, or "".
+    Raise `AuthoringError` if the files are the same, but a mock or an assignment has changed what a task reads.
     """
     from ffd.sdk._authoring.graph_source import graph_edits
 
@@ -113,7 +114,8 @@ def text_mismatch(function: Callable[..., Any], document: str, root: str, code_d
     names = {function.__name__, *_names_in(function.__code__)}
     edited = graph_edits(imported, sent, names, document)
     if not edited:
-        return _changed_in_memory(function, document, root) or _stale_imports(imported, names, document, prefix)
+        _check_memory(function, document, root)
+        return _stale_imports(imported, names, document, prefix)
     files = ", ".join(edited)
     if sent_dir != root:
         return (
@@ -126,12 +128,12 @@ def text_mismatch(function: Callable[..., Any], document: str, root: str, code_d
     )
 
 
-def _changed_in_memory(function: Callable[..., Any], document: str, root: str) -> str:
-    from ffd.sdk._authoring.memory_changes import changed_in_memory
+def _check_memory(function: Callable[..., Any], document: str, root: str) -> None:
+    from ffd.sdk._authoring.memory_changes import refuse_changes_in_memory
     from ffd.sdk._authoring.project_imports import imported_modules
 
     paths = map(os.path.realpath, [function.__code__.co_filename, *imported_modules(function, root).values()])
-    return changed_in_memory({path: _texts[path] for path in paths if path in _texts}, _variables, document)
+    refuse_changes_in_memory({path: _texts[path] for path in paths if path in _texts}, _variables, document)
 
 
 def _stale_imports(files: dict[str, bytes], names: set[str], document: str, prefix: str) -> str:

@@ -14,18 +14,23 @@ import contextlib
 import dataclasses
 import inspect
 import os
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from types import FunctionType, ModuleType
 from typing import Any
 
 from ffd.sdk._authoring.graph_source import task_globals
+from ffd.sdk._authoring.placeholders import AuthoringError
 
 _SCALARS = (int, float, str, type(None))
+_ACCEPTS = re.compile(r'"accept_doubts":\s*\[[^\]]*"submission"')
 
 
-def changed_in_memory(files: Mapping[str, bytes], modules: Mapping[str, Mapping[str, Any]], document: str) -> str:
-    """Return a warning if the tasks of `document` read something that differs from its file, or else "".
+def refuse_changes_in_memory(
+    files: Mapping[str, bytes], modules: Mapping[str, Mapping[str, Any]], document: str
+) -> None:
+    """Raise `AuthoringError` if the tasks of `document` read something that differs from its file.
 
     `files` has the text of the workflow's modules, and `modules` has their variables, both by path.
     """
@@ -34,12 +39,12 @@ def changed_in_memory(files: Mapping[str, bytes], modules: Mapping[str, Mapping[
     for (path, name), node in definitions.items():
         if name in modules[path] and _differs(node, modules[path][name], modules[path]):
             changed.append((path, name))
-    if not changed:
-        return ""
+    if not changed or _ACCEPTS.search(document):
+        return
     names = ", ".join(f"{name} of {os.path.basename(path)}" for path, name in sorted(set(changed)))
-    return (
-        f"{names} was changed in this process, but the tasks get what is written in the file; "
-        "pass a value as an argument, or replace the whole task"
+    raise AuthoringError(
+        f"{names} was changed in this process, but the tasks would get what is written in the file",
+        hint='pass a value as an argument, or replace the whole task; to run anyway, set accept_doubts=["submission"]',
     )
 
 

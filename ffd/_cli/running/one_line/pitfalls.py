@@ -10,6 +10,7 @@ import termios
 
 from ffd._cli.running.one_line.options import Job
 from ffd.core._workflow.one_line import STDIN_WARNING
+from ffd.errors import Refusal
 
 # Nothing, several numbers as in `64 64`, or an option and more as in `--lr 1`. Other text with spaces may be a prompt.
 NOT_ONE_ARGUMENT = re.compile(r"|[-+]?\.?\d\S*( +[-+]?\.?\d\S*)+|--?[A-Za-z]\S* .+")
@@ -17,7 +18,7 @@ NOT_ONE_ARGUMENT = re.compile(r"|[-+]?\.?\d\S*( +[-+]?\.?\d\S*)+|--?[A-Za-z]\S* 
 
 def input_warnings(job: Job) -> list[str]:
     warnings = []
-    if _stdin_has_data():
+    if _stdin_has_data() and not _is_stdin_redirected():
         warnings.append(f"warning: {STDIN_WARNING}")
     return warnings + _sweep_notes(job)
 
@@ -36,10 +37,26 @@ def _sweep_notes(job: Job) -> list[str]:
 
 
 def stdin_doubt() -> str:
-    """Return a doubt if the user has redirected a file to the job. Data in a pipe may belong to a `while read` loop."""
-    if _stdin_has_data() and stat.S_ISREG(os.fstat(0).st_mode):
-        return STDIN_WARNING
-    return ""
+    """Refuse a file that the user has redirected to this command. Return a doubt if such a file may be inherited.
+
+    Data in a pipe gets neither, because it may belong to a `while read` loop.
+    """
+    if _is_stdin_redirected():
+        message, _, hint = STDIN_WARNING.partition("; ")
+        raise Refusal(message, hint=hint)
+    return STDIN_WARNING if _stdin_has_file() else ""
+
+
+def _stdin_has_file() -> bool:
+    return _stdin_has_data() and stat.S_ISREG(os.fstat(0).st_mode)
+
+
+def _is_stdin_redirected() -> bool:
+    """Return whether stdin is an unread file that the parent process does not have, as after `ffd run ... < FILE`."""
+    try:
+        return _stdin_has_file() and not os.path.samestat(os.fstat(0), os.stat(f"/proc/{os.getppid()}/fd/0"))
+    except OSError:
+        return False
 
 
 def _stdin_has_data() -> bool:
