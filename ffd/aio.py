@@ -15,13 +15,13 @@ import copy
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ffd.sdk._masking import hide_secrets, mask_output, restore_secrets
+from ffd.sdk._masking import hide_secrets, restore_secrets
 from ffd.sdk._reporting.lead_role import require_lead_role
 from ffd.sdk._results.artifacts import verify_artifacts
 from ffd.sdk._work_queue import Worker, check_finished
 from ffd.sdk.session import current_session
-from ffd.sdk.task import current, log, pick_input, progress, should_stop, stop_reason
-from ffd.sdk.values import check_name, encode, encode_object
+from ffd.sdk.task import _output_text, current, log, pick_input, progress, should_stop, stop_reason
+from ffd.sdk.values import check_name, encode_object
 
 if TYPE_CHECKING:
     from ffd.sdk.aruns import Daemon, Run, Task, connect, run, runs, submit
@@ -79,13 +79,8 @@ async def params() -> dict[str, Any]:
 
 
 async def set_output(name: str, value: Any) -> None:
-    """Set an output of this task, and wait until the value is stored durably.
-
-    This function works like `ffd.set_output`, except that it raises `Refusal` if the value is NaN or infinite.
-    """
-    check_name(name, "an output's name")
-    require_lead_role("set outputs")
-    text = mask_output(encode(value, f"output {name}"))
+    """Set an output of this task like `ffd.set_output`, and wait until the value is stored durably."""
+    text = _output_text(name, value)
     session = current_session()
     await session.join(session.set_output(name, text))
 

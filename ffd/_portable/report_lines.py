@@ -37,6 +37,7 @@ WarningCode = Literal[
     "signed",
     "earlier",
     "unsaved",
+    "null",
 ]
 SIGN_WARNING = "a negative number was read from {path}; add -? to the `regex` if that is right, or else narrow it"
 

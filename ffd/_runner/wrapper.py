@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, NoReturn
 from ffd._portable import report_lines
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.masker import mask_outputs, secret_values
+from ffd._portable.non_finite import with_nulls
 from ffd._portable.process_tree import ProgramProcesses
 from ffd._portable.report_lines import FAILURE_PREFIX, RECORD_PREFIX, Failure, LostInput, Record, TaskWarning
 from ffd._runner.artifacts.failure_store import FailureStore
@@ -591,21 +592,21 @@ def fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
         return [outputs_text, *record_lines]
 
     try:
-        _send_outputs(setup.daemon, mask_outputs(outputs_text.encode(), secret_values(setup.env)).decode())
+        _send_outputs(setup, mask_outputs(outputs_text.encode(), secret_values(setup.env)).decode())
     except (FfdError, ValueError, RecursionError) as error:
         notice(f"cannot send the outputs in $FFD_OUTPUT to the daemon: {error}")
         return [outputs_text, *record_lines]  # The runtime reports it if they do not fit.
     return record_lines
 
 
-def _send_outputs(daemon: DaemonLink, text: str) -> None:
+def _send_outputs(setup: Setup, text: str) -> None:
     """Parse the outputs in `text`, which is a JSON object or `NAME=VALUE` lines, and send them to the daemon."""
     is_json = text.lstrip().startswith("{")
     if is_json:
-        outputs = json.loads(text)
+        outputs = json.loads(with_nulls(text))
     else:
         outputs = _parse_text_outputs(text)
-    daemon.post("outputs", {"outputs": outputs, "is_text": not is_json})
+    setup.daemon.post("outputs", {"outputs": outputs, "is_text": not is_json, "rank": setup.rank})
 
 
 def _parse_text_outputs(text: str) -> dict[str, str]:

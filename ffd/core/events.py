@@ -592,6 +592,8 @@ class OutputsSet(Event, frozen=True, gc=False):
     metric_values: dict[str, tuple[int, str]] | None = None
     changed_inputs: _ChangedInputs | None = None
     service_restarts: ServiceRestarts | None = None
+    rank: tuple[int, int] | None = None  # the (replica, local rank) that set the outputs, unless that is (0, 0)
+    unset: tuple[str, ...] = ()  # the outputs that lose their earlier values
 
 
 class FailureArtifactsStored(Event, frozen=True, gc=False):

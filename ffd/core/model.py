@@ -448,6 +448,8 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     service_restarts: dict[int, ServiceRestarts] | None = None  # by rank
     guest: _Guest | None = None
     exited_at_ms: int = 0  # when the last of its ended replicas did so
+    # Output name -> the (replica, local rank) that set it, unless that is (0, 0). The lowest rank's value is kept.
+    output_ranks: dict[str, tuple[int, int]] | None = None
 
     @property
     def _is_multi_node(self) -> bool:

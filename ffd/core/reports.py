@@ -349,13 +349,15 @@ class OutputsReported(Report, frozen=True, gc=False):
     """A running attempt has set outputs through the SDK.
 
     If the attempt is no longer active, the SDK call fails with the error code `superseded`. If a value cannot be
-    stored, the call fails with `output` or `limit`. A failed call changes nothing. An undeclared output or a value of
-    the wrong type only produces a warning.
+    stored, the call fails with `output` or `limit`. A failed call changes nothing. A value of the wrong type fails
+    the attempt at its end. A value is ignored if a lower rank has set that output.
     """
 
     attempt: AttemptId
     outputs: dict[str, Any]
     is_text: bool = False  # the values are raw text from $FFD_OUTPUT, to be parsed as their declared types
+    rank: int = 0  # the replica
+    process: int = 0  # the local rank that a launcher gave the caller
 
 
 class CheckpointReported(Report, frozen=True, gc=False):

@@ -106,10 +106,20 @@ class OutputFile:
         text = " ".join(reason.split())[:_REASON_CHARS]
         if os.environ.get("FFD_SECRET_NAMES"):  # A reason can quote part of a dict's key, which may be a secret.
             text = "the task's log says why"
-        line = f"\n{DiscardedOutput(name, text).line()}\n".encode(errors="replace")
+        self._write_record(DiscardedOutput(name, text).line())
+
+    def _note_nulls(self, name: str) -> None:
+        """Tell the daemon that NaN or infinity in the output `name` became null, unless the file has no space."""
+        from ffd._portable.report_lines import UNKNOWN, TaskWarning
+
+        self._write_record(TaskWarning(name, "null", UNKNOWN).line())
+
+    def _write_record(self, record: str) -> None:
+        line = f"\n{record}\n".encode(errors="replace")
         with suppress(Refusal):  # The log has the reason too.
-            size_bytes = len(self._read()) + len(line)
-            if self.can_hold(size_bytes) and size_bytes <= MAX_OUTPUT_FILE_BYTES:
+            contents = self._read()
+            size_bytes = len(contents) + len(line)
+            if line not in contents and self.can_hold(size_bytes) and size_bytes <= MAX_OUTPUT_FILE_BYTES:
                 self._write(line)
 
     def _read(self) -> bytes:

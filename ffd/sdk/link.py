@@ -47,8 +47,8 @@ class Wire(Protocol):
 
     async def inputs(self, timeout_s: float) -> Inputs: ...
 
-    async def set_output(self, name: str, text: str, timeout_s: float) -> None:
-        """Set an output to the JSON-encoded value `text`. This call is idempotent."""
+    async def set_output(self, name: str, text: str, timeout_s: float, process: int = 0) -> None:
+        """Set an output to the JSON-encoded value `text`, as the process with this local rank. This is idempotent."""
         ...
 
     async def save_checkpoint(self, text: str, timeout_s: float) -> None:

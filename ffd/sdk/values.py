@@ -7,6 +7,7 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from ffd._portable.non_finite import with_nulls
 from ffd.errors import Refusal
 from ffd.sdk._masking import mask_names, mask_output
 from ffd.sdk.lines import notice
@@ -31,12 +32,12 @@ class Progress(NamedTuple):
     metrics: dict[str, float | str]
 
 
-def encode(value: object, what: str) -> str:
+def encode(value: object, what: str, allows_nan: bool = False) -> str:
     """Encode an output or checkpoint as JSON. Raise `Refusal` if that fails or the result exceeds MAX_VALUE_BYTES.
 
     `what` names the value in error messages. See `to_json` for the accepted values.
     """
-    text = to_json(value, what)
+    text = to_json(value, what, allows_nan)
     size_bytes = len(text.encode())
     if size_bytes > MAX_VALUE_BYTES:
         raise Refusal(
@@ -48,18 +49,19 @@ def encode(value: object, what: str) -> str:
     return text
 
 
-def to_json(value: object, what: str) -> str:
+def to_json(value: object, what: str, allows_nan: bool = False) -> str:
     """Encode a value as JSON without losing information.
 
     Decoding the result gives an equal value, except that tuples become lists, and NumPy and PyTorch scalars become
-    Python numbers. `what` is the name of the value in error messages.
+    Python numbers. `what` is the name of the value in error messages. With `allows_nan`, the text may have `NaN` and
+    `Infinity`.
 
     Raises:
         Refusal: If JSON cannot represent the value. The message includes the path to the invalid element.
     """
     try:
-        _check_serializable(value, what)
-        text = json.dumps(value, allow_nan=False, ensure_ascii=False, separators=(",", ":"), default=_unwrap_scalar)
+        _check_serializable(value, what, allows_nan)
+        text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=_unwrap_scalar)
         text.encode()
     except RecursionError:
         raise Refusal(f"{what} is nested too deeply, or contains itself", field=what) from None
@@ -68,18 +70,21 @@ def to_json(value: object, what: str) -> str:
     return text
 
 
-def encode_output(value: Any, what: str) -> str:
-    """Encode an output as JSON. `what` names the output in messages.
+def encode_output(value: Any, what: str) -> tuple[str, bool]:
+    """Encode an output as JSON, and return also whether a number in it became null. `what` names it in messages.
 
-    If the value itself is NaN or infinite, encode it as a string such as `"nan"` and print a warning. JSON cannot
-    represent these numbers, but they should not cause an exception that ends a training run. Such a number inside a
-    list or dict still raises `Refusal`.
+    JSON cannot represent NaN or infinity, but these should not cause an exception that ends a training run. If the
+    value itself is such a number, encode it as a string such as `"nan"`. Inside a list or dict, encode it as null.
     """
     number = _unwrap_scalar(value) if getattr(value, "ndim", None) == 0 else value
     if isinstance(number, float) and not math.isfinite(number):
         notice(f"{what} is {number}, which JSON cannot represent; sending it as a string")
-        return json.dumps(str(number))
-    return mask_output(encode(value, what))
+        return json.dumps(str(number)), False
+    text = encode(value, what, allows_nan=True)
+    finite = with_nulls(text)
+    if finite != text:
+        notice(f"{what} contains NaN or infinity, which JSON cannot represent; sending null there")
+    return mask_output(finite), finite != text
 
 
 def encode_object(value: object, what: str) -> str:
@@ -119,7 +124,7 @@ def check_progress(step: object, total: object, metrics: Mapping[str, object]) -
     return Progress(_to_count(step, "step"), None if total is None else _to_count(total, "total"), values)
 
 
-def _check_serializable(value: object, path: str) -> None:
+def _check_serializable(value: object, path: str, allows_nan: bool) -> None:
     """Raise `Refusal` with the path to the first element that JSON cannot represent.
 
     A circular reference raises `RecursionError`.
@@ -132,20 +137,20 @@ def _check_serializable(value: object, path: str) -> None:
                 f"{path} does not fit in a signed 64-bit integer", field=path, hint="pass the number as a string"
             )
     elif isinstance(value, float):
-        if not math.isfinite(value):
+        if not allows_nan and not math.isfinite(value):
             hint = f"pass None or a string; {_PICKLED_HINT}"
             raise Refusal(f"{path} is {value}, which JSON cannot represent", field=path, hint=hint)
     elif isinstance(value, (list, tuple)):
         for index, element in enumerate(value):
-            _check_serializable(element, f"{path}[{index}]")
+            _check_serializable(element, f"{path}[{index}]", allows_nan)
     elif isinstance(value, dict):
         for key, element in value.items():
             if not isinstance(key, str):
                 message = f"{path} has the key {key!r:.80}, but JSON object keys must be strings"
                 raise Refusal(message, field=path, hint=f"convert the keys; {_PICKLED_HINT}")
-            _check_serializable(element, f"{path}.{key:.80}")
+            _check_serializable(element, f"{path}.{key:.80}", allows_nan)
     elif getattr(value, "ndim", None) == 0:
-        _check_serializable(_unwrap_scalar(value), path)
+        _check_serializable(_unwrap_scalar(value), path, allows_nan)
     else:
         type_name = f"{type(value).__module__}.{type(value).__qualname__}"
         raise Refusal(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from copy import copy
 from functools import partial
 
@@ -16,7 +15,6 @@ from ffd.core._document import compile_document
 from ffd.core._state.apply import State
 from ffd.core._views.workflows import task_pages
 from ffd.core._workflow.doubts import new_doubt
-from ffd.core._workflow.work_queue.differing_items import SHARED_QUEUE_WARNING
 from ffd.testing._builders import nodes, submit
 from ffd.testing._cluster import Cluster
 
@@ -41,9 +39,9 @@ def test_thousands_of_warnings_hide_no_rare_one_and_repeat_no_doubt():
 
 
 @pytest.mark.slow
-def test_run_and_a_later_wait_end_with_the_warning_of_a_shared_queue(tmp_path):
+def test_run_and_a_later_wait_end_with_the_warning_of_an_unset_output(tmp_path):
     cli = partial(run_ffd, cwd=tmp_path, env=os.environ | {"FFD_STATE": str(tmp_path / "state")})
-    infer = {"foreach": ["small", "large"], "command": [sys.executable, "-c", "import ffd; ffd.work_queue([1], str)"]}
+    infer = {"foreach": ["small", "large"], "run": "true", "outputs": {"rows": "int"}}
     outer = {"sub": {"use": "inner.json"}, "bad": {"run": "false", "needs": ["sub"]}}
     for name, tasks in {"inner": {"infer": infer}, "outer": outer}.items():
         (tmp_path / f"{name}.json").write_text(json.dumps({"name": name, "tasks": tasks}))
@@ -51,7 +49,7 @@ def test_run_and_a_later_wait_end_with_the_warning_of_a_shared_queue(tmp_path):
     closing = []
     for name, task, code in (("inner", "infer", 0), ("outer", "sub__infer", 1)):
         ran = cli("run", f"{name}.json")
-        closing.append(f"warning: {task}: {SHARED_QUEUE_WARNING}")
+        closing.append(f"warning: {task}: output rows is declared, but was not set")
         assert (ran.returncode, ran.stdout, ran.stderr.splitlines()[-1]) == (code, "", closing[-1]), ran.stderr
     waited = cli("wait", "inner", "outer")
     assert (waited.returncode, waited.stdout, waited.stderr.splitlines()[1::2]) == (1, "", closing)

@@ -139,9 +139,9 @@ def test_sdk_hides_secrets_in_outputs_and_restores_them_in_checkpoints(monkeypat
     monkeypatch.setenv("FFD_SECRET_NAMES", "PIN,KEY")
     monkeypatch.setenv("PIN", "12")
     monkeypatch.setenv("KEY", VALUE)
-    assert encode_output("12", "output n") == '"12"'
+    assert encode_output("12", "output n")[0] == '"12"'
     value = {"url": f"https://{VALUE}@host", "step": 12}
-    assert json.loads(encode_output(value, "output n")) == SECRET_MASK
+    assert json.loads(encode_output(value, "output n")[0]) == SECRET_MASK
     stored = hide_secrets(encode_object(value, "the checkpoint"))
     assert "ken" not in stored and restore_secrets(json.loads(stored)) == value
 
@@ -175,7 +175,7 @@ def test_output_may_contain_a_secret_that_is_an_ordinary_word(
 ) -> None:
     monkeypatch.setenv("FFD_SECRET_NAMES", "KEY")
     monkeypatch.setenv("KEY", secret)
-    assert json.loads(encode_output(value, "output n")) == (value if is_kept else SECRET_MASK)
+    assert json.loads(encode_output(value, "output n")[0]) == (value if is_kept else SECRET_MASK)
     masked = value if is_kept else value.replace(secret, SECRET_MASK)
     assert mask_outputs(f"n={value}\n".encode(), [secret]).decode() == f"n={masked}\n"
 
@@ -213,7 +213,7 @@ def test_sdk_discards_a_number_or_line_of_a_secret_but_not_a_coincidence(
 ) -> None:
     monkeypatch.setenv("FFD_SECRET_NAMES", "KEY")
     monkeypatch.setenv("KEY", secret)
-    sent = [json.loads(encode_output(value, "output n")) for value in (*exposing, *harmless)]
+    sent = [json.loads(encode_output(value, "output n")[0]) for value in (*exposing, *harmless)]
     assert sent == [SECRET_MASK] * len(exposing) + harmless
 
 

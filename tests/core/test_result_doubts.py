@@ -28,8 +28,7 @@ def kinds(cluster: Cluster, workflow: int) -> list[str]:
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
-        ({"outputs": (("loss", "1"),)}, {"outputs": (("loss", "2"),)}, ["rank_outputs"]),
-        ({"outputs": (("loss", "1"),)}, {"outputs": (("loss", "1.0"),)}, []),
+        ({"outputs": (("loss", "1"),)}, {"outputs": (("loss", "2"),)}, []),
         ({"outputs": (("loss", "1"),)}, {}, []),
         ({}, {"outputs": (("loss", "2"),)}, []),
         ({"outputs": (("host", "a"),)}, {"outputs": (("host", "b"),)}, []),

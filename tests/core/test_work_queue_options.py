@@ -326,7 +326,7 @@ def test_spare_workers_with_results_cannot_be_skipped(fields):
 
 
 @pytest.mark.parametrize(
-    ("fields", "is_warned"),
+    ("fields", "is_refused"),
     [
         ({"foreach": ["2", "1", "3"]}, False),
         ({"foreach": [{"worker": 0, "model": "a"}, {"worker": 1, "model": "a"}]}, False),
@@ -334,23 +334,17 @@ def test_spare_workers_with_results_cannot_be_skipped(fields):
         ({"foreach": ["a", "b"], "accept_doubts": ["shared_queue"]}, False),
         ({"foreach": ["a", "b"]}, True),
         ({"foreach": [16, 32]}, True),
-        ({"matrix": {"seed": [0, 1]}}, True),
+        ({"matrix": {"worker": [0, 1]}, "foreach": None}, False),
+        ({"matrix": {"seed": [0, 1]}, "foreach": None}, True),
+        ({"foreach": [{"fold": 0}, {"fold": 1}]}, True),
+        ({"outputs": {"acc": "float"}, "labels": {_MAXIMIZE_LABEL: "infer.acc"}}, True),
     ],
 )
-def test_items_that_differ_are_warned(fields, is_warned):
+def test_trials_cannot_share_a_queue(fields, is_refused):
     run = Run(**fields)
-    run.take(0)
-    assert ("share one work queue" in run.page().warning) == is_warned
-    for index in run.active():
-        run.finish(index)
-    assert ("share one work queue" in run.page().warning) == is_warned
-    assert not run.of(ev.DoubtRaised)
-
-
-def test_ranking_of_items_that_share_a_queue_is_doubted():
-    run = Run(outputs={"acc": "float"}, labels={_MAXIMIZE_LABEL: "infer.acc"})
-    run.take(0)
-    assert [event.doubt.kind for event in run.of(ev.DoubtRaised)] == ["shared_queue"]
+    refusal = run.request(0)
+    assert ("share one work queue" in str(refusal)) == is_refused
+    assert len(run.of(ev.WorkerFailed)) == is_refused
 
 
 @effort.each_seed(range(12), fresh=100)

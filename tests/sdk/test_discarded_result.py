@@ -1,4 +1,4 @@
-"""A result that JSON cannot hold is traced from the reader's error to its producer, which a retry reruns."""
+"""A result that JSON cannot hold fails its task, which keeps its model and runs again after a correction."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ PAGE = """
 import ffd
 
 @ffd.task
-def predict() -> list[float]:
-    return {0.5}
+def predict() -> tuple[ffd.Pickled[str], list[float]]:
+    return "model", {0.5}
 
 @ffd.task
 def show(xs: list[float]) -> None:
@@ -23,7 +23,7 @@ def show(xs: list[float]) -> None:
 
 @ffd.workflow
 def main():
-    show.step(predict.step())
+    show.step(predict.step()[1])
 ```
 
 ```console exit=1
@@ -32,21 +32,21 @@ $ ffd run flow.py
 ```
 
 ```console
-$ ffd why main/show
-... predict succeeded without it: output result was discarded: it has the type builtins.set...
+$ ffd why main/predict
+... the program succeeded, but output result_1 was discarded: it has the type builtins.set...
+$ ffd artifact get main/predict result_0 kept
 $ python -c "import pathlib; p = pathlib.Path('flow.py'); p.write_text(p.read_text().replace('{0.5}', '[0.5]'))"
 $ ffd retry main --with flow.py --yes
-warning: predict will run again, because a failed task reads an output that it did not set
 $ ffd wait main
 $ ffd logs main/show
-show#2 | [0.5]
+...[0.5]
 ```
 """
 
 
-def test_the_reader_gives_the_reason_and_a_retry_reruns_the_producer(tmp_path: Path) -> None:
+def test_the_task_fails_with_its_artifacts_kept(tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)
     try:
-        assert runner.run(PAGE) == 7
+        assert runner.run(PAGE) == 8
     finally:
         runner.close()

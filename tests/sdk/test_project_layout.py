@@ -7,6 +7,7 @@ import json
 import os
 import re
 import sys
+from contextlib import nullcontext
 from unittest import mock
 
 import pytest
@@ -17,6 +18,7 @@ from support.forked_cli import run_ffd
 
 from ffd.core._expr import Scope, compile_expr, evaluate
 from ffd.core._expr.key_order import KeyOrder
+from ffd.sdk._authoring.placeholders import AuthoringError
 
 pytestmark = pytest.mark.safety
 
@@ -122,11 +124,17 @@ def test_an_imported_workflow_follows_a_reload(load, tmp_path, capsys):
         ("churn_flow.choose", {"return_value": 1.0}, ""),
     ],
 )
-def test_a_patch_is_named_if_a_task_would_use_it(load, target, options, named):
+def test_a_patch_is_refused_if_a_task_would_use_it(load, target, options, named):
     main = load().main
-    with mock.patch(target, **options):
-        doubt = main._doubt(main.source_text()[0], "")
-    assert f"{named} was changed" in doubt if named else doubt == ""
+    refusal = pytest.raises(AuthoringError, match=f"{named} was changed") if named else nullcontext()
+    with mock.patch(target, **options), refusal:
+        assert main._doubt(main.source_text()[0], "") == ""
+
+
+def test_a_task_can_accept_a_patch(load):
+    main = load(FLOW.replace("cache=True", 'accept_doubts=["submission"]')).main
+    with mock.patch("churn_flow.SAMPLE", 100):
+        assert main._doubt(main.source_text()[0], "") == ""
 
 
 def test_a_whole_task_can_be_replaced(load, capsys):
@@ -287,9 +295,10 @@ def test_lost_files_and_results_are_named_and_stored_ones_are_not_kept_twice(use
     user.run(FILES)
     found = json.loads(user._ffd("get", "main", "-o", "json").stdout)["doubts"]
     doubts = {(each["task"], each["kind"]): each["text"] for each in found}
-    assert set(doubts) == {("save", "unsaved_file"), ("save", "discarded_output")}
+    assert set(doubts) == {("save", "unsaved_file")}
     assert "saved data.csv, model.pkl only" in doubts["save", "unsaved_file"]
-    assert "ffd.Pickled" in doubts["save", "discarded_output"]
+    (item,) = json.loads(user._ffd("items", "main/save", "-o", "json").stdout)
+    assert item["outputs"] == {"result": {"auc": None, "acc": 0.9}} and "null in place of NaN" in item["warning"]
     left = {path.name for path in (user.home / "state").rglob("*")}
     assert left & {"model.pkl", "ffd-inputs", "ffd-outputs"} == {"model.pkl"}
 

@@ -108,7 +108,7 @@ def test_log_lines(inside: Daemon, capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_invalid_values_are_rejected_before_sending(inside: Daemon) -> None:
-    bad: list[Any] = [[float("nan")], object(), {1: 2}, {"a": [1, {2}]}, 1 << 64, "\ud800", b"bytes"]
+    bad: list[Any] = [object(), {1: 2}, {"a": [1, {2}]}, 1 << 64, "\ud800", b"bytes"]
     for value in bad:
         with pytest.raises(Refusal):
             ffd.set_output("loss", value)
@@ -230,8 +230,8 @@ def test_outside_ffd_there_are_no_inputs(fresh_session: pytest.MonkeyPatch) -> N
 
 
 def test_outside_ffd_invalid_values_are_still_rejected(fresh_session: pytest.MonkeyPatch) -> None:
-    with pytest.raises(Refusal, match="JSON cannot represent"):
-        ffd.set_output("losses", [float("nan")])
+    with pytest.raises(Refusal, match="not JSON-serializable"):
+        ffd.set_output("losses", [{0.5}])
 
 
 def test_nan_output_warns_instead_of_raising(inside: Daemon, capfd: pytest.CaptureFixture[str]) -> None:

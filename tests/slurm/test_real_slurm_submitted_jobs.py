@@ -128,3 +128,17 @@ def test_a_script_that_resubmits_itself_has_a_doubt():
         assert f"submitted Slurm job {queued}, which" in " ".join(user.ffd("why", "w").split())
         user.cluster.run("scancel", queued)
         until(lambda: not user.cluster.run("squeue", "--noheader").stdout, "the end of the chain")
+
+
+@pytest.mark.full
+def test_a_script_that_resubmits_itself_fails_if_a_task_needs_it():
+    with slurm_user(SETTINGS) as user:
+        write_script(user, "chain.sh", 'sbatch --begin=now+1hour "$0"')
+        user.start_daemon()
+        tasks = {"chain": {"sbatch": ["chain.sh"], "retry": 1}, "export": {"needs": ["chain"], "sbatch": ["chain.sh"]}}
+        user.submit({"name": "w", "tasks": tasks})
+        until(lambda: "failed" in user.ffd("ls"), "the failure")
+        (queued,) = user.cluster.run("squeue", "--noheader", "--format=%i").stdout.split()
+        assert f"submitted Slurm job {queued}, which" in " ".join(user.ffd("why", "w").split())
+        user.cluster.run("scancel", queued)
+        until(lambda: not user.cluster.run("squeue", "--noheader").stdout, "the end of the chain")

@@ -31,7 +31,9 @@ class Tasks(tasks_grpc.TasksBase):
         outputs = decode_object(request.outputs_json, "outputs")
         if not outputs:
             raise Refusal("the request must contain at least one output", field="outputs")
-        await access.engine.tell(OutputsReported(access.attempt, outputs))
+        rank = check_non_negative(request.rank, "rank")
+        process = check_non_negative(request.process, "process")
+        await access.engine.tell(OutputsReported(access.attempt, outputs, rank=rank, process=process))
         return pb.SetOutputReply()
 
     @unary("save_checkpoint")

@@ -32,7 +32,10 @@ async def inputs(call: Call) -> TaskInputs:
 async def set_outputs(call: Call) -> Reply:
     if not call.body.outputs:
         raise Refusal("the request must contain at least one output", field="outputs")
-    await call.access.engine.tell(OutputsReported(call.access.attempt, call.body.outputs, call.body.is_text))
+    body = call.body
+    await call.access.engine.tell(
+        OutputsReported(call.access.attempt, body.outputs, body.is_text, body.rank, body.process)
+    )
     return Reply(204)
 
 

@@ -19,19 +19,19 @@ DoubtKind = Literal[
     "artifact",  # An artifact is old or incomplete, or has the files of another attempt.
     "kept_result",  # A retry kept a result although its script had changed.
     "submission",  # The client saw that the run would not get what the user meant to send.
-    "rank_outputs",  # The replicas of a gang set different values for one output.
+    "rank_outputs",  # Only stored. The lowest rank's value now wins.
     "shared_checkpoints",  # A schedule's run has the checkpoint directory of another unfinished training.
     "background",  # The script exited while its work was still running in the background.
     "uncaught_exception",  # The task exited with 0 right after an uncaught exception.
     "equal_trials",  # All trials of a sweep have the same value.
-    "shared_queue",  # The ranked trials of a sweep split one work queue, so each saw other values.
+    "shared_queue",  # Only stored. Items that accept it may share a work queue although they differ.
     "item_checkpoints",  # The items of a fan-out have the same checkpoint directory.
     "old_checkpoint",  # The snapshot of a fan-out has a checkpoint from which its program resumes.
     "shared_output",  # Several items of a fan-out saved their models to one file.
     "private_data",  # New files in a data directory stayed in the trials' copies.
     "stale_copy",  # A task changed its copy of a snapshot's file that a later task reads.
     "unsaved_file",  # A function of a Python workflow saved a file only in its copy of the code.
-    "discarded_output",  # A function returned a value that could not be stored as its declared output.
+    "discarded_output",  # Only stored. A task that accepts it succeeds although an output could not be stored.
     "broken_gpu",  # Items without a retry failed on one GPU, while the other items of their task ran well.
     "removed_files",  # Only stored. A task that accepts it may run after the deletion of upstream files.
 ]

@@ -28,6 +28,7 @@ from ffd.core._handlers.cache_lookup import store_result
 from ffd.core._handlers.checkpoints.readers import open_early, skip_unavailable
 from ffd.core._handlers.checkpoints.trouble import check_choice, reader_item_ended
 from ffd.core._handlers.item_requests import prepare_items
+from ffd.core._handlers.lost_results import empty_ranking_cause
 from ffd.core._handlers.progress import assess_attempt
 from ffd.core._handlers.recovery import has_failed_on_other_model, is_free_retry, start_recovery
 from ffd.core._handlers.result_doubts import check_trials_differ
@@ -205,7 +206,8 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     work.budget -= item_count // ITEMS_PER_WORK_UNIT
     work.emit(ev.TaskOpened(workflow, name, item_count, foreach_values))
     if item_count == 0:
-        work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
+        unranked = empty_ranking_cause(live, name)  # It may join the copies of a sub-workflow.
+        work.emit(ev.TaskEnded(workflow, name, "succeeded" if unranked is None else "failed", unranked))
     elif spec.follows_checkpoints:  # Each value is a checkpoint, and some may no longer be readable.
         checkpoint_count = len(foreach_values or ())
         skip_unavailable(work, live, live.tasks[name], range(checkpoint_count))
@@ -411,7 +413,8 @@ def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask)
     """End an open task if all its items have ended and no further checkpoint can add items to it.
 
     The items decide the outcome, with two exceptions. A task that reads checkpoints is cancelled if their producer
-    did not succeed. An otherwise successful task fails if `duplicate_path_error` finds a clash of artifact paths.
+    did not succeed. An otherwise successful task fails if `duplicate_path_error` finds a clash of artifact paths,
+    or if its ranking has no value.
     """
     if task.left or task.row.state != "open" or awaits_checkpoints(live, task):
         return
@@ -425,6 +428,8 @@ def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask)
         error = duplicate_path_error(live, task)
         if error:
             outcome, cause = "failed", Cause("output", error)
+        elif (unranked := empty_ranking_cause(live, task.vertex.spec.name)) is not None:
+            outcome, cause = "failed", unranked
     work.emit(ev.TaskEnded(live.row.id, task.vertex.spec.name, outcome, cause))
 
 

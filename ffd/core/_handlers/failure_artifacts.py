@@ -122,7 +122,7 @@ def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: M
     recorded = {each.name for each in item.failure_artifacts if (each.attempt, each.rank) == (attempt.attempt, rank)}
     added = []
     for name in task.vertex.spec.stored_on_failure:
-        if name not in recorded and _is_valid_upload(values.get(name), live.row.project):
+        if name not in recorded and is_valid_upload(values.get(name), live.row.project):
             upload = values[name]
             uri = str(upload["uri"])
             added.append(FailureArtifact(name, attempt.attempt, rank, uri, upload["size"], str(upload["sha256"])))
@@ -130,7 +130,7 @@ def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: M
         work.emit(ev.FailureArtifactsStored(attempt, tuple(added)))
 
 
-def _is_valid_upload(upload: object, project: str) -> bool:
+def is_valid_upload(upload: object, project: str) -> bool:
     """Return whether `upload`, which a task sent, has a well-formed URI, hash and size of a blob in `project`."""
     if not isinstance(upload, dict):
         return False

@@ -36,7 +36,13 @@ from ffd.core._handlers.faults.peer_errors import new_evidence
 from ffd.core._handlers.faults.root_cause import add_program_error, is_root_cause, keep_program_error
 from ffd.core._handlers.faults.service_failures import with_service_failure
 from ffd.core._handlers.faults.stuck_replicas import record_stuck_replica
-from ffd.core._handlers.result_doubts import crash_doubts, discarded_output_doubts, exit_doubts
+from ffd.core._handlers.lost_results import (
+    keep_artifacts,
+    lost_output_cause,
+    unfollowed_job_cause,
+    unset_replaced_outputs,
+)
+from ffd.core._handlers.result_doubts import crash_doubts, exit_doubts
 from ffd.core._handlers.roles.role_exits import failure_of, has_succeeded, ignored_outputs_warning
 from ffd.core._handlers.roles.role_start import unstarted_cause, with_unready_log
 from ffd.core._handlers.roles.role_stop import stop_spared_services
@@ -48,7 +54,7 @@ from ffd.core._state.indexes import AttemptLookup
 from ffd.core._text import exit_status_text, some
 from ffd.core._workflow.files.staging import needs_staging
 from ffd.core._workflow.metric_outputs import MetricValues, outputs_from_metrics, split_metric_values
-from ffd.core._workflow.outputs import OutputError, missing_output_warnings, read_outputs
+from ffd.core._workflow.outputs import OutputError, is_set_by_lower_rank, missing_output_warnings, read_outputs
 from ffd.core._workflow.same_work import EDITED_FILES_WARNING
 from ffd.core.model import (
     CANCELLATION_CAUSES,
@@ -190,6 +196,8 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         replica_spec = role_task(spec, spec.gang.role_of(report.rank))
     if cause is not None:
         cause = _with_log_details(work, report, replica_spec, cause)
+    elif report.doubts:
+        cause = unfollowed_job_cause(live, task, report)
 
     outputs: dict[str, Any] = {}
     warnings: dict[str, str] = {}
@@ -204,9 +212,11 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         elif cause is None:
             outputs, warnings, metric_values = _parse_output_file(work, report, replica_spec, attempt)
     _add_reported_warnings(warnings, report, has_failed=cause is not None)
+    for name in report.artifact_warnings:  # The SDK reports an output that it has discarded there.
+        if name in spec.outputs and is_set_by_lower_rank(spec, attempt, name, (report.rank, 0)):
+            warnings.pop(name, None)
     if cause is None:
-        doubts = exit_doubts(report, spec, attempt, outputs, task.items[report.attempt.item].has_inputs)
-        doubts += discarded_output_doubts(replica_spec, attempt, outputs, warnings)
+        doubts = exit_doubts(report, spec, attempt, {}, task.items[report.attempt.item].has_inputs)
         if report.uncaught:
             doubts += crash_doubts(report.uncaught, replica_spec, _may_contain_secrets(report, replica_spec))
         raise_for_item(work, live, report.attempt, doubts)
@@ -224,6 +234,10 @@ def _parse_output_file(
     A metric value is the fallback for a declared output of the same name, in case the program does not set that output.
     """
     raw_outputs, metric_values = split_metric_values(spec, report.outputs, report.rank, attempt.metric_values)
+    if report.rank:
+        raw_outputs = [
+            pair for pair in raw_outputs if not is_set_by_lower_rank(spec, attempt, pair[0], (report.rank, 0))
+        ]
     is_text = not report.outputs_are_json
     outputs, errors = read_outputs(spec, raw_outputs, attempt.outputs, work.state.limits, is_text=is_text)
     warnings = warnings_of_outputs(errors, hides_values=_may_contain_secrets(report, spec))
@@ -331,7 +345,7 @@ def _replica_ended(
 
     `cause` is None unless the replica failed. The last three arguments are its results (see `_parse_output_file`).
     """
-    _, task, item, attempt = current
+    live, task, item, attempt = current
     spec = task.vertex_of(report.attempt.item).spec
     replica_count = len(attempt.places)
     root_cause = _new_root_cause(spec, attempt, cause, report.at_ms)
@@ -339,7 +353,10 @@ def _replica_ended(
     if replica_count > 1:  # For a single replica, the event that ends the attempt says it all.
         if outputs or warnings or metric_values:
             changes = _changed_inputs(report) if cause is None else None
-            work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None, changes))
+            rank = (report.rank, 0) if report.rank else None
+            work.emit(
+                ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None, changes, rank=rank)
+            )
             # The attempt now holds the outputs and warnings, so `AttemptEnded` need not repeat them.
             outputs = {}
             warnings = {}
@@ -365,8 +382,15 @@ def _replica_ended(
         attempt_cause = with_service_failure(attempt_cause, spec, item, attempt)
     outcome, attempt_cause = worker_outcome(task, report.attempt.item, outcome, attempt_cause)
     all_metric_values = attempt.metric_values or metric_values  # A gang has collected its values in the attempt.
+    rejected = _current_warnings(attempt, outputs, warnings) if warnings or attempt.warnings else warnings
     if outcome == "succeeded" and all_metric_values:
         outputs, warnings = _with_metric_outputs(work, spec, attempt, outputs, warnings, all_metric_values)
+    if outcome == "succeeded" and rejected:
+        unset_replaced_outputs(work, report.attempt, attempt, rejected)
+        all_outputs = {**attempt.outputs, **outputs}
+        if (loss := lost_output_cause(live, spec, all_outputs, rejected)) is not None:
+            keep_artifacts(work, live, report.attempt, all_outputs)
+            outcome, attempt_cause = "failed", loss
     _end_attempt(work, report, current, spec, outcome, attempt_cause, outputs, warnings)
 
 
@@ -517,15 +541,16 @@ def _changed_inputs(report: reports.ReplicaExited | reports.LaunchFailed) -> _Ch
     return None
 
 
-def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warnings: dict[str, str]) -> dict[str, str]:
-    """Collect all warnings about a successful attempt's outputs, including declared outputs that were never set.
+def _current_warnings(attempt: Attempt, outputs: dict[str, Any], warnings: dict[str, str]) -> dict[str, str]:
+    """Merge the last exit's `warnings` with the earlier ones. A value in `outputs` cancels one about that output."""
+    earlier = {name: text for name, text in (attempt.warnings or {}).items() if name not in outputs}
+    return {**earlier, **warnings}
 
-    `outputs` and `warnings` come from the last replica's exit report. They are merged with those reported earlier.
-    Warnings are keyed by output name, and a valid value in `outputs` cancels an earlier warning about that output.
-    """
+
+def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warnings: dict[str, str]) -> dict[str, str]:
+    """Collect all warnings about a successful attempt's outputs, including declared outputs that were never set."""
     if attempt.warnings:
-        earlier = {name: text for name, text in attempt.warnings.items() if name not in outputs}
-        warnings = {**earlier, **warnings}
+        warnings = _current_warnings(attempt, outputs, warnings)
     if not task.outputs:
         return warnings
     missing = missing_output_warnings(task, {**attempt.outputs, **outputs})

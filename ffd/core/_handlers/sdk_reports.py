@@ -6,7 +6,7 @@ from ffd.core import events as ev
 from ffd.core import reports
 from ffd.core._handlers.report_handlers import warnings_of_outputs
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._workflow.outputs import read_outputs, size_bytes
+from ffd.core._workflow.outputs import FIRST_RANK, is_set_by_lower_rank, read_outputs, size_bytes
 from ffd.errors import Refusal
 
 
@@ -19,7 +19,8 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
 
     live, _, _, attempt = current
     spec = live.dag.tasks[report.attempt.task]
-    pairs = report.outputs.items()
+    rank = (report.rank, report.process)
+    pairs = [pair for pair in report.outputs.items() if not is_set_by_lower_rank(spec, attempt, pair[0], rank)]
     outputs, errors = read_outputs(spec, pairs, attempt.outputs, work.state.limits, is_text=report.is_text)
     fatal = next((error for error in errors.values() if not error.is_warning), None)
     if fatal is not None:
@@ -31,8 +32,11 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
     old_warnings = attempt.warnings or {}
     has_new_output = any(name not in old_outputs or old_outputs[name] != value for name, value in outputs.items())
     has_new_warning = any(old_warnings.get(name) != text for name, text in warnings.items())
-    if has_new_output or has_new_warning:  # A repeated call emits no event.
-        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None))
+    old_ranks = attempt.output_ranks or {}
+    has_new_rank = any(old_ranks.get(name, FIRST_RANK) != rank for name, _ in pairs)
+    corrects_value = any(name in old_warnings and name not in warnings for name in outputs)
+    if has_new_output or has_new_warning or has_new_rank or corrects_value:  # A repeated call emits no event.
+        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None, rank=None if rank == FIRST_RANK else rank))
     work.answer(None)
 
 

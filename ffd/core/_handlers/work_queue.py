@@ -14,16 +14,15 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core._cluster.node_health import gpus_text
-from ffd.core._handlers.doubts import raise_doubt, raise_for_item
+from ffd.core._handlers.doubts import raise_for_item
 from ffd.core._handlers.result_doubts import ranked_output
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._packed_env import artifact_locations
 from ffd.core._row_parts.item_progress import Worker
 from ffd.core._state.gpu_numbers import held_numbers
 from ffd.core._text import some
-from ffd.core._workflow.doubts import new_doubt
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
-from ffd.core._workflow.work_queue.differing_items import SHARED_QUEUE, SHARED_QUEUE_WARNING, has_differing_items
+from ffd.core._workflow.work_queue.differing_items import has_differing_items
 from ffd.core._workflow.work_queue.doubts import joining_doubts
 from ffd.core._workflow.work_queue.failed_values import reason_to_give_up
 from ffd.core._workflow.work_queue.owners import NO_VALUE
@@ -45,6 +44,8 @@ def value_requested(work: StepContext, report: _ValueRequested) -> None:
 
     worker = item.worker or Worker()
     refusal = _refusal(task, worker, report)
+    if refusal is None and not worker.call:
+        refusal = _trials_refusal(live, task)
     if refusal is not None:
         if not worker.error:  # The attempt must fail even if the program ignores the refusal.
             work.emit(ev.WorkerFailed(report.attempt, refusal.message, has_other_values=refusal.field == "values"))
@@ -55,7 +56,6 @@ def value_requested(work: StepContext, report: _ValueRequested) -> None:
             work.emit(ev.WorkerFailed(report.attempt, f"{worker.error}; {report.error}"))
     elif not worker.call:
         raise_for_item(work, live, report.attempt, joining_doubts(live, task, worker, report))
-        _warn_of_trials(work, live, task, report.attempt)
         work.emit(
             ev.WorkerJoined(
                 report.attempt,
@@ -104,20 +104,23 @@ def _name_next(work: StepContext, task: LiveTask, report: _ValueRequested) -> No
         work.emit(ev.ValueNamed(report.attempt, report.next_labels[index]))
 
 
-def _warn_of_trials(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
-    """Doubt a ranking of the items that share a queue. Without a ranking, warn if they are not plain workers."""
+def _trials_refusal(live: LiveWorkflow, task: LiveTask) -> Refusal | None:
+    """Refuse a queue whose items are the trials of a sweep, because each trial would see only some of the values."""
     spec = task.vertex.spec
-    if len(task.items) < 2 or "shared_queue" in spec.accept_doubts:
-        return
-    ranked_task, output = ranked_output(live)
-    if ranked_task == attempt.task:
-        text = (
-            f"the trials share one work queue, so each got other values and their {output} cannot be compared; "
-            "use a plain loop instead of ffd.work_queue"
-        )
-        raise_doubt(work, live, new_doubt("shared_queue", text, attempt.task))
+    if len(task.items) < 2 or "shared_queue" in spec.accept_doubts or not live.dag.spec._keeps_values:
+        return None
+    if ranked_output(live)[0] == spec.name:
+        difference = "are ranked"
     elif has_differing_items(live, spec):
-        work.emit(ev.OutputsSet(attempt, outputs={}, warnings={SHARED_QUEUE: SHARED_QUEUE_WARNING}))
+        difference = "differ in more than a worker's number"
+    else:
+        return None
+    return Refusal(
+        f"the items {difference}, but would share one work queue, so each would get only some of the values",
+        code="conflict",
+        hint="use a plain loop if each needs all values; for workers, write `foreach: range(N)`, "
+        "or set `accept_doubts: [shared_queue]`",
+    )
 
 
 def _refusal(task: LiveTask, worker: Worker, report: _ValueRequested) -> Refusal | None:

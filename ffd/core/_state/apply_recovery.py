@@ -22,6 +22,14 @@ def outputs_set(state: PersistentState, e: ev.OutputsSet, at_ms: int) -> None:
     running = _changed_item(state, e.attempt).live
     assert running is not None
     running.outputs = {**running.outputs, **e.outputs}
+    for name in e.unset:
+        del running.outputs[name]
+    if e.rank is not None or running.output_ranks:
+        names = [*e.outputs, *(e.warnings or ())]
+        ranks = {name: rank for name, rank in (running.output_ranks or {}).items() if name not in names}
+        if e.rank is not None:
+            ranks.update(dict.fromkeys(names, e.rank))
+        running.output_ranks = ranks or None
     if e.metric_values:
         running.metric_values = {**(running.metric_values or {}), **e.metric_values}
     if e.changed_inputs:

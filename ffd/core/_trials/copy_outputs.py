@@ -45,3 +45,15 @@ def _is_in_computed_copy(live: LiveWorkflow, name: str, outer: SubworkflowCopy) 
     """Return whether a task belongs to a copy inside `outer` that a computed list has added. Its outputs are hidden."""
     nested = [copy for copy in live.dag.enclosing[name] if len(copy.prefix) > len(outer.prefix)]
     return any(copy.task in live.dag.computed.expansions for copy in nested)
+
+
+def trial_values(live: LiveWorkflow, name: str, output: str) -> list[Any]:
+    """Return the value of `output`, or None, for each item or copy of the task `name` that has run with success."""
+    trials = [
+        copy_outputs(live, copy)
+        for copy in live.dag.copies.get(name, ())
+        if any(task.row.state == "succeeded" for task in main_tasks(live, copy))
+    ]
+    if not live.dag.tasks[name].is_workflow:
+        trials += [item.outputs or {} for item in live.tasks[name].items if item.state == "succeeded"]
+    return [outputs.get(output) for outputs in trials]

@@ -2,15 +2,15 @@
 
 Values arrive as JSON from the SDK, or as `name=value` lines in $FFD_OUTPUT. Text is parsed as the declared type.
 
-An invalid output produces a warning instead of failing a task that has already done its work. For example, suppose that
-a task declares `loss: float` and `steps: int`, and writes:
+Suppose that a task declares `loss: float` and `steps: int`, and writes:
 
     loss=nan
     steps=500
     lss=0.31
 
 The task succeeds with `{steps: 500, lss: "0.31"}` and two warnings: `loss` was discarded because JSON does not support
-NaN, and `lss` is not declared. A downstream task that reads `loss` fails, with that warning as the reason.
+NaN, and `lss` is not declared. A downstream task that reads `loss` fails, with that warning as the reason. Any other
+invalid value of a declared output, such as `steps=many`, fails the task at its end (see `_handlers.lost_results`).
 """
 
 from __future__ import annotations
@@ -21,13 +21,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ffd._portable.non_finite import NULL_WARNING, NULL_WARNING_KEY, with_nulls
 from ffd.core._document.staging import STORED_URI
 from ffd.core._limits import Limits
+from ffd.core.model import Attempt
 from ffd.core.spec import OutputType, Task
 
+FIRST_RANK = (0, 0)
 SHOWN_CHARS = 200  # length of an invalid value quoted in a warning, which is the only record of the value
 SECRET_MASK = "***SECRET***"  # what the local runtime and the SDK put in place of a secret
 NON_FINITE = ("nan", "inf", "infinity")  # as printed by Python and C, e.g. when training diverges
+_NON_FINITE_WARNING = "output {} was discarded: JSON does not support NaN or infinity"
+_NONE_WARNING = "output {} was set to null, so it has no value"
 JSON_ENTRY_OVERHEAD_BYTES = 4  # the quotes, colon and comma around a JSON name and value
 NESTING_HEADROOM = 32  # recursion depth reserved for enclosing containers and calls when a value is re-encoded
 MAX_NESTING_DEPTH = 900  # every supported Python version can decode values of this depth
@@ -70,6 +75,9 @@ def read_outputs(
     total = len(_json_bytes(before))
     for name, value in dict(pairs).items():
         declared = task.outputs.get(name)
+        if declared == "json" and is_text and isinstance(value, str) and (finite := with_nulls(value)) != value:
+            value = finite
+            problems[NULL_WARNING_KEY + name] = OutputError(NULL_WARNING.format(name=name), name, is_slip=True)
         try:
             is_masked = bool(task.secrets) and isinstance(value, str) and SECRET_MASK in value  # whatever its type was
             typed = value if declared is None or is_masked else _convert(name, value, declared, is_text)
@@ -90,7 +98,20 @@ def read_outputs(
         if declared is None:
             message = f"output {name} is not declared: the value is stored, but expressions cannot read it"
             problems[name] = OutputError(message, name, is_slip=True)
-    return values, problems
+    declared_first = sorted(problems.items(), key=lambda entry: entry[0] not in task.outputs)  # Only a few are kept.
+    return values, dict(declared_first)
+
+
+def is_no_value_warning(name: str, warnings: Mapping[str, str]) -> bool:
+    """Return whether the warning about an output only says that the program set it to NaN, infinity or null."""
+    return warnings[name].startswith((_NON_FINITE_WARNING.format(name), _NONE_WARNING.format(name)))
+
+
+def is_set_by_lower_rank(task: Task, attempt: Attempt, name: str, rank: tuple[int, int]) -> bool:
+    """Return whether a process before `rank`, which is (replica, local rank), has set an output, even wrongly."""
+    if task.is_artifact(name) or (name not in attempt.outputs and name not in (attempt.warnings or ())):
+        return False
+    return (attempt.output_ranks or {}).get(name, FIRST_RANK) < rank
 
 
 def missing_output_warnings(task: Task, given: Mapping[str, Any]) -> dict[str, str]:
@@ -179,11 +200,13 @@ def _convert(name: str, value: Any, declared: OutputType, is_text: bool) -> Any:
     try:
         return parse(value)
     except (ValueError, msgspec.DecodeError, RecursionError):
+        if value is None:
+            raise OutputError(_NONE_WARNING.format(name), name, is_slip=True) from None
         text = repr(value)
         excerpt = text if len(text) <= SHOWN_CHARS else text[: SHOWN_CHARS - 3] + "..."
         message = f"output {name} is declared as {declared}"
-        if declared == "float" and str(value).strip().lower().lstrip("+-") in NON_FINITE:
-            message = f"output {name} was discarded: JSON does not support NaN or infinity"
+        if declared in ("float", "json") and str(value).strip().lower().lstrip("+-") in NON_FINITE:
+            message = _NON_FINITE_WARNING.format(name)
         raise OutputError(message, name, is_slip=True, got=excerpt) from None
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from ffd._host.read_recorder import LOG_BYTES
+from ffd._portable.non_finite import NULL_WARNING_KEY, with_nulls
 from ffd.core._causes.program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
 from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId, _ChangedInputs, _Doubt
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
@@ -19,6 +20,9 @@ from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.wrapper_report import MAX_ARTIFACT_LINES_BYTES, parse_artifacts
 
 TAIL_LINES_COUNT = 20
+OUTPUT_FILE_FACTOR = 8  # The file may exceed the limit on outputs, because only the last value of each name counts.
+DISCARDED_COUNT = 10  # how many outputs that do not fit are named
+MAX_NAME_CHARS = 200
 TRANSIENT_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO})
 # Launch errors that are caused by the task's definition.
 USERS_ERRNOS = {
@@ -193,8 +197,9 @@ def read_outputs(path: str, limit_bytes: int) -> Outputs:
 
     Raises OSError if the machine is out of file descriptors or memory, or has an I/O error.
     """
+    file_bytes = OUTPUT_FILE_FACTOR * limit_bytes
     try:
-        data = _read(path, limit_bytes + 1)
+        data = _read(path, file_bytes + 1)
     except FileNotFoundError:
         return Outputs()
     except OSError as error:
@@ -202,10 +207,31 @@ def read_outputs(path: str, limit_bytes: int) -> Outputs:
             raise
         reason = "it is a symbolic link; copy the file instead" if error.errno == errno.ELOOP else error.strerror
         return Outputs(fault=f"cannot read $FFD_OUTPUT: {reason}")
-    if len(data) > limit_bytes:
+    if len(data) > file_bytes:
         end = _read(path, MAX_ARTIFACT_LINES_BYTES, is_tail=True)
-        return parse_outputs(end, f"$FFD_OUTPUT is larger than {limit_bytes} bytes (limits.output_bytes)")
-    return parse_outputs(data)
+        return parse_outputs(end, f"$FFD_OUTPUT is larger than {file_bytes} bytes (see limits.output_bytes)")
+    outputs = parse_outputs(data)
+    return _within_limit(outputs, limit_bytes) if len(data) > limit_bytes else outputs
+
+
+def _within_limit(outputs: Outputs, limit_bytes: int) -> Outputs:
+    """Keep the last value of each output, and discard the largest values until the others fit in `limit_bytes`."""
+    values = dict(outputs.pairs)
+    sizes = {name: len(msgspec.json.encode((name, value))) for name, value in values.items()}
+    total_bytes = sum(sizes.values())
+    warnings = dict(outputs.warnings)
+    fault = outputs.fault
+    for count, name in enumerate(sorted(sizes, key=sizes.__getitem__, reverse=True)):
+        if total_bytes <= limit_bytes:
+            break
+        total_bytes -= sizes[name]
+        del values[name]
+        problem = f"limits.output_bytes ({limit_bytes:,}); pass large values as artifacts"
+        if count < DISCARDED_COUNT and len(name) <= MAX_NAME_CHARS:
+            warnings[name] = f"output {name} is {sizes[name]:,} bytes, which does not fit in {problem}"
+        else:
+            fault = f"the outputs in $FFD_OUTPUT exceed {problem}"
+    return msgspec.structs.replace(outputs, pairs=tuple(values.items()), fault=fault, warnings=warnings)
 
 
 def parse_outputs(data: bytes, fault: str = "") -> Outputs:
@@ -227,7 +253,7 @@ def parse_outputs(data: bytes, fault: str = "") -> Outputs:
         outputs.are_json,
         lacks=artifacts.fault,
         kind=artifacts.kind,
-        warnings=artifacts.warnings,
+        warnings=artifacts.warnings | outputs.warnings,
         doubts=artifacts.doubts,
         lost_input=artifacts.lost_input,
         changed_inputs=artifacts.changed_inputs,
@@ -241,7 +267,7 @@ def _parse(data: bytes) -> Outputs:
     if "\ufffd" not in text or text.encode() == data:
         return outputs
     error = f"$FFD_OUTPUT is not valid UTF-8; {outputs.fault}".removesuffix("; ")
-    return Outputs(outputs.pairs, error, outputs.are_json)
+    return msgspec.structs.replace(outputs, fault=error)
 
 
 def _read(path: str, max_bytes: int, *, is_tail: bool = False) -> bytes:
@@ -267,11 +293,15 @@ def _read(path: str, max_bytes: int, *, is_tail: bool = False) -> bytes:
 
 
 def _read_object(text: str) -> Outputs:
+    finite = with_nulls(text)
     try:
-        values = msgspec.json.decode(text, type=dict[str, Any])
+        values = msgspec.json.decode(finite, type=dict[str, Any])
     except (msgspec.DecodeError, RecursionError) as error:
         return Outputs(fault=f"$FFD_OUTPUT starts with {{ but is not a valid JSON object: {error}")
-    return Outputs(tuple(values.items()), are_json=True)
+    warnings = {}
+    if finite != text:
+        warnings[NULL_WARNING_KEY] = "an output has null in place of NaN or infinity, which JSON does not support"
+    return Outputs(tuple(values.items()), are_json=True, warnings=warnings)
 
 
 def _read_lines(text: str) -> Outputs:

@@ -10,6 +10,7 @@ from typing import Any, assert_never
 import msgspec
 
 from ffd._portable import report_lines
+from ffd._portable.non_finite import NULL_WARNING, NULL_WARNING_KEY
 from ffd.core._packed_env import metric_output_key
 from ffd.core._workflow.doubts import ARTIFACT_IF_INPUTS_READ, new_doubt
 from ffd.core._workflow.files.artifact_changes import DOUBTED, SHARED, change_warning
@@ -91,6 +92,7 @@ _WARNINGS: dict[report_lines.WarningCode, tuple[str, str]] = {
         "the function saved files that it did not return, so ffd stored them before its pod was deleted; "
         "get them with: ffd artifact get {detail} {path} DEST",
     ),
+    "null": (NULL_WARNING_KEY, NULL_WARNING),
     "apart": ("", RUN_DIR_WARNING),
     "signed": ("sign in ", report_lines.SIGN_WARNING),
     "uv": (

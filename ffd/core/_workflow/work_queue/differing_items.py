@@ -3,7 +3,8 @@
 foreach: range(4)                          workers
 matrix: {worker: [1, 2], model: [a]}       workers
 matrix: {model: [a, b, c]}                 trials
-matrix: {worker: [0, 1], seed: [0, 1]}     trials
+matrix: {worker: [0, 1], size: [0, 1]}     trials
+matrix: {seed: [0, 1]}                     trials
 """
 
 from __future__ import annotations
@@ -16,24 +17,23 @@ from ffd.core._workflow.expr_context import foreach_values
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.spec import Task
 
-SHARED_QUEUE: Final = "work_queue.shared"  # the key in an attempt's warnings
-SHARED_QUEUE_WARNING: Final = (
-    "the items differ in more than a worker's number, but share one work queue, so each gets only some of the values; "
-    "if each needs all of them, use a plain loop"
-)
+SHARED_QUEUE: Final = "work_queue.shared"  # the key of a warning that runs from before 0.12.0 have stored
 _NUMBER: Final = re.compile(r"[0-9]{1,9}")
+_REPETITION: Final = re.compile(r"(?:\w*_)?(?:seed|fold)", re.IGNORECASE)
 
 
 def has_differing_items(live: LiveWorkflow, spec: Task) -> bool:
-    """Return whether a task's items differ in more than one variable, or in one that does not just count them."""
-    variables: list[Sequence[Any]] = []
-    for values in (foreach_values(live, spec) or (), *spec.matrix.values()):
+    """Return whether a task's items differ in several variables, or in one that does not just count the workers."""
+    variables: list[tuple[str, Sequence[Any]]] = []
+    for name, values in (("", foreach_values(live, spec) or ()), *spec.matrix.items()):
         if values and all(isinstance(value, dict) and value.keys() == values[0].keys() for value in values):
-            variables += [[value[key] for value in values] for key in values[0]]
+            variables += [(key, [value[key] for value in values]) for key in values[0]]
         else:
-            variables.append(values)
-    varying = [column for column in variables if any(value != column[0] for value in column)]
-    return len(varying) > 1 or not all(map(_are_consecutive, varying))
+            variables.append((name, values))
+    varying = [(name, column) for name, column in variables if any(value != column[0] for value in column)]
+    if len(varying) > 1:
+        return True
+    return any(_REPETITION.fullmatch(name) is not None or not _are_consecutive(column) for name, column in varying)
 
 
 def _are_consecutive(values: Sequence[Any]) -> bool:

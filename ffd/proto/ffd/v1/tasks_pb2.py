@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from ffd.proto.ffd.v1 import pages_pb2 as ffd_dot_v1_dot_pages__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12\x66\x66\x64/v1/tasks.proto\x12\x06\x66\x66\x64.v1\x1a\x12\x66\x66\x64/v1/pages.proto\"\x12\n\x10GetInputsRequest\"(\n\x10SetOutputRequest\x12\x14\n\x0coutputs_json\x18\x01 \x01(\x0c\"\x10\n\x0eSetOutputReply\"+\n\x15SaveCheckpointRequest\x12\x12\n\nvalue_json\x18\x01 \x01(\x0c\"\x15\n\x13SaveCheckpointReply\"\'\n\x14GetCheckpointRequest\x12\x0f\n\x07restart\x18\x01 \x01(\x03\" \n\nCheckpoint\x12\x12\n\nvalue_json\x18\x01 \x01(\x0c\"\x9e\x01\n\x15ReportProgressRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0c\n\x04step\x18\x02 \x01(\x03\x12\x12\n\x05total\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0cmetrics_json\x18\x04 \x01(\x0c\x12\x13\n\x0bpoints_json\x18\x05 \x01(\x0c\x12\x14\n\x07process\x18\x06 \x01(\x03H\x01\x88\x01\x01\x42\x08\n\x06_totalB\n\n\x08_process\"d\n\x13ReportProgressReply\x12\x0f\n\x07is_kept\x18\x01 \x01(\x08\x12\x16\n\x0enext_report_ms\x18\x02 \x01(\x03\x12\x0f\n\x07ignored\x18\x03 \x03(\t\x12\x13\n\x0bstop_reason\x18\x04 \x01(\t\"3\n\x13UpdateStatusRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0e\n\x06status\x18\x02 \x01(\t\"\x13\n\x11UpdateStatusReply\"8\n\x12\x45mitMetricsRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x14\n\x0cmetrics_json\x18\x02 \x01(\x0c\"\x12\n\x10\x45mitMetricsReply\"1\n\x10HeartbeatRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0f\n\x07wait_ms\x18\x02 \x01(\x03\"%\n\x0eHeartbeatReply\x12\x13\n\x0bstop_reason\x18\x01 \x01(\t\"=\n\x0e\x42\x61rrierRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x03\"\xef\x02\n\x10TakeValueRequest\x12\x0c\n\x04\x63\x61ll\x18\x01 \x01(\t\x12\x0e\n\x06\x64igest\x18\x02 \x01(\t\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\x12\x12\n\nis_durable\x18\x04 \x01(\x08\x12\x11\n\x04\x64one\x18\x05 \x01(\x03H\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x06 \x01(\t\x12\x34\n\x06inputs\x18\x07 \x03(\x0b\x32$.ffd.v1.TakeValueRequest.InputsEntry\x12\x13\n\x0bkeeps_going\x18\x08 \x01(\x08\x12\x1b\n\x13skips_spare_workers\x18\t \x01(\x08\x12\x12\n\nhas_failed\x18\n \x01(\x08\x12\x14\n\x07\x63urrent\x18\x0b \x01(\x03H\x01\x88\x01\x01\x12\r\n\x05label\x18\x0c \x01(\t\x12\x13\n\x0bnext_labels\x18\r \x03(\t\x1a-\n\x0bInputsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x07\n\x05_doneB\n\n\x08_current\"m\n\x0eTakeValueReply\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x13\n\x0bstop_reason\x18\x02 \x01(\t\x12\x13\n\x0binterrupted\x18\x03 \x01(\x03\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x10\n\x08revision\x18\x05 \x01(\x03\x32\xa4\x05\n\x05Tasks\x12\x39\n\tGetInputs\x12\x18.ffd.v1.GetInputsRequest\x1a\x12.ffd.v1.TaskInputs\x12=\n\tSetOutput\x12\x18.ffd.v1.SetOutputRequest\x1a\x16.ffd.v1.SetOutputReply\x12L\n\x0eSaveCheckpoint\x12\x1d.ffd.v1.SaveCheckpointRequest\x1a\x1b.ffd.v1.SaveCheckpointReply\x12\x41\n\rGetCheckpoint\x12\x1c.ffd.v1.GetCheckpointRequest\x1a\x12.ffd.v1.Checkpoint\x12L\n\x0eReportProgress\x12\x1d.ffd.v1.ReportProgressRequest\x1a\x1b.ffd.v1.ReportProgressReply\x12\x46\n\x0cUpdateStatus\x12\x1b.ffd.v1.UpdateStatusRequest\x1a\x19.ffd.v1.UpdateStatusReply\x12\x43\n\x0b\x45mitMetrics\x12\x1a.ffd.v1.EmitMetricsRequest\x1a\x18.ffd.v1.EmitMetricsReply\x12=\n\tHeartbeat\x12\x18.ffd.v1.HeartbeatRequest\x1a\x16.ffd.v1.HeartbeatReply\x12\x37\n\x07\x42\x61rrier\x12\x16.ffd.v1.BarrierRequest\x1a\x14.ffd.v1.BarrierState\x12=\n\tTakeValue\x12\x18.ffd.v1.TakeValueRequest\x1a\x16.ffd.v1.TakeValueReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12\x66\x66\x64/v1/tasks.proto\x12\x06\x66\x66\x64.v1\x1a\x12\x66\x66\x64/v1/pages.proto\"\x12\n\x10GetInputsRequest\"G\n\x10SetOutputRequest\x12\x14\n\x0coutputs_json\x18\x01 \x01(\x0c\x12\x0c\n\x04rank\x18\x02 \x01(\x05\x12\x0f\n\x07process\x18\x03 \x01(\x05\"\x10\n\x0eSetOutputReply\"+\n\x15SaveCheckpointRequest\x12\x12\n\nvalue_json\x18\x01 \x01(\x0c\"\x15\n\x13SaveCheckpointReply\"\'\n\x14GetCheckpointRequest\x12\x0f\n\x07restart\x18\x01 \x01(\x03\" \n\nCheckpoint\x12\x12\n\nvalue_json\x18\x01 \x01(\x0c\"\x9e\x01\n\x15ReportProgressRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0c\n\x04step\x18\x02 \x01(\x03\x12\x12\n\x05total\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x14\n\x0cmetrics_json\x18\x04 \x01(\x0c\x12\x13\n\x0bpoints_json\x18\x05 \x01(\x0c\x12\x14\n\x07process\x18\x06 \x01(\x03H\x01\x88\x01\x01\x42\x08\n\x06_totalB\n\n\x08_process\"d\n\x13ReportProgressReply\x12\x0f\n\x07is_kept\x18\x01 \x01(\x08\x12\x16\n\x0enext_report_ms\x18\x02 \x01(\x03\x12\x0f\n\x07ignored\x18\x03 \x03(\t\x12\x13\n\x0bstop_reason\x18\x04 \x01(\t\"3\n\x13UpdateStatusRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0e\n\x06status\x18\x02 \x01(\t\"\x13\n\x11UpdateStatusReply\"8\n\x12\x45mitMetricsRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x14\n\x0cmetrics_json\x18\x02 \x01(\x0c\"\x12\n\x10\x45mitMetricsReply\"1\n\x10HeartbeatRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0f\n\x07wait_ms\x18\x02 \x01(\x03\"%\n\x0eHeartbeatReply\x12\x13\n\x0bstop_reason\x18\x01 \x01(\t\"=\n\x0e\x42\x61rrierRequest\x12\x0c\n\x04rank\x18\x01 \x01(\x03\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07wait_ms\x18\x03 \x01(\x03\"\xef\x02\n\x10TakeValueRequest\x12\x0c\n\x04\x63\x61ll\x18\x01 \x01(\t\x12\x0e\n\x06\x64igest\x18\x02 \x01(\t\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\x12\x12\n\nis_durable\x18\x04 \x01(\x08\x12\x11\n\x04\x64one\x18\x05 \x01(\x03H\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x06 \x01(\t\x12\x34\n\x06inputs\x18\x07 \x03(\x0b\x32$.ffd.v1.TakeValueRequest.InputsEntry\x12\x13\n\x0bkeeps_going\x18\x08 \x01(\x08\x12\x1b\n\x13skips_spare_workers\x18\t \x01(\x08\x12\x12\n\nhas_failed\x18\n \x01(\x08\x12\x14\n\x07\x63urrent\x18\x0b \x01(\x03H\x01\x88\x01\x01\x12\r\n\x05label\x18\x0c \x01(\t\x12\x13\n\x0bnext_labels\x18\r \x03(\t\x1a-\n\x0bInputsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x07\n\x05_doneB\n\n\x08_current\"m\n\x0eTakeValueReply\x12\x10\n\x08position\x18\x01 \x01(\x03\x12\x13\n\x0bstop_reason\x18\x02 \x01(\t\x12\x13\n\x0binterrupted\x18\x03 \x01(\x03\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x10\n\x08revision\x18\x05 \x01(\x03\x32\xa4\x05\n\x05Tasks\x12\x39\n\tGetInputs\x12\x18.ffd.v1.GetInputsRequest\x1a\x12.ffd.v1.TaskInputs\x12=\n\tSetOutput\x12\x18.ffd.v1.SetOutputRequest\x1a\x16.ffd.v1.SetOutputReply\x12L\n\x0eSaveCheckpoint\x12\x1d.ffd.v1.SaveCheckpointRequest\x1a\x1b.ffd.v1.SaveCheckpointReply\x12\x41\n\rGetCheckpoint\x12\x1c.ffd.v1.GetCheckpointRequest\x1a\x12.ffd.v1.Checkpoint\x12L\n\x0eReportProgress\x12\x1d.ffd.v1.ReportProgressRequest\x1a\x1b.ffd.v1.ReportProgressReply\x12\x46\n\x0cUpdateStatus\x12\x1b.ffd.v1.UpdateStatusRequest\x1a\x19.ffd.v1.UpdateStatusReply\x12\x43\n\x0b\x45mitMetrics\x12\x1a.ffd.v1.EmitMetricsRequest\x1a\x18.ffd.v1.EmitMetricsReply\x12=\n\tHeartbeat\x12\x18.ffd.v1.HeartbeatRequest\x1a\x16.ffd.v1.HeartbeatReply\x12\x37\n\x07\x42\x61rrier\x12\x16.ffd.v1.BarrierRequest\x1a\x14.ffd.v1.BarrierState\x12=\n\tTakeValue\x12\x18.ffd.v1.TakeValueRequest\x1a\x16.ffd.v1.TakeValueReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,41 +37,41 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_GETINPUTSREQUEST']._serialized_start=50
   _globals['_GETINPUTSREQUEST']._serialized_end=68
   _globals['_SETOUTPUTREQUEST']._serialized_start=70
-  _globals['_SETOUTPUTREQUEST']._serialized_end=110
-  _globals['_SETOUTPUTREPLY']._serialized_start=112
-  _globals['_SETOUTPUTREPLY']._serialized_end=128
-  _globals['_SAVECHECKPOINTREQUEST']._serialized_start=130
-  _globals['_SAVECHECKPOINTREQUEST']._serialized_end=173
-  _globals['_SAVECHECKPOINTREPLY']._serialized_start=175
-  _globals['_SAVECHECKPOINTREPLY']._serialized_end=196
-  _globals['_GETCHECKPOINTREQUEST']._serialized_start=198
-  _globals['_GETCHECKPOINTREQUEST']._serialized_end=237
-  _globals['_CHECKPOINT']._serialized_start=239
-  _globals['_CHECKPOINT']._serialized_end=271
-  _globals['_REPORTPROGRESSREQUEST']._serialized_start=274
-  _globals['_REPORTPROGRESSREQUEST']._serialized_end=432
-  _globals['_REPORTPROGRESSREPLY']._serialized_start=434
-  _globals['_REPORTPROGRESSREPLY']._serialized_end=534
-  _globals['_UPDATESTATUSREQUEST']._serialized_start=536
-  _globals['_UPDATESTATUSREQUEST']._serialized_end=587
-  _globals['_UPDATESTATUSREPLY']._serialized_start=589
-  _globals['_UPDATESTATUSREPLY']._serialized_end=608
-  _globals['_EMITMETRICSREQUEST']._serialized_start=610
-  _globals['_EMITMETRICSREQUEST']._serialized_end=666
-  _globals['_EMITMETRICSREPLY']._serialized_start=668
-  _globals['_EMITMETRICSREPLY']._serialized_end=686
-  _globals['_HEARTBEATREQUEST']._serialized_start=688
-  _globals['_HEARTBEATREQUEST']._serialized_end=737
-  _globals['_HEARTBEATREPLY']._serialized_start=739
-  _globals['_HEARTBEATREPLY']._serialized_end=776
-  _globals['_BARRIERREQUEST']._serialized_start=778
-  _globals['_BARRIERREQUEST']._serialized_end=839
-  _globals['_TAKEVALUEREQUEST']._serialized_start=842
-  _globals['_TAKEVALUEREQUEST']._serialized_end=1209
-  _globals['_TAKEVALUEREQUEST_INPUTSENTRY']._serialized_start=1143
-  _globals['_TAKEVALUEREQUEST_INPUTSENTRY']._serialized_end=1188
-  _globals['_TAKEVALUEREPLY']._serialized_start=1211
-  _globals['_TAKEVALUEREPLY']._serialized_end=1320
-  _globals['_TASKS']._serialized_start=1323
-  _globals['_TASKS']._serialized_end=1999
+  _globals['_SETOUTPUTREQUEST']._serialized_end=141
+  _globals['_SETOUTPUTREPLY']._serialized_start=143
+  _globals['_SETOUTPUTREPLY']._serialized_end=159
+  _globals['_SAVECHECKPOINTREQUEST']._serialized_start=161
+  _globals['_SAVECHECKPOINTREQUEST']._serialized_end=204
+  _globals['_SAVECHECKPOINTREPLY']._serialized_start=206
+  _globals['_SAVECHECKPOINTREPLY']._serialized_end=227
+  _globals['_GETCHECKPOINTREQUEST']._serialized_start=229
+  _globals['_GETCHECKPOINTREQUEST']._serialized_end=268
+  _globals['_CHECKPOINT']._serialized_start=270
+  _globals['_CHECKPOINT']._serialized_end=302
+  _globals['_REPORTPROGRESSREQUEST']._serialized_start=305
+  _globals['_REPORTPROGRESSREQUEST']._serialized_end=463
+  _globals['_REPORTPROGRESSREPLY']._serialized_start=465
+  _globals['_REPORTPROGRESSREPLY']._serialized_end=565
+  _globals['_UPDATESTATUSREQUEST']._serialized_start=567
+  _globals['_UPDATESTATUSREQUEST']._serialized_end=618
+  _globals['_UPDATESTATUSREPLY']._serialized_start=620
+  _globals['_UPDATESTATUSREPLY']._serialized_end=639
+  _globals['_EMITMETRICSREQUEST']._serialized_start=641
+  _globals['_EMITMETRICSREQUEST']._serialized_end=697
+  _globals['_EMITMETRICSREPLY']._serialized_start=699
+  _globals['_EMITMETRICSREPLY']._serialized_end=717
+  _globals['_HEARTBEATREQUEST']._serialized_start=719
+  _globals['_HEARTBEATREQUEST']._serialized_end=768
+  _globals['_HEARTBEATREPLY']._serialized_start=770
+  _globals['_HEARTBEATREPLY']._serialized_end=807
+  _globals['_BARRIERREQUEST']._serialized_start=809
+  _globals['_BARRIERREQUEST']._serialized_end=870
+  _globals['_TAKEVALUEREQUEST']._serialized_start=873
+  _globals['_TAKEVALUEREQUEST']._serialized_end=1240
+  _globals['_TAKEVALUEREQUEST_INPUTSENTRY']._serialized_start=1174
+  _globals['_TAKEVALUEREQUEST_INPUTSENTRY']._serialized_end=1219
+  _globals['_TAKEVALUEREPLY']._serialized_start=1242
+  _globals['_TAKEVALUEREPLY']._serialized_end=1351
+  _globals['_TASKS']._serialized_start=1354
+  _globals['_TASKS']._serialized_end=2030
 # @@protoc_insertion_point(module_scope)

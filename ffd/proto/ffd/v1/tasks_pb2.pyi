@@ -11,10 +11,14 @@ class GetInputsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class SetOutputRequest(_message.Message):
-    __slots__ = ("outputs_json",)
+    __slots__ = ("outputs_json", "rank", "process")
     OUTPUTS_JSON_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
     outputs_json: bytes
-    def __init__(self, outputs_json: _Optional[bytes] = ...) -> None: ...
+    rank: int
+    process: int
+    def __init__(self, outputs_json: _Optional[bytes] = ..., rank: _Optional[int] = ..., process: _Optional[int] = ...) -> None: ...
 
 class SetOutputReply(_message.Message):
     __slots__ = ()

@@ -25,7 +25,7 @@ from ffd._host.file_changes.submitted import doubt_about_edits, find_edits
 from ffd._host.submitted.hook import older_text_notice
 from ffd._portable.masker import mask_file
 from ffd.core._packed_env import metric_output_key
-from ffd.core._workflow.doubts import new_doubt
+from ffd.core._workflow.doubts import Doubts, new_doubt
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, ReplicaExited, ReplicaStarted, _DoubtFound, _JobSubmitted
@@ -310,11 +310,17 @@ class ScriptJob:
         if doubt := doubt_about_edits([file.name or file.path for file in edited]):
             self._context.report(_DoubtFound(self.record.attempt, doubt))
 
-    async def _check_successors(self, history: History) -> None:
-        if self.record.submitted and (job_ids := await outlasting_jobs(history, self.record.submitted)):
-            text = successor_text(job_ids)
-            await self._log.note(f"warning: {text}")
-            self._context.report(_DoubtFound(self.record.attempt, new_doubt("unfollowed_job", text)))
+    async def _check_successors(self, history: History) -> Doubts:
+        """Return a doubt for the exit report if the script has submitted a job that outlasts it."""
+        job_ids = await outlasting_jobs(history, self.record.submitted) if self.record.submitted else []
+        if job_ids == []:
+            return ()
+        doubt = new_doubt("unfollowed_job", successor_text(job_ids or self.record.submitted))
+        await self._log.note(f"warning: {doubt.text}")
+        if job_ids is None or history.result().code != 0:  # A guess must not fail the task.
+            self._context.report(_DoubtFound(self.record.attempt, doubt))
+            return ()
+        return (doubt,)
 
     async def _read_metrics(self, history: History, result: Exit | None) -> dict[str, str]:
         """Ask the wrapper to read the job's new metric values and send them to the daemon.
@@ -352,7 +358,7 @@ class ScriptJob:
         result = history.result()
         await self._note_state(history)
         await self._log.copy(history, is_final=True)
-        await self._check_successors(history)
+        doubts = await self._check_successors(history)
         values = await self._read_metrics(history, result)
         with suppress(OSError):
             await self._save()
@@ -365,7 +371,7 @@ class ScriptJob:
         at_ms = history.ended_at_ms or now_ms()
         exited = await context.disk.run(exit_report, (self.record.attempt, 0), result, *files, *limits, at_ms)
         exited = await context.disk.run(collect_journal, exited, self._shared_prefix)
-        exited = replace(exited, masks_secrets=bool(self.record.keys))
+        exited = replace(exited, masks_secrets=bool(self.record.keys), doubts=(*exited.doubts, *doubts))
         if self._log.has_lost_output:
             exited = with_lost_output(exited, self._log.path)
         outputs = (*exited.outputs, *((metric_output_key(name), text) for name, text in values.items()))

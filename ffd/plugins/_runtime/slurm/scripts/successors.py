@@ -1,7 +1,7 @@
 """Notice a job script that submits another job, as long trainings do to continue past a time limit.
 
 ffd does not follow that job, because a script may also submit side jobs for which nobody wants to wait. The task ends
-with the first job, so the run gets a doubt if the other job outlasts it.
+with the first job. If the other job outlasts it, the task fails if a later task needs it, and otherwise gets a doubt.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ def note_submitted(job_ids: list[str], output: bytes) -> None:
     del job_ids[:-JOBS_COUNT]
 
 
-async def outlasting_jobs(history: History, job_ids: Collection[str]) -> list[str]:
+async def outlasting_jobs(history: History, job_ids: Collection[str]) -> list[str] | None:
     """Return the user's jobs in `job_ids` that had not ended with the job of `history`.
 
-    Return all of them if Slurm does not answer.
+    Return None if Slurm does not answer.
     """
     options = ("--noheader", "--all", "--states=all", f"--user={os.getuid()}", "--format=%F %T %e")
     try:
         listing = await commands.run("squeue", *options, *cluster_option(history.cluster), variables=UNIX_TIMES)
     except commands.SlurmError:
-        return list(job_ids)
+        return None
     rows = [words for line in listing.splitlines() if len(words := line.split()) == 3]
     ends = [(job_id, int(end)) for job_id, state, end in rows if state in FINAL_STATES and end.isdecimal()]
     own_end_s = max((end_s for job_id, end_s in ends if job_id == history.id), default=0)
