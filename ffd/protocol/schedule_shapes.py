@@ -48,7 +48,7 @@ class ScheduleRun(msgspec.Struct, frozen=True):
         outcome: `started`, `skipped` (overlap), `missed` (downtime) or `refused`. While the daemon retries a due
             run after a temporary error, it is `waiting`.
         workflow: The handle of the workflow that was started, or "".
-        detail: Why no workflow was started.
+        detail: Why no workflow was started, or a mistake for which a new submission would be refused.
     """
 
     due_at_ms: int
@@ -93,7 +93,7 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
         code: The digest of the code snapshot, or "".
         history: The latest scheduled times, newest first. A list of schedules has only the newest.
         upcoming_at_ms: The next three times. Empty in a list of schedules.
-        warnings: What is probably wrong, in the response to setting or resuming the schedule.
+        warnings: What is probably wrong, in the response to setting, resuming or getting the schedule.
         owner_display_name: The owner's display name, or "". It is not stored.
         is_paused_by_user: Whether a user paused it on purpose, so that it stays paused when it is set again.
         params: The parameters that the schedule sets, in their declared types. Like `priority` and `digest`, it is only
@@ -101,6 +101,7 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
         priority: The priority that overrides the workflow file's, or None.
         digest: A hash of the stored files, code, parameters and options, without the timetable.
         source: The stored files and options, if the request asked for them.
+        release: The version of ffd that last set the schedule, or "" if that was before 0.12.0.
     """
 
     name: str
@@ -121,6 +122,7 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
     priority: int | None = None
     digest: str = ""
     source: ScheduleSource | None = None
+    release: str = ""
 
     def __post_init__(self) -> None:
         if _old_messages.is_paused_by_user_before_0_6(self.paused):

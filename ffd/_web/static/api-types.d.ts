@@ -126,11 +126,13 @@ declare namespace Api {
   interface SchedulePage { name: string; project: string; timetable: Timetable; owner: string; paused?: string;
     next_at_ms?: number; last_workflow_id?: number; filename?: string; code?: string; history?: Array<ScheduleRun>;
     upcoming_at_ms?: Array<number>; warnings?: Array<string>; owner_display_name?: string; is_paused_by_user?: boolean;
-    params?: Record<string, any> | null; priority?: number | null; digest?: string; source?: ScheduleSource | null; }
+    params?: Record<string, any> | null; priority?: number | null; digest?: string; source?: ScheduleSource | null;
+    release?: string; }
   interface ScheduleReply { name: string; project: string; timetable: Timetable; owner: string; paused?: string;
     next_at_ms?: number; last_workflow_id?: number; filename?: string; code?: string; history?: Array<ScheduleRun>;
     upcoming_at_ms?: Array<number>; warnings?: Array<string>; owner_display_name?: string; is_paused_by_user?: boolean;
-    params?: Record<string, any> | null; priority?: number | null; digest?: string; source?: ScheduleFiles | null; }
+    params?: Record<string, any> | null; priority?: number | null; digest?: string; source?: ScheduleFiles | null;
+    release?: string; }
   interface ScheduleRun { due_at_ms: number; outcome: string; workflow?: string; detail?: string; }
   interface ScheduleSource { filename: string; format: string; source: string; documents?: Record<string, string>;
     params?: Record<string, any>; params_text?: Record<string, string>; labels?: Record<string, string>;
