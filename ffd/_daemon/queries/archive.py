@@ -105,7 +105,7 @@ class Archive:
         A workflow whose labels are not indexed matches any labels.
         """
         tables = optional.history_tables_of(self._store)
-        is_selective = query.name or query.labels or query.since_at_ms or query.until_at_ms
+        is_selective = query.name or query.by or query.labels or query.since_at_ms or query.until_at_ms
         if tables and is_selective and (listings := await tables.search_archive(query)) is not None:
             return listings
         if query.name and query.number:

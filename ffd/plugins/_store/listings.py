@@ -7,6 +7,7 @@ from itertools import chain
 from typing import Any
 
 from ffd.core.model import Listing, Rows
+from ffd.plugins._store.history.name_indexes import equalities
 from ffd.plugins.ports import EncodedEntry, ListQuery, SmallWorkflows
 
 
@@ -17,19 +18,20 @@ def listing_sql(listing: str, query: ListQuery) -> tuple[str, list[Any]]:
     Each pair of the two gets its own subquery, which can scan an index in order and stop at the limit. The outer query
     merges the results and keeps the newest.
     """
-    columns = (("name", query.name), ("number", query.number), ("by", query.by))
-    filters = {f"{column} = ?": [value] for column, value in columns if value}
+    filters: dict[str, list[Any]] = {}
     if query.contains:
         filters["lower(name || '.' || number) LIKE ? ESCAPE '!'"] = [_like_pattern(query.contains)]
-    if query.before:
-        filters["id < ?"] = [query.before]
     subqueries, parameters = [], []
     limit = max(0, query.limit)
-    for state in dict.fromkeys(query.states) or (None,):
-        for scope in _scopes(query.project):
-            conditions = {**scope, **filters, **({} if state is None else {"state = ?": [state]})}
+    for state in dict.fromkeys(query.states) or ("",):
+        for project, descendants in _scopes(query.project):
+            values = {"project": project, "name": query.name, "number": query.number, "by": query.by, "state": state}
+            equal, order = equalities(values)
+            conditions = {sql: [value] for sql, value in equal.items()} | descendants | filters
+            if query.before:
+                conditions[f"{order} < ?"] = [query.before]
             where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
-            subqueries.append(f"SELECT * FROM ({listing} {where} ORDER BY id DESC LIMIT ?) AS walk")
+            subqueries.append(f"SELECT * FROM ({listing} {where} ORDER BY {order} DESC LIMIT ?) AS walk")
             parameters += [*chain.from_iterable(conditions.values()), limit]
     return f"{' UNION ALL '.join(subqueries)} ORDER BY 1 DESC LIMIT ?", [*parameters, limit]
 
@@ -40,18 +42,16 @@ def _like_pattern(part: str) -> str:
     return f"%{escaped}%"
 
 
-def _scopes(project: str) -> list[dict[str, list[Any]]]:
-    """Return the SQL conditions and parameters that filter workflows by project. Any one condition must match.
+def _scopes(project: str) -> list[tuple[str, dict[str, list[Any]]]]:
+    """Return the ways to match a project filter. Each is an exact project, or else a condition and its parameters.
 
     As in `is_within`, "research" selects one project, and "research/" also selects its descendants.
     """
     if not project.endswith("/"):
-        return [{"project = ?": [project]} if project else {}]
+        return [(project, {})]
     root = project[:-1]
-    return [
-        {"project = ?": [root]},
-        {"project >= ? AND project < ?": [project, f"{root}0"]},
-    ]  # "0" follows "/" in ASCII.
+    descendants = {"project >= ? AND project < ?": [project, f"{root}0"]}  # "0" follows "/" in ASCII.
+    return [(root, {}), ("", descendants)] if root else [("", descendants)]
 
 
 def workflow_rows(workflow: int, rows: list[Any]) -> Rows:

@@ -6,5 +6,6 @@
 | `workflow_keys`, `archived_keys` | An inverted index of labels and end times | `search` |
 | `migrations` | How far the data from before storage format 7 has been moved or indexed | `migration` |
 
+`name_indexes` finds the run that a name selects.
 `writes` derives a commit's changes to these tables, and `check` verifies them for `ffd fsck`.
 """

@@ -19,6 +19,7 @@ import msgspec
 from ffd.core.model import Listing
 from ffd.plugins._interfaces.search import label_keys
 from ffd.plugins._store.history.database import MAX_ID, Reader, Row, is_migrated
+from ffd.plugins._store.history.name_indexes import equalities
 from ffd.plugins._store.history.record_tables import decode_archived
 from ffd.plugins.ports import ListQuery
 
@@ -167,7 +168,10 @@ class _Search:
         if query.name:
             indexes.append([_Walk(table, "id", "name = ?", (query.name,))])
         if query.project and not query.project.endswith("/"):
-            indexes.append([_Walk(table, "id", "project = ?", (query.project,))])
+            state = self._states[0] if len(self._states) == 1 else ""
+            equal, order = equalities({"project": query.project, "name": query.name, "by": query.by, "state": state})
+            condition, parameter = next(iter(equal.items()))  # a joined key, or else the project
+            indexes.append([_Walk(table, order, condition, (parameter,))])
         if self._states and not self._is_archive:
             indexes.append([_Walk(table, "id", "state = ?", (state,)) for state in self._states])
         return indexes or [[_Walk(table, "id", "1 = 1")]]

@@ -76,6 +76,7 @@ OTHER_OWNER = """SELECT relowner::regrole::text FROM pg_class
 # Once a table is published for logical replication, Postgres rejects updates unless it has a replica identity.
 WITHOUT_IDENTITY = """SELECT relname FROM pg_class WHERE relreplident = 'd'
     AND oid IN ('ffd.lease'::regclass, 'ffd.fence'::regclass, 'ffd.format'::regclass) ORDER BY relname"""
+MISSING_RELATIONS = "SELECT name FROM unnest($1::text[]) name WHERE to_regclass('ffd.' || name) IS NULL"
 SET_IDENTITY = "ALTER TABLE ffd.{table} REPLICA IDENTITY FULL"
 # Schema changes wait for other users of a table and block later queries meanwhile, so the wait must be short.
 SHORT_LOCK_TIMEOUT = "SET LOCAL lock_timeout = '500ms'"

@@ -10,6 +10,7 @@ import asyncpg
 
 from ffd.core._storage_format import FORMAT
 from ffd.errors import WrongSettings
+from ffd.plugins._store.history import name_indexes
 from ffd.plugins._store.postgres import history, schema
 from ffd.plugins._store.postgres.connections import Connection, transaction
 from ffd.plugins.ports import Finding
@@ -25,6 +26,8 @@ CONCURRENT_CREATE_ERRORS = (
 CHANGE_DENIED = (
     asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError, asyncpg.SyntaxOrAccessError, asyncpg.RaiseError,
 )  # fmt: skip
+INDEX_DENIED = (*CHANGE_DENIED, asyncpg.ReadOnlySQLTransactionError, asyncpg.QueryCanceledError, asyncpg.DiskFullError)
+ADD_INDEXES_S = 600.0  # An index takes a few seconds for each million runs.
 
 _log = logging.getLogger(__name__)
 
@@ -62,6 +65,18 @@ async def upgrade(db: Connection, name: str) -> None:
                 await db.execute(schema.SET_IDENTITY.format(table=table))
     for finding in await check(db, name):
         _log.warning("%s; %s", finding.detail, finding.hint)
+
+
+async def add_indexes(db: Connection) -> None:
+    """Create the missing indexes. Lookups are only slower without them, so leave a refused one to the next start."""
+    for (index,) in await db.fetch(schema.MISSING_RELATIONS, list(name_indexes.INDEXES)):
+        table, key = name_indexes.INDEXES[index]
+        try:
+            async with transaction(db):
+                await db.execute(schema.SHORT_LOCK_TIMEOUT)
+                await db.execute(f"CREATE INDEX IF NOT EXISTS {index} ON ffd.{table}({key})")
+        except (*INDEX_DENIED, *CONCURRENT_CREATE_ERRORS) as error:
+            _log.warning("cannot create the index ffd.%s, so runs are found more slowly by name: %s", index, error)
 
 
 async def check(db: Connection, name: str) -> list[Finding]:

@@ -24,7 +24,7 @@ from ffd.core._storage_format import FORMAT
 from ffd.core.model import REMOVED, Rows
 from ffd.errors import FfdError, PluginError, Unavailable, WrongSettings
 from ffd.plugins._store import event_log
-from ffd.plugins._store.history import migration
+from ffd.plugins._store.history import migration, name_indexes
 from ffd.plugins._store.history.writes import writes_of
 from ffd.plugins._store.lease import Candidate, Claim, LeaseRow, decode_holder, encode_holder
 from ffd.plugins._store.sqlite import errors, history, schema
@@ -150,6 +150,9 @@ class Writer:
                 if not _scalar(db, history.TABLES_EXIST):
                     for statement in history.TABLES:
                         db.execute(statement)
+        with contextlib.suppress(sqlite3.OperationalError):  # Lookups work without them, as on a full disk.
+            for name, (table, key) in name_indexes.INDEXES.items():
+                connection.execute(f"CREATE INDEX IF NOT EXISTS {name} ON {table}({key})")
 
     def _checked_format(self, db: sqlite3.Connection) -> int:
         version: int = _scalar(db, "PRAGMA user_version")
