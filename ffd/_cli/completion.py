@@ -18,11 +18,12 @@ from ffd.plugins._store.sqlite.run_names import read_run_names
 if TYPE_CHECKING:
     from ffd._portable.contexts import Config
     from ffd.client._client import Client
+    from ffd.core.pages import WorkflowPage
 
 RUNS_COUNT = 200
 TIMEOUT_S = 3.0
 
-Runs = list[tuple[str, str]]  # handle and state
+Runs = list[tuple[str, str]]  # a reference and its description
 
 
 class _TextOrFile(click.types.StringParamType):
@@ -45,6 +46,8 @@ def offer_files(command: click.Command) -> None:
 def complete_run(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
     """Return the handles of the latest runs that start with `incomplete`. After `train.`, look only at runs of `train`.
 
+    After `train@`, offer `latest`, `succeeded` and the tags of those runs.
+
     Errors and notices are dropped, because they would appear in the middle of the line that the user is typing.
     """
     session = ctx.ensure_object(Session)
@@ -53,12 +56,21 @@ def complete_run(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
     name = incomplete.rpartition(".")[0]
     try:
         with redirect_stderr(io.StringIO()):
-            runs = _read_database(session.config, name)
-            if runs is None:
-                runs = _ask_api(session, name)
+            if "@" in incomplete:
+                runs = _selectors(session, incomplete.partition("@")[0])
+            elif (saved := _read_database(session.config, name)) is not None:
+                runs = saved
+            else:
+                runs = [(page.handle, page.state) for page in _ask_api(session, name)]
     except (FfdError, OSError, UnicodeError):
         return []
     return [CompletionItem(handle, help=state) for handle, state in runs if handle.startswith(incomplete)]
+
+
+def _selectors(session: Session, name: str) -> Runs:
+    pages = _ask_api(session, name) if name else []
+    tags = [(f"{name}@{tag}", page.handle) for page in pages for tag in page.tags]
+    return [*tags, (f"{name}@latest", "your newest run"), (f"{name}@succeeded", "the newest successful run")]
 
 
 def _read_database(config: Config, name: str) -> Runs | None:
@@ -71,12 +83,11 @@ def _read_database(config: Config, name: str) -> Runs | None:
     return read_run_names(config.state.text, config.project.text, name, RUNS_COUNT)
 
 
-def _ask_api(session: Session, name: str) -> Runs:
+def _ask_api(session: Session, name: str) -> list[WorkflowPage]:
     import anyio
 
-    async def latest_runs(client: Client) -> Runs:
+    async def latest_runs(client: Client) -> list[WorkflowPage]:
         with anyio.fail_after(TIMEOUT_S):
-            pages = await client.list(project=session.config.project.text, name=name, limit=RUNS_COUNT)
-        return [(page.handle, page.state) for page in pages]
+            return await client.list(project=session.config.project.text, name=name, limit=RUNS_COUNT)
 
     return session.read(latest_runs)

@@ -12,7 +12,7 @@ from support.daemon.world import World, failing, lasting, run, submit, task
 
 from ffd._api.access import Access
 from ffd._api.limits import ApiLimits
-from ffd._api.operations import retention, tags
+from ffd._api.operations import retention, run_changes
 from ffd._daemon.offline.fsck import check
 from ffd.core._handlers.tags import MAX_TAGS
 from ffd.errors import Refusal
@@ -30,7 +30,7 @@ def access(daemon, verb="get", user="ana", role="write", projects=("default",)):
 
 
 async def tag(daemon, ref, name="prod", *, remove=False, key="", **who):
-    return await tags.set_tag(access(daemon, "set_tag", **who), ref, "", key, name, remove)
+    return await run_changes.set_tag(access(daemon, "set_tag", **who), ref, "", key, name, remove)
 
 
 async def refusal_of(work) -> Refusal:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ffd._api.http.route import PREFIX, Call, Route
 from ffd._api.http.schemas import Body, Scope
-from ffd._api.operations import run_changes, tags
+from ffd._api.operations import run_changes
 from ffd.core.commands import Done, Tagged
 
 
@@ -29,7 +29,7 @@ class TagBody(Body):
 
 async def set_tag(call: Call) -> Tagged:
     body = call.body
-    return await tags.set_tag(call.access, call.path["id"], call.query.project, call.key, body.tag, body.remove)
+    return await run_changes.set_tag(call.access, call.path["id"], call.query.project, call.key, body.tag, body.remove)
 
 
 async def set_after(call: Call) -> Done:

@@ -68,7 +68,6 @@ def port_forward(session: Session, target: Target, ports: tuple[int, int], rank:
 async def pin_replica(client: Client, replica: pb.ReplicaRef, port: int) -> pb.PortForwardResponse:
     """Check access to a running replica, and return its name and a reference that no newer run can take over.
 
-    If a bare name has selected another user's run, name the owner on stderr.
     Nothing connects to `port`, which only appears in the audit log.
     """
     found = pb.PortForwardResponse()

@@ -280,19 +280,13 @@ def _note_new_wait(page: WorkflowPage) -> None:
 
 def _parse_change(change: str) -> tuple[str, str]:
     from ffd.core._document.scalars import InvalidScalar, ttl_ms
-    from ffd.protocol._tag_names import check_tag
 
     name, equals, value = change.partition("=")
     if name not in ("priority", "ttl", "after", "description", "tag", "untag") or not equals:
         raise click.BadParameter(
             f'"{change}": expected priority=NUMBER, after=RUN, description=TEXT, ttl=DURATION, tag=TAG or untag=TAG'
         )
-    if name in ("tag", "untag"):
-        try:
-            check_tag(value)
-        except Refusal as error:
-            raise click.BadParameter(f"{name}: {error.message}; {error.hint}") from None
-    elif name == "ttl":
+    if name == "ttl":
         try:
             ttl_ms(value)
         except InvalidScalar as error:

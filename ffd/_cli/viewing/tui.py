@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 import click
@@ -66,6 +66,7 @@ def tui(
             client, name=name, start=" ".join(start), is_readonly=readonly, is_ascii=use_ascii, is_demo=is_demo,
             run_command=partial(_run_command, session.flags),
         )  # fmt: skip
+        client._connection.on_note = cache(partial(dashboard.notify, markup=False))  # Each note is shown once.
         await dashboard.run_async(mouse=not no_mouse)
 
     session.browse(work)

@@ -11,7 +11,7 @@ from typing import TypeVar
 import anyio.to_thread
 import msgspec
 
-from ffd._daemon.backend import restarts, tags
+from ffd._daemon.backend import restarts
 from ffd._daemon.backend.awaited_runs import AwaitedRuns
 from ffd._daemon.backend.continued_tasks import check_checkpoints_kept
 from ffd._daemon.backend.file_removal import ItemFiles
@@ -204,7 +204,9 @@ class CommandSender:
             if isinstance(command, SetAfter):
                 answer = await AwaitedRuns(self._deps, term, self._runs_dir).set_after(command, ask)
             elif isinstance(command, SetTag):
-                answer = await tags.set_tag(term, command, attachment, self._read_ended)
+                from ffd._daemon.backend.tags import set_tag
+
+                answer = await set_tag(term, command, attachment, self._read_ended)
             else:
                 answer = await ask(command)
         assert isinstance(answer, Done)

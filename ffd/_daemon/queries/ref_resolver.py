@@ -23,6 +23,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ffd._daemon.write_path.run_numbers import RunNumbers
+from ffd.core._handlers.tags import TAG
 from ffd.core._state.apply import State
 from ffd.core._text import did_you_mean
 from ffd.core.model import REMOVED, Listing
@@ -30,7 +31,6 @@ from ffd.errors import Refusal
 from ffd.plugins._interfaces.records import Records
 from ffd.plugins.ports import ListQuery, WorkflowHistory, is_within
 from ffd.protocol import _notes
-from ffd.protocol._tag_names import TAG
 
 HANDLE = re.compile(r"(?P<name>.+)\.(?P<number>[1-9]\d{0,17})")
 MAX_SINGLE_PROJECTS = 16  # up to this many projects are searched one by one, which an index answers without a scan
