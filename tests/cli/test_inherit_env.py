@@ -103,19 +103,19 @@ def test_even_an_admin_cannot_reach_the_environment_of_the_daemon(user):
             "restart plain/t --with sbatch.json",
             "schedule run nightly",
             "retry plain --with task.json --yes",
-            "retry own --with plain.json --yes",
+            "retry own.1 --with plain.json --yes",
             "restart plain/t --with task.json",
-            "restart own/t --with own.json -p p=b",
-            "exec own -- true",
+            "restart own.1/t --with own.json -p p=b",
+            "exec own.1 -- true",
             "stack own",
             "cp own/t:own.json copy",
-            "shell own --detach",
+            "shell own.1 --detach",
             "can exec own",
         ):
             result = user._ffd(*line.split())
             assert result.returncode and RULE in " ".join(result.stdout.split()), (line, result.stdout)
     finally:
-        ffd(user, "cancel own plain --now")
+        ffd(user, "cancel own.1 plain --now")
         for name in ("own", "plain"):
             user._ffd("wait", name)
 

@@ -229,7 +229,7 @@ def test_a_repeat_leaves_the_checkpoints_and_artifacts_of_the_original_alone(tea
     writes = {"artifacts": {"model": {"path": f"{place}.pt"}}, "run": f"echo ${{{{ params.rate }}}} > {place}.pt"}
     team.ana.run(write_workflow(team.ana, "writes", writes, params=params))
     for options in ((), ("--keep-checkpoints",)):
-        assert f"would overwrite {tmp_path}/a.pt" in team.bo.refused("--from", "writes", "-p", "rate=2", *options)
+        assert f"would overwrite {tmp_path}/a.pt" in team.bo.refused("--from", "writes.1", "-p", "rate=2", *options)
     team.bo.run("--from", "writes", "-p", "rate=2", "-p", "tag=b")
     assert [(tmp_path / name).read_text() for name in ("a.pt", "b.pt")] == ["1\n", "2\n"]
     team.ana.run("writes.json")  # Other submissions get no new refusal.

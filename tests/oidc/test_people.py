@@ -345,9 +345,9 @@ async def test_a_retry_belongs_to_its_sender_and_so_do_the_requests_of_its_local
         await bot.submit(WAITS, project=PROJECT)
         await company.admin.block_user("bot")
         assert "bot is blocked" in str(await submit_as_task(1))
-        await ana.cancel("waits")
+        await ana.cancel("waits.1")
         await ended(company.daemon, 1)
-        await ana.retry("waits")
+        await ana.retry("waits.1")
         assert (await company.admin.get(str((await submit_as_task(2))["workflow"]))).by == "sso:ana"
         for name in ("bot", "sso:ana"):
             assert (await company.admin.user(name)).workflows[0].handle == "waits.1"
