@@ -132,6 +132,10 @@ class Run:
         """Return the workflow's parameters, keyed by name."""
         return dict((await join(self._calls.get())).get("params", {}))
 
+    async def tags(self) -> list[str]:
+        """Return the run's tags."""
+        return list((await join(self._calls.get())).get("tags", ()))
+
     async def doubts(self) -> list[str]:
         """Return the warnings that a result may not be the one that you asked for. A healthy run has none."""
         return run_calls._doubt_texts(await join(self._calls.get()))
@@ -172,6 +176,14 @@ class Run:
     async def cancel(self, *, now: bool = False) -> None:
         """Cancel the workflow. If `now` is true, also skip its `finally` cleanup tasks."""
         await join(self._calls.cancel(now))
+
+    async def tag(self, tag: str) -> None:
+        """Give the run a tag. See `ffd.Run.tag`."""
+        await join(self._calls.tag(tag, remove=False))
+
+    async def untag(self, tag: str) -> None:
+        """Remove one of the run's tags."""
+        await join(self._calls.tag(tag, remove=True))
 
     async def notify(self, on: str | Sequence[str] | None = None) -> None:
         """Ask for a message by mail or Slack when this run starts, has a problem or ends.

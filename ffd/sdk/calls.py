@@ -61,6 +61,7 @@ class Calls:
         self._http: Http | None = None
         self._owner_pid = 0  # the process that owns the connections; a forked child must open new ones
         self._reached = False
+        self._printed_notes: set[str] = set()
         self._config: _contexts.Config | None = None  # the configuration that the arguments come from
 
     def variables(self) -> dict[str, Any]:
@@ -75,14 +76,15 @@ class Calls:
         variables = {name: value for name, value in os.environ.items() if not _NOT_UTF8.search(name + value)}
         return {"submitter_env": variables}
 
-    async def ask(self, method: str, path: str, body: Any = None, **query: Any) -> Any:
+    async def ask(self, method: str, path: str, body: Any = None, notes: list[str] | None = None, **query: Any) -> Any:
         """Send a request with retries, and return the decoded JSON response.
 
-        Query parameters whose value is "" or None are omitted.
+        Query parameters whose value is "" or None are omitted. The response's notes, such as whose run a name has
+        selected, are printed once and added to `notes`.
         """
         headers = {} if method == "GET" else {"Idempotency-Key": secrets.token_hex(16)}
         is_own_daemon = os.environ.get("FFD_TASK") and self.address == os.environ.get("FFD_ADDRESS")
-        if headers and is_own_daemon and not self._token:  # so that the daemon records who is behind this task
+        if is_own_daemon and not self._token:  # so that the daemon knows who is behind this task
             headers["FFD-Task-Token"] = check_token(os.environ.get("FFD_TOKEN", ""))
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
         delays, deadline_s = delays_s(), math.inf
@@ -93,6 +95,7 @@ class Calls:
                 http = await self._open_for(None)
                 http.token = token
                 response = await within(CALL_S, http.ask(method, _url(path, query), data, headers))
+                self._print_notes(response, [] if notes is None else notes)
                 return self._decode_response(response)
             except (asyncio.TimeoutError, OSError, EOFError, BadAnswer) as raised:
                 error = self._handle_connection_error(raised)
@@ -174,6 +177,13 @@ class Calls:
             self._http, self._owner_pid = Http(self._target.address, self._token), os.getpid()
             self._http._connect_s = None if self._target.address == self._target.home else _REDIRECT_CONNECT_S
         return self._http
+
+    def _print_notes(self, response: Answer, notes: list[str]) -> None:
+        for note in response._notes:
+            notes.append(note)
+            if note not in self._printed_notes:
+                self._printed_notes.add(note)
+                notice(note)
 
     def _decode_response(self, response: Answer) -> Any:
         self._reached = True

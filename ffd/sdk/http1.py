@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, NamedTuple
+from urllib.parse import unquote
 
 from ffd._portable import async_tcp, tcp
 from ffd._portable.addresses import endpoint_of, forward_proxy, prefix_of
@@ -36,6 +37,12 @@ class Answer(NamedTuple):
     def _retry_after(self) -> str:
         """Return the Retry-After header, or "". It is not a field, because callers may unpack the tuple."""
         return str(getattr(self, "headers", {}).get("retry-after", ""))
+
+    @property
+    def _notes(self) -> list[str]:
+        """Return the daemon's notes, which `protocol._notes` describes."""
+        header = getattr(self, "headers", {}).get("ffd-note", "")
+        return [unquote(note) for note in header.split(",") if note]
 
     def _json(self, fields: tuple[str, ...] = ()) -> Any:
         """Decode a successful response as `parse_success` does, or raise `BadAnswer`."""

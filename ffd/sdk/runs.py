@@ -65,8 +65,8 @@ def run(ref: str | int) -> Run:
     """Look up an existing workflow. If no daemon is running, read the saved state.
 
     Args:
-        ref: A handle such as `"llm.42"`, a prefix of a name, or a numeric ID. A name such as `"llm"` selects the
-            newest run with that name, and `"@latest"` selects the newest run with any name.
+        ref: A handle such as `"llm.42"`, a numeric ID, `"llm@prod"` for a tag, or `"llm@succeeded"`. A name, its prefix
+            and `"@latest"` select your newest run. If you have none, you get another user's, which you can only read.
 
     Raises:
         Refusal: If no workflow matches, or the reference is ambiguous.
@@ -215,6 +215,11 @@ class Run:
         return dict(self._seen().get("params", {}))
 
     @property
+    def tags(self) -> list[str]:
+        """The run's tags."""
+        return list(self._seen().get("tags", ()))
+
+    @property
     def doubts(self) -> list[str]:
         """The warnings that a result may not be the one that you asked for. A healthy run has none."""
         return run_calls._doubt_texts(self._seen())
@@ -272,6 +277,14 @@ class Run:
     def cancel(self, *, now: bool = False) -> None:
         """Cancel the workflow. If `now` is true, also skip its `finally` cleanup tasks."""
         wait(self._calls.cancel(now))
+
+    def tag(self, tag: str) -> None:
+        """Give the run a tag, which the project's other run of this name loses. A tagged run does not expire."""
+        wait(self._calls.tag(tag, remove=False))
+
+    def untag(self, tag: str) -> None:
+        """Remove one of the run's tags."""
+        wait(self._calls.tag(tag, remove=True))
 
     def notify(self, on: str | Sequence[str] | None = None) -> None:
         """Ask for a message by mail or Slack when this run starts, has a problem or ends.

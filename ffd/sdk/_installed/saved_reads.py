@@ -71,10 +71,10 @@ class SavedCalls(Calls):
         self._live = live
         self._reached = True  # If the daemon exits during a request, the next try goes to the reader.
 
-    async def ask(self, method: str, path: str, body: Any = None, **query: Any) -> Any:
+    async def ask(self, method: str, path: str, body: Any = None, notes: list[str] | None = None, **query: Any) -> Any:
         if method != "GET":
-            return await self._live.ask(method, path, body, **query)
-        return await super().ask(method, path, body, **query)
+            return await self._live.ask(method, path, body, notes, **query)
+        return await super().ask(method, path, body, notes, **query)
 
     async def events(self, path: str, **query: Any) -> AsyncGenerator[Event, None]:
         """Yield a workflow's events or log. A stream that waits for more needs a daemon until the workflow ends."""
