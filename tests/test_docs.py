@@ -7,7 +7,7 @@ Each page's code blocks are processed in order, in a fresh directory:
   in the same order, possibly with other lines between them. `...` matches any text.
 * Bash runs a command that has a pipe or starts with `xargs`.
 * Every command must exit with 0, unless `exit=N` gives another code for the block's last command.
-* A block with `skip=REASON` is not run.
+* A block with `skip=REASON` is not run, and one with `awaits=RUN` once the daemon has submitted that run.
 * `$ ffd daemon run ... &` starts a daemon and waits until it is the leader.
 * No run that the page leaves may have a doubt, even if the successful runs are repeated.
 """

@@ -193,6 +193,18 @@ def test_a_schedule_resolves_its_inputs_for_each_run(machine):
     assert "there is no run 'next'" in machine.ffd("schedule", "run", "early", code=6).stderr
 
 
+@pytest.mark.parametrize("model", ["run:lm/train/model", "run:${{ run.after }}/train/model"])
+def test_a_triggered_schedule_is_checked_against_the_newest_success(machine, model):
+    task = {"inputs": {"m": model}, "run": "cat m"}
+    (machine.work / "w.json").write_text(json.dumps({"name": "w", "tasks": {"t": task}}))
+    (machine.work / "next.json").write_text((machine.work / "w.json").read_text().replace("run:lm", "run:next"))
+    (machine.work / "typo.json").write_text((machine.work / "w.json").read_text().replace("/train", "/trian"))
+    machine.ffd("run", "--name", "lm", "--", "false", code=1)
+    for file, on, is_wrong in (("w.json", "lm", False), ("next.json", "next", False), ("typo.json", "lm", True)):
+        said = machine.ffd("schedule", "set", "w", file, "--on", on).stderr
+        assert ("the input" in said) == is_wrong, said
+
+
 def test_a_simulation_needs_no_other_run(home):
     (home / "work/ev.yaml").write_text(EVAL)
     result = run_ffd("simulate", "--submit", "ev.yaml", "--nodes", "1x1:H100")

@@ -10,11 +10,13 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from support.forked_cli import run_ffd
+from support.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
 FENCE = re.compile(r"^```(\w+)([^\n`]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -56,6 +58,8 @@ class PageRunner:
             elif kind == "console" and "skip" in options:
                 print(f"not run: {options['skip']}: {body.splitlines()[0]}")
             elif kind == "console":
+                if "awaits" in options:
+                    eventually(partial(self._has_run, options["awaits"]), what=options["awaits"])
                 count += self._console(body, int(options.get("exit", "0")))
         return count
 
@@ -72,6 +76,9 @@ class PageRunner:
             return
         doubts = [doubt for run in json.loads(listed.stdout) for doubt in run["doubts"]]
         assert {doubt["kind"] for doubt in doubts} == set(expected_kinds), doubts
+
+    def _has_run(self, ref: str) -> bool:
+        return self._ffd("get", ref).returncode == 0
 
     def _console(self, body: str, exit_code: int) -> int:
         steps: list[tuple[str, list[str]]] = []

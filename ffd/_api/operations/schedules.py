@@ -160,7 +160,7 @@ class Schedules:
         timetables.check(timetable, self._now_ms())
         refuse_keys(submission)
         submission = replace(submission, key="", dry_run=False, labels={**submission.labels, LABEL: name})
-        checked, command = await self._submitter.prepare(access, submission)
+        checked, command = await self._submitter.prepare(access, submission, timetable.on)
         assert command is not None
         project = checked.project
         kept = await without_unused_documents(submission)

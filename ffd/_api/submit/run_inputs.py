@@ -23,25 +23,29 @@ from ffd.core.spec import RunInput
 from ffd.errors import Refusal
 
 NEWEST_SELECTORS = ("", "latest", "succeeded")
+NO_RUN_YET = ".0"  # No run has this number.
 
 
-async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput]) -> None:
+async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput], trigger: str) -> None:
     """Add `run_inputs` to the reviewed spec. Raise `Refusal` if one of them names no stored artifact of the project.
 
     `kept` has the references that an earlier version of the run has resolved. A schedule may name a run that does not
-    exist yet, so setting one only warns.
+    exist yet, so setting one only warns. The newest success of its `trigger` stands in for the future ones.
     """
     resolver = _Resolver(review.access, review.project)
-    awaited = await _awaited_handles(review, resolver)
+    awaited = [await _stand_in(trigger, resolver)] if trigger else await _awaited_handles(review, resolver)
     after = awaited[-1] if awaited else ""
     references = await anyio.to_thread.run_sync(find_references, review.spec, review.params, review.project, after)
     run_inputs = {}
     for text, reference in references.items():
         handle = _awaited_handle(reference, awaited)
+        run = handle or reference.run
+        if trigger and run == f"{trigger}{NO_RUN_YET}":
+            continue
         found = kept.get(text)
         try:
             if found is None or handle not in ("", found.handle):
-                found = await resolver.find(reference._replace(run=handle or reference.run))
+                found = await resolver.find(reference._replace(run=run))
             await resolver.require_content(found)
         except Refusal as refusal:
             message = f"the input {text}: {refusal.message}"
@@ -52,6 +56,13 @@ async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput]) -> No
             run_inputs[text] = found
     if run_inputs:
         review.spec = replace(review.spec, run_inputs=run_inputs)
+
+
+async def _stand_in(trigger: str, resolver: _Resolver) -> str:
+    try:
+        return (await resolver.locate(f"{trigger}@succeeded")).handle
+    except Refusal:
+        return f"{trigger}{NO_RUN_YET}"
 
 
 async def _awaited_handles(review: Review, resolver: _Resolver) -> list[str]:

@@ -97,14 +97,17 @@ class Submitter:
             return result
         return await self.ask(access, command, result)
 
-    async def prepare(self, access: Access, submission: Submission) -> tuple[SubmitResult, Submit | None]:
+    async def prepare(
+        self, access: Access, submission: Submission, trigger: str = ""
+    ) -> tuple[SubmitResult, Submit | None]:
         """Validate and compile a submission, and build the command that starts it. `ask` then sends the command.
 
         Returns `(result, command)`. `result` has the project and the warnings, but no workflow ID or handle yet.
         For a dry run, `command` is None, and `result.code` tells the client which files to upload, if any.
+        `trigger` is the `on` of a schedule that is being set.
         """
         refuse_repeat_fields(submission)
-        return await self._prepare(access, submission, None)
+        return await self._prepare(access, submission, None, trigger)
 
     async def _prepare_new_run(self, access: Access, request: Submission) -> tuple[SubmitResult, Submit | None]:
         """Do the work of `prepare`, but also accept a repeat. Schedules and shells use `prepare`, which refuses one."""
@@ -118,7 +121,7 @@ class Submitter:
         return await self._prepare(access, repeat.submission, repeat)
 
     async def _prepare(
-        self, access: Access, submission: Submission, repeat: Repeat | None
+        self, access: Access, submission: Submission, repeat: Repeat | None, trigger: str = ""
     ) -> tuple[SubmitResult, Submit | None]:
         self._check_request(submission)
         compiled = await self._compiler.compile(submission, access.team)
@@ -132,7 +135,7 @@ class Submitter:
         await review.check_workflow(compiled, self._auth)
         review.warnings += run_keys.check_keys(submission, needed_keys, self._capabilities)
 
-        await _resolve_run_inputs(review, compiled, repeat.kept_inputs() if repeat else {})
+        await _resolve_run_inputs(review, compiled, repeat.kept_inputs() if repeat else {}, trigger)
         if repeat:
             await repeat.pin_locks(review)
         command = await _build_command(review, compiled)
@@ -363,11 +366,13 @@ class Submitter:
             results[index] = error
 
 
-async def _resolve_run_inputs(review: Review, compiled: CompiledFile, kept: dict[str, RunInput]) -> None:
+async def _resolve_run_inputs(
+    review: Review, compiled: CompiledFile, kept: dict[str, RunInput], trigger: str = ""
+) -> None:
     if compiled.staging.may_name_runs(review.params):
         from ffd._api.submit.run_inputs import resolve_run_inputs  # Few commands need these modules.
 
-        await resolve_run_inputs(review, kept)
+        await resolve_run_inputs(review, kept, trigger)
 
 
 def _records_of_keys(command: Submit, answer: Answer | FfdError | None) -> Changes:
