@@ -27,3 +27,9 @@ def with_defaults_of(stored: Spec, spec: Spec) -> Spec:
         tasks=tuple(map(with_stored_retry, spec.tasks)),
         finally_tasks=tuple(map(with_stored_retry, spec.finally_tasks)),
     )
+
+
+def with_first_defaults(spec: Spec) -> Spec:
+    """Return `spec` as 0.11.0 compiled its file, which is the form that the stored digests of retries cover."""
+    tasks = tuple([replace(task, retry=Retry()) for task in (*spec.tasks, *spec.finally_tasks)])
+    return replace(with_defaults_of(Spec(spec.name, tasks), spec), rules=min(spec.rules, 2))
