@@ -216,7 +216,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         if name in spec.outputs and is_set_by_lower_rank(spec, attempt, name, (report.rank, 0)):
             warnings.pop(name, None)
     if cause is None:
-        doubts = exit_doubts(report, spec, attempt, {}, task.items[report.attempt.item].has_inputs)
+        doubts = exit_doubts(report, task.items[report.attempt.item].has_inputs)
         if report.uncaught:
             doubts += crash_doubts(report.uncaught, replica_spec, _may_contain_secrets(report, replica_spec))
         raise_for_item(work, live, report.attempt, doubts)

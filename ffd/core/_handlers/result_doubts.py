@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import posixpath
 import re
-from typing import Any, Final
+from typing import Final
 
 from ffd.core._causes.program_error import KILLED
 from ffd.core._document.script import command_of
 from ffd.core._handlers.doubts import raise_doubt
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._text import some
-from ffd.core._trials.copy_outputs import copy_outputs
+from ffd.core._trials.copy_outputs import trial_values
 from ffd.core._workflow.doubts import ARTIFACT_IF_INPUTS_READ, Doubts, new_doubt
 from ffd.core._workflow.live import LiveWorkflow
-from ffd.core.model import Attempt
 from ffd.core.reports import ReplicaExited
 from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL, Task
 
@@ -22,13 +21,8 @@ _KILLS: Final = re.compile(r"\b(?:p?kill|killall) +-")  # The script may have se
 _PYTHON_COMMAND: Final = re.compile(r"(?:exec )?\S*python[\d.]*['\"]? ([^|;&]*)")
 
 
-def exit_doubts(
-    report: ReplicaExited, spec: Task, attempt: Attempt, outputs: dict[str, Any], has_inputs: bool
-) -> Doubts:
-    """Return the report's own doubts, and those that follow from it.
-
-    `outputs` has what this replica set, and `has_inputs` is the field of its `Item`.
-    """
+def exit_doubts(report: ReplicaExited, has_inputs: bool) -> Doubts:
+    """Return the report's own doubts, and those that follow from it. `has_inputs` is the field of its `Item`."""
     doubts: Doubts = ()
     for doubt in report.doubts:
         if doubt.kind != ARTIFACT_IF_INPUTS_READ:
@@ -40,18 +34,6 @@ def exit_doubts(
             f"{some(report.edited_files)} changed after the workflow started, so the task may have read another version"
         )
         doubts += (new_doubt("edited_file", text),)
-    if attempt.exited and outputs:
-        differing = [
-            name
-            for name, value in outputs.items()
-            if name in spec.outputs and not spec.is_artifact(name) and attempt.outputs.get(name, value) != value
-        ]
-        if differing:
-            text = (
-                f"the replicas set different values for {some(differing)}, and the last one to end decides; "
-                "set outputs only on rank 0"
-            )
-            doubts += (new_doubt("rank_outputs", text),)
     return doubts
 
 
@@ -96,22 +78,10 @@ def check_trials_differ(work: StepContext, live: LiveWorkflow, name: str) -> Non
     ranked_task, output = ranked_output(live)
     if ranked_task != name:
         return
-    trials = [copy_outputs(live, copy) for copy in live.dag.copies.get(name, ())]
-    trials += [item.outputs for item in live.tasks[name].items if item.state == "succeeded" and item.outputs]
-    values = [outputs[output] for outputs in trials if isinstance(outputs.get(output), (int, float))]
+    values = [value for value in trial_values(live, name, output) if isinstance(value, (int, float))]
     if len(values) > 1 and len(set(values)) == 1:
         text = (
             f"all {len(values)} ranked trials have the same {output} ({values[0]}), so none is better than another; "
             "check that the program uses the swept values, and that it does not resume from an old checkpoint"
         )
         raise_doubt(work, live, new_doubt("equal_trials", text, name))
-
-
-def discarded_output_doubts(spec: Task, attempt: Attempt, outputs: dict[str, Any], warnings: dict[str, str]) -> Doubts:
-    """Return a doubt if a function's declared output has a warning in place of a value."""
-    if not spec.function:
-        return ()
-    for name, warning in {**(attempt.warnings or {}), **warnings}.items():
-        if name in spec.outputs and not spec.is_artifact(name) and name not in outputs and name not in attempt.outputs:
-            return (new_doubt("discarded_output", warning),)
-    return ()

@@ -7,6 +7,7 @@ import os
 import re
 import stat
 import termios
+from contextlib import suppress
 
 from ffd._cli.running.one_line.options import Job
 from ffd.core._workflow.one_line import STDIN_WARNING
@@ -17,8 +18,9 @@ NOT_ONE_ARGUMENT = re.compile(r"|[-+]?\.?\d\S*( +[-+]?\.?\d\S*)+|--?[A-Za-z]\S* 
 
 
 def input_warnings(job: Job) -> list[str]:
+    _refuse_redirected_stdin()
     warnings = []
-    if _stdin_has_data() and not _is_stdin_redirected():
+    if _stdin_has_data():
         warnings.append(f"warning: {STDIN_WARNING}")
     return warnings + _sweep_notes(job)
 
@@ -41,9 +43,7 @@ def stdin_doubt() -> str:
 
     Data in a pipe gets neither, because it may belong to a `while read` loop.
     """
-    if _is_stdin_redirected():
-        message, _, hint = STDIN_WARNING.partition("; ")
-        raise Refusal(message, hint=hint)
+    _refuse_redirected_stdin()
     return STDIN_WARNING if _stdin_has_file() else ""
 
 
@@ -51,12 +51,12 @@ def _stdin_has_file() -> bool:
     return _stdin_has_data() and stat.S_ISREG(os.fstat(0).st_mode)
 
 
-def _is_stdin_redirected() -> bool:
-    """Return whether stdin is an unread file that the parent process does not have, as after `ffd run ... < FILE`."""
-    try:
-        return _stdin_has_file() and not os.path.samestat(os.fstat(0), os.stat(f"/proc/{os.getppid()}/fd/0"))
-    except OSError:
-        return False
+def _refuse_redirected_stdin() -> None:
+    """Refuse an unread file on stdin that the parent process does not have, as after `ffd run ... < FILE`."""
+    with suppress(OSError):  # Without /proc, the file may be inherited.
+        if _stdin_has_file() and not os.path.samestat(os.fstat(0), os.stat(f"/proc/{os.getppid()}/fd/0")):
+            message, _, hint = STDIN_WARNING.partition("; ")
+            raise Refusal(message, hint=hint)
 
 
 def _stdin_has_data() -> bool:
