@@ -58,6 +58,6 @@ def test_outputs_that_bypass_the_termination_message_are_masked() -> None:
     posted = []
     env = {"KEY": "hf_madeup0123456789", "FFD_SECRET_NAMES": "KEY"}
     daemon = SimpleNamespace(post=lambda route, body: posted.append(body["outputs"]))
-    setup = SimpleNamespace(plan={"output_bytes": 10}, env=env, daemon=daemon)
+    setup = SimpleNamespace(plan={"output_bytes": 10}, env=env, daemon=daemon, rank=0)
     assert fit_outputs(setup, "rows=3\nurl=?t=hf_madeup0123456789\n", has_succeeded=True) == []
     assert posted == [{"rows": "3", "url": "?t=***SECRET***"}]
