@@ -148,7 +148,7 @@ def test_a_starving_gang_gives_up_its_reservation_and_hold():
     cluster.start(timeouts=Timeouts(run_ms=9 * HOUR))
     cluster.train(2)
     cluster.run(5 * MINUTE)
-    other = cluster.start()
+    other = cluster.start(preemptible=False)  # It cannot be a guest.
     assert cluster.state.reservations and cluster.state.ready_queue.holds and not cluster.running([other])
     budget(cluster, 0)
     cluster.run(SECOND)

@@ -180,7 +180,7 @@ def test_why_names_the_user_who_goes_first() -> None:
 def test_task_that_can_never_run_is_not_ahead_in_the_queue(user: str, project: str) -> None:
     cluster = Lab()
     start(cluster, "ann", 4)
-    start(cluster, user, 16, project=project)
+    assert why_page(cluster, start(cluster, user, 16, project=project)).position == 0
     assert why_page(cluster, start(cluster, "ann")).position == 1
 
 

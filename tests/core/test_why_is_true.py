@@ -149,7 +149,8 @@ def test_lines_never_contradict_each_other(seed: int, has_faults: bool, has_role
         pages = answers(world)
         for page in pages.values():
             assert not list(contradictions(page, len(pages))), page.checks
-        assert not pages or sum(page.position == 1 for page in pages.values()) == 1, "exactly one gang is next in line"
+        positions = [page.position for page in pages.values() if all(each.verdict != "fail" for each in page.checks)]
+        assert not positions or positions.count(1) == 1, "exactly one gang is next in line"
         world.run(3 * HOUR_MS)
         world.send(Poke())
 

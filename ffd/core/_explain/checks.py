@@ -234,5 +234,7 @@ def _order_check(exam: Examination, ahead: QueuePosition | None) -> Check:
     if exam.recovery is not None:
         detail = GROWN_GOES_LAST if exam.recovery.has_grown else RECOVERY_GOES_FIRST
         return Check(name="order", verdict="pass", detail=detail)
+    if not ahead.has_place:
+        return Check(name="order", verdict="pass", detail="it has no place in the queue until it can fit")
     is_next = not ahead.before_count
     return Check(name="order", verdict="pass" if is_next else "wait", detail=ahead_text(ahead), facts=ahead.facts())

@@ -73,6 +73,7 @@ class QueuePosition(NamedTuple):
     older: int  # gangs with the same priority that were submitted earlier
     aged: int  # gangs with a lower priority that are ahead because of aging
     is_exact: bool  # False if the search reached its limit, so that more may be ahead
+    has_place: bool = True  # False if the gang itself can never start
 
     @property
     def before_count(self) -> int:
@@ -80,8 +81,8 @@ class QueuePosition(NamedTuple):
 
     @property
     def position(self) -> int:
-        """The queue position, starting at 1, or 0 if it is unknown. Each tenant or user ahead counts once."""
-        return self.before_count + 1 if self.is_exact else 0
+        """The queue position, starting at 1, or 0 if it has none or is unknown. A tenant or user counts once."""
+        return self.before_count + 1 if self.is_exact and self.has_place else 0
 
     def facts(self) -> dict[str, object]:
         return {
@@ -106,7 +107,8 @@ def ahead_of(state: State, lane: Lane, it: PendingItem, sight: Visibility) -> Qu
     tenants, hidden, has_all_tenants = _tenants_ahead(state, lane, sight)
     in_project = _ahead_in_project(state, lane, it)
     is_exact = in_project.is_exact and has_all_tenants
-    return in_project._replace(tenants=tuple(tenants), hidden_count=hidden, is_exact=is_exact)
+    has_place = _blocks_others(state, entry_of(state, it, lane))
+    return in_project._replace(tenants=tuple(tenants), hidden_count=hidden, is_exact=is_exact, has_place=has_place)
 
 
 def _tenants_ahead(state: State, lane: Lane, visibility: Visibility) -> tuple[list[TenantAhead], int, bool]:
@@ -158,11 +160,12 @@ def has_work(state: State, branch: Branch) -> bool:
 def _competes(state: State, lane: Lane) -> bool:
     """Return whether a lane has a gang that others may have to wait for."""
     head = lane.head(state, None)
-    if head is None:
-        return False
+    return head is not None and _blocks_others(state, head[1])
+
+
+def _blocks_others(state: State, entry: Entry) -> bool:
     if not state.is_fair or not state.policy.backfill:
         return True  # Even a gang that can never start may block those behind it.
-    _rank, entry = head
     return can_ever_start(state, entry)
 
 

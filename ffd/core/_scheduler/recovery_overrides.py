@@ -190,7 +190,7 @@ def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHo
 
     uses_cache = not state.ready_queue.journal.is_open  # The journal is open during a dry run.
     # Ordinary preemption shares the cache, and uses the bare tenant path in its keys.
-    cache_key = (f"{live.tenant.path} with {len(kept)} holds", live.row.priority)
+    cache_key = (f"{live.tenant.path} with {len(kept)} holds", live.row.by, live.row.priority)
     change_counters = state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
     if uses_cache and shape.has_search_failed(cache_key, change_counters, state.allocations.version):
         return None

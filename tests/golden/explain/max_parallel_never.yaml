@@ -21,7 +21,7 @@ expected:
     max_parallel  pass    the task does not count toward max_parallel, because it cannot run with the current nodes and quotas
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       fail    will never run here: every node has H100
     space         wait    needs 1 A100, but no node has enough free resources
 

@@ -23,7 +23,7 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       fail    will never run here: the gang needs 5 replicas at once, and the eligible nodes can hold 2 in total
     space         wait    needs 5 x (8 GPUs): 2 of 5 replicas fit now; short by 3 replicas (24 GPUs)
 
@@ -43,7 +43,7 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       fail    will never run here: every node has H100
     space         wait    needs 8 B200, but no node has enough free resources
 
@@ -63,6 +63,6 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant default is enabled
     quota         pass    no quota applies
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       fail    will never run here: the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
     space         wait    needs 20000 x (8 GPUs): 2 of 20000 replicas fit now; short by 19998 replicas (159984 GPUs)

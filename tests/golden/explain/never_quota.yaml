@@ -22,6 +22,6 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
     quota         fail    requests more than its quota can ever allow (tenant team has a quota of 12 gpus, and the task needs 16)
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n1, n2

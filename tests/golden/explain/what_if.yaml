@@ -29,7 +29,7 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
     quota         fail    requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
 
@@ -48,7 +48,7 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
     quota         fail    requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
 
@@ -67,7 +67,7 @@ expected:
     max_parallel  pass    no limit
     tenant        pass    tenant team is enabled
     quota         fail    requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
-    order         pass    next in line
+    order         pass    it has no place in the queue until it can fit
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
 
