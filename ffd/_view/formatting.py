@@ -108,10 +108,10 @@ def _with_verdict(hang: Hang, failure: str) -> str:
 
 
 def _is_output_failure(cause: Cause) -> bool:
-    """Return whether a task failed only because an output was invalid or an artifact file was missing.
+    """Return whether a task failed only because an output was invalid or an artifact could not be registered.
 
-    In both cases the task's program succeeded. A missing artifact is still reported with exit code 1, which comes from
-    the shell script that ffd wraps around the program.
+    In both cases the task's program is not at fault. An artifact's error is still reported with exit code 1, which
+    comes from the shell script that ffd wraps around the program.
     """
     is_artifact_missing = cause.kind == "error" and cause.exit_code == 1 and cause.message not in ("", "exit code 1")
     return is_artifact_missing or cause.kind == "output"

@@ -145,7 +145,7 @@ async def test_failed_program_registers_no_artifacts(world: LocalWorld) -> None:
 @in_loop
 async def test_a_missing_artifact_fails_the_replica(world: LocalWorld) -> None:
     exited = await run(world, launch_of(A, argv=("true",), env={"FFD_ARTIFACT_m": "/nowhere/m"}))
-    assert (exited.exit_code, exited.kind) == (1, "error")
+    assert (exited.exit_code, exited.kind) == (1, "output")
     assert exited.message.startswith("artifact m: no regular file or directory exists at /nowhere/m")
 
 

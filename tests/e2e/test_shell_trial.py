@@ -135,6 +135,15 @@ def test_the_default_is_the_first_item_of_the_only_queued_task(trials: Trials, h
     assert trials.run("shell", "sweep", "--gpus", "0", "--", "ffd-task")[:2] == (0, "a\n")
 
 
+def test_a_trial_names_the_missing_artifacts_and_outputs(trials: Trials) -> None:
+    artifacts = {"model": {"path": "out/models", "store": True}, "plot": {"path": "plot.png", "store": True}}
+    run = 'mkdir -p out/model; touch plot.png; echo loss=1 >> "$FFD_OUTPUT"'
+    trials.submit("typo", run=run, resources=GPUS, artifacts=artifacts, outputs={"loss": "float", "acc": "float"})
+    code, _, stderr = trials.run("shell", "typo", "--gpus", "0", "--", "ffd-task")
+    assert code == 1 and "out/models" in stderr and "/out has model" in stderr, stderr
+    assert "no value for acc to" in stderr and "artifact plot" not in stderr
+
+
 @pytest.mark.full
 def test_arguments(trials: Trials) -> None:
     assert trials.run("shell", "--no-code", "--", "nothing-of-this-name")[0] == 127

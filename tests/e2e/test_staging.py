@@ -111,7 +111,7 @@ def test_failures_keep_their_status_or_say_what_went_wrong(daemon: RealDaemon) -
     expected = {
         "code": ("error", "exit code 7"),
         "signal": ("error", "killed by SIGUSR2"),
-        "missing": ("error", "artifact out: no regular file or directory exists at"),
+        "missing": ("output", "artifact out: no regular file or directory exists at"),
         "program": ("error", "the command no-such-program was not found on the task's PATH"),
         "gone": ("input", "cannot fetch the input x from ffd://default/000"),
         "foreign": ("input", "inputs: x: the artifact belongs to the project other"),

@@ -33,6 +33,7 @@ from ffd._portable.report_lines import OldArtifact, Record, TaskWarning
 from ffd._runner.artifacts import ARTIFACT, gang_exchange, room
 from ffd._runner.artifacts.gang_changes import InitialFiles
 from ffd._runner.artifacts.leftovers import record_path
+from ffd._runner.artifacts.missing import missing_artifact_text
 from ffd._runner.artifacts.space_wait import wait_after_success
 from ffd._runner.s3 import transfers
 from ffd._runner.setup import Setup, StagingError, failing_as, signatures
@@ -148,10 +149,9 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[Record]:
             places.append(f"{name} is at {copy.artifact.path}")
             continue
         if not os.path.exists(path) and not any(digests):
-            raise StagingError(
-                f"artifact {name}: no regular file or directory exists at {path}; "
-                f"make the task write to ${ARTIFACT}{name}, or correct the artifact's `path`"
-            )
+            errors.append(StagingError(missing_artifact_text(name, path)))
+            setup.copies.clear()  # The program's files stay where they are.
+            continue
         with _staying_active(setup, f"storing artifact {name}"):
             try:
                 with failing_as(f"cannot store artifact {name}"):
@@ -197,7 +197,10 @@ def _gathering(setup: Setup, name: str) -> Iterator[None]:
 
 def _copy_error(error: StagingError, places: list[str]) -> StagingError:
     """Build the error for a failed copy. A stored URI in its message keeps that blob for as long as the workflow."""
-    return StagingError(f"{str(error)[:450]}; the program had finished, and {', '.join(places)}", "output")
+    message = f"{str(error)[:450]}; the program had finished"
+    if places:
+        message += f", and {', '.join(places)}"
+    return StagingError(message, "output")
 
 
 def _copy_when_stable(setup: Setup, artifact: Artifact) -> _Copy:

@@ -18,5 +18,9 @@ def main(directory: str, action: str = "", *arguments: str) -> int:
         from ffd._runner.shell.attach import attach
 
         return attach(directory, arguments[0], int(arguments[1]))
+    if action == "check":
+        from ffd._runner.shell.task_results import check_results
+
+        return check_results(directory)
     print(f"error: this command is internal; run `ffd shell {os.environ.get('FFD_RUN', 'REF')}`", file=sys.stderr)
     return 2

@@ -106,7 +106,7 @@ def _greeting(shell: dict[str, Any], root: str) -> list[str]:
 
 
 def _write_task_command(directory: str, program: dict[str, Any], sdk: str) -> None:
-    """Write a command that starts the original task's program as its runtime did."""
+    """Write a command that starts the original task's program as its runtime did, and then checks its results."""
     launcher = "torchrun " if program["launcher"] == "torchrun" else ""
     if program["function"]:
         _write(f"{directory}/with.json", json.dumps(program["with"]))
@@ -117,8 +117,15 @@ def _write_task_command(directory: str, program: dict[str, Any], sdk: str) -> No
         script = launcher + (program["script"].lstrip() or shlex.join(program["argv"]))
     _write(f"{directory}/task.sh", with_checked_waits(script))
     path = shlex.quote(f"{directory}/task.sh")
-    lines = (f"cd {shlex.quote(os.getcwd())} || exit", f"command -v bash >/dev/null && exec bash -euo pipefail {path}")
-    _write(f"{directory}/bin/{TASK_COMMAND}", "\n".join(("#!/bin/sh", *lines, f"exec sh -eu {path}\n")))
+    lines = (
+        "#!/bin/sh",
+        f"cd {shlex.quote(os.getcwd())} || exit",
+        f"export FFD_OUTPUT={shlex.quote(f'{directory}/output')}",
+        ': >"$FFD_OUTPUT"',
+        f"if command -v bash >/dev/null; then bash -euo pipefail {path}; else sh -eu {path}; fi || exit",
+        f"exec {shlex.quote(f'{directory}/bin/{COMMAND}')} check\n",
+    )
+    _write(f"{directory}/bin/{TASK_COMMAND}", "\n".join(lines))
 
 
 def _write(path: str, text: str) -> None:

@@ -22,12 +22,13 @@ from msgspec.structs import replace
 from ffd.core._cache.cache_key import render_task
 from ffd.core._document.script_values import executed_script
 from ffd.core._expr import ExprError
-from ffd.core._packed_env import artifact_locations, artifact_variable, shell_settings, without_entries
+from ffd.core._packed_env import artifact_locations, artifact_variable, metrics_fields, shell_settings, without_entries
 from ffd.core._roles import lead_task
 from ffd.core._text import some
 from ffd.core._workflow.checkpoints.owner import checkpoint_owner
 from ffd.core._workflow.copies.subworkflows import run_subdir
 from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.metric_outputs import metric_outputs
 from ffd.core._workflow.skipped_attempts import checkpoint_generation
 from ffd.core.spec import Checkpoint, Task
 from ffd.errors import Refusal
@@ -77,9 +78,11 @@ def shell_source(live: LiveWorkflow, name: str, item: int) -> ShellSource:
     script = executed_script(spec.script, env) if live.dag.spec._keeps_values else spec.script
     program = {"script": script, "argv": argv, "function": spec.function, "with": with_}
     outputs = [output for output in spec.outputs if not spec.is_artifact(output)]
+    from_metrics = metric_outputs(spec) if metrics_fields(env) else []
+    expected = [output for output in outputs if output not in from_metrics]
     settings = {
         "source": ref,
-        "source_program": {**program, "outputs": outputs, "launcher": spec.gang.launcher},
+        "source_program": {**program, "outputs": outputs, "expected_outputs": expected, "launcher": spec.gang.launcher},
         "env": {artifact_variable(artifact): location for artifact, location in artifact_locations(env).items()},
         "checkpoint_dir": f"{live.row.id}/{name}.{item}.checkpoint{f'.{generation}' if generation else ''}",
         "checkpoint_path": "" if is_managed else path,

@@ -23,10 +23,6 @@ MAX_CHECKSUM_CHARS = 128
 INPUT_PREFIX = "input artifact"  # Starts the message of an error that is not the task's own fault.
 # The messages of an `ArtifactError`, by its code. Each table has one failure category.
 ERROR_MESSAGES = {
-    "missing": (
-        "no regular file or directory exists at {0}; "
-        "make the task write to $FFD_ARTIFACT_{1}, or correct the artifact's `path`"
-    ),
     "unset": "{0} is not set in the task's environment; use a different `path`",
     "unread": "cannot read {0}; see the task's log for details",
     "broken": "the path contains a line break after {0}; use a different `path`",
@@ -37,6 +33,10 @@ ERROR_MESSAGES = {
 }
 # Errors after the program has succeeded. Running it again would not help, so their failure category is `output`.
 _OUTPUT_ERROR_MESSAGES = {
+    "missing": (
+        "no regular file or directory exists at {0}; "
+        "make the task write to $FFD_ARTIFACT_{1}, or correct the artifact's `path`"
+    ),
     "unsummed": ERROR_MESSAGES["unread"],
     "overwritten": (
         "the items that share this directory overwrite each other's files, such as {0}; "
@@ -213,5 +213,5 @@ def _describe_error(error: report_lines.ArtifactError) -> tuple[str, str]:
     if code in INPUT_ERROR_MESSAGES:
         return "input", f"{INPUT_PREFIX} {name}: {INPUT_ERROR_MESSAGES[code].format(path)}"
     if code in _OUTPUT_ERROR_MESSAGES:
-        return "output", f"artifact {name}: {_OUTPUT_ERROR_MESSAGES[code].format(path)}"
+        return "output", f"artifact {name}: {_OUTPUT_ERROR_MESSAGES[code].format(path, name)}"
     return "error", f"artifact {name}: {ERROR_MESSAGES[code].format(path, name)}"

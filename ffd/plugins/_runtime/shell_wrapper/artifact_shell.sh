@@ -14,6 +14,7 @@
 # * `prepare` prints the fingerprint of whatever is already at an artifact's path, and withdraws that permission.
 # * `await_ranks` waits until the gang's other replicas have finished. It gives up on one that it cannot see starting,
 #   because the directory may not be shared between nodes after all.
+# * `list_beside` prints the first entries of the nearest existing directory above an absolute path.
 # * `register` records the artifact's size and checksum, and sets `is_old` if the program did not touch it. A resumed
 #   attempt may find it finished in its checkpoint directory (`is_checkpoint`, from leftovers.sh).
 
@@ -133,9 +134,20 @@ await_ranks() {
   rm -rf "$1"
 }
 
+list_beside() (
+  while set -- "${1%/*}"; [ ! -d "$1/" ]; do :; done
+  cd "$1/" || return
+  printf 'ffd: %s/ has:' "$1"
+  count=0
+  for entry in *; do
+    [ -e "$entry" ] && [ $((count += 1)) -le 20 ] && printf ' %s' "$entry"
+  done
+  echo
+)
+
 register() {
   case $2 in *://*) tell "$1" - - "$2"; return ;; esac
-  [ -f "$2" ] || [ -d "$2" ] || tell "$1" missing - "$2"
+  [ -f "$2" ] || [ -d "$2" ] || { list_beside "$2" >&2; tell "$1" missing - "$2"; }
   is_old=; ffd_unread=unsummed; measure "$1" "$2"
   # shellcheck disable=SC2034 # for earlier_runs.sh
   [ -z "$3" ] || [ "$3" != "$(fingerprint "$2" 2>/dev/null)" ] ||
