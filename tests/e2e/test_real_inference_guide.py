@@ -73,7 +73,9 @@ def test_ten_bad_shards_need_no_retry_and_are_all_named(page: PageRunner) -> Non
     write_project(work, {"env": task_env(install())})
     lines = [b"\xff" if number % 20 == 7 else text.encode() for number, text in enumerate(TEXTS)]
     (work / "texts.txt").write_bytes(b"\n".join(lines))
-    (work / "embed.yaml").write_text((work / "embed.yaml").read_text().replace("retry: {window: 1h}", "retry: 0"))
+    (work / "embed.yaml").write_text(
+        (work / "embed.yaml").read_text().replace("checkpoint: true", "retry: 0\n    checkpoint: true")
+    )
     names = ", ".join(f'"{number:05}"' for number in range(7, 200, 20))
     page.run(f"```console exit=1\n$ ffd run embed.yaml -p gpus=0 -p workers=2\n...all failed values: {names}...\n```")
     page.run("```console\n$ ffd describe embed\n...190 of 200 values done...\n```")

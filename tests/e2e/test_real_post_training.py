@@ -123,7 +123,7 @@ def test_grpo_survives_a_killed_judge_a_frozen_judge_and_a_crashed_trainer(daemo
 def test_a_trainer_that_dies_of_a_restarting_judge_names_the_judge(daemon: RealDaemon, tmp_path: Path) -> None:
     run = GrpoRun(daemon, tmp_path)
     run.edit("service: true", "service: true\n        restart: 1")
-    run.edit("{window: 6h}", "0")
+    run.edit("    checkpoint: ", "    retry: 0\n    checkpoint: ")
     script = run.project / "grpo.py"
     script.write_text(script.read_text().replace('api_key="unused"', 'api_key="unused", max_retries=0'))
     run.order("1.hang")

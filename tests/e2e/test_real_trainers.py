@@ -127,7 +127,7 @@ def test_each_checkpoint_of_the_trainer_gets_one_score(daemon: RealDaemon, tmp_p
     fields = re.findall(r"`(checkpoint: .*each.*?)`\s+and\s+`(.*?)`", GUIDE.read_text())[0]
     run.edit("checkpoint: {path: out}", "\n    ".join(fields))
     run.edit("--save_total_limit 5", "--save_total_limit 1")
-    run.edit("window: 6h", "window: 6h, max: 3")
+    run.edit("    metrics: ", "    retry: {window: 6h, max: 3}\n    metrics: ")
     run.edit("steps: 90", "steps: 40")
     (run.project / "eval.py").write_text(EVAL)
     (run.project / "export.py").write_text(EXPORT)
@@ -204,7 +204,7 @@ def roll_back_and_fix_a_bug(run: Run) -> None:
 
 
 def fail_and_retry(run: Run) -> None:
-    run.edit("window: 6h", "window: 2s")
+    run.edit("    metrics: ", "    retry: {window: 2s}\n    metrics: ")
     run.edit("torchrun train.py", "false train.py")
     run.ffd("restart llm/train --with llm.yaml")
     run.finish(exit_code=1)

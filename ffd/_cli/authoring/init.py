@@ -55,8 +55,7 @@ tasks:
     # name the directory in which the program saves its checkpoints.
     # checkpoint: {{path: out}}
     #
-    # With `checkpoint`, retry until six hours pass without a new one. Treat a long silence as a hang.
-    # retry: {{window: 6h}}
+    # With `checkpoint`, a crash is retried too. Treat a long silence as a hang.
     # timeout: {{idle: 15m}}
     #
     # Read curves from the log. See them with `ffd metrics {name}/main` or `ffd web`.
