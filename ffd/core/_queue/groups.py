@@ -110,6 +110,9 @@ class AgingBonus:
         self.most = most
         self.shared: dict[int, int] | None = None
 
+    def share(self, points_by_rank: dict[int, int]) -> None:
+        self.shared = points_by_rank
+
     def of(self, entry: Entry) -> int:
         if self.shared is not None and entry[ENTRY_RANK] in self.shared:
             return self.shared[entry[ENTRY_RANK]]

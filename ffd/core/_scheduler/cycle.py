@@ -87,7 +87,7 @@ from ffd.core._scheduler.reservation_slots import competing_reservations, has_fr
 from ffd.core._scheduler.resting import BRIEF_KINDS, rests_in_the_way
 from ffd.core._scheduler.retry_placement import drop_avoided_reservation, move_retry
 from ffd.core._scheduler.starvation import is_outranked, record_start, release_hold
-from ffd.core._scheduler.user_quota import user_quota_block
+from ffd.core._scheduler.user_quota import is_limited_after_preempting
 from ffd.core._scheduler.victim_rules import best_claims, weakens_claims
 from ffd.core._state.apply import State
 from ffd.core._state.avoiding_gangs import separate_avoiding
@@ -488,7 +488,7 @@ class Cycle:
         gang must still respect the other holds. Return None if there are no suitable victims.
         """
         lane = candidate.lane
-        if self._exceeds_user_limit(candidate):
+        if is_limited_after_preempting(self._state, lane, candidate.entry):
             return None
         reservation = victims_beside(self._state, candidate, self._obligations.recovery_holds(lane), self._now_ms)
         if reservation is None:
@@ -685,7 +685,7 @@ class Cycle:
         if preemptor is None:  # Enough preemptions are in progress for now.
             self._search_budget.check_again(lane, self._workflow_of(candidate), ask_again_at_ms)
             return None
-        if self._exceeds_user_limit(preemptor):
+        if is_limited_after_preempting(state, lane, preemptor.entry):
             return None
         if not self._search_budget.begin(lane, self._workflow_of(preemptor), self._now_ms, preemptor.entry):
             return None  # The gang may not preempt, a search would be pointless, or the budget is used up.
@@ -712,11 +712,6 @@ class Cycle:
         if until_ms is not None:
             self._search_budget.wait(lane, self._workflow_of(preemptor), until_ms)
         return None
-
-    def _exceeds_user_limit(self, candidate: Candidate) -> bool:
-        """Return whether `gpus-per-user` would keep a gang from starting even after it had preempted."""
-        size = smallest_size(candidate.lane.kind.shape)
-        return user_quota_block(self._state, candidate.lane, candidate.entry, size, will_preempt=True) is not None
 
     def _search_victims(
         self, candidate: Candidate, domains: frozenset[str], block: QuotaBlock | None

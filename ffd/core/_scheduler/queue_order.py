@@ -221,7 +221,7 @@ def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     queue = state.ready_queue
     bonus = queue.bonus(lane, policy.aging_admissions_count, policy.aging_points_count)
     if bonus.so_far_count >= bonus.every_count and queue.has_several_users(lane.project):
-        bonus.shared = shared_points(state, lane.project, bonus)
+        bonus.share(shared_points(state, lane.project, bonus))
     return bonus
 
 

@@ -58,6 +58,11 @@ def user_quota_block(
     return None
 
 
+def is_limited_after_preempting(state: State, lane: Lane, entry: Entry) -> bool:
+    """Return whether its user's limit would keep the gang `entry` from starting even after it had preempted."""
+    return user_quota_block(state, lane, entry, lane.kind.shape.sizes()[-1], will_preempt=True) is not None
+
+
 def _promised_gpus(state: State, live: LiveWorkflow, level: Tenant, excluded: Lane | None) -> int:
     """Return the GPUs of the user's gangs below `level` that are recovering, or are preempting outside `excluded`."""
     promises = [(hold.live, hold.usage) for hold in state.ready_queue.recovery_holds.values()]

@@ -522,8 +522,7 @@ class IndexedState(EligibilitySource):
         """
         duration_ms = self._backfill_duration_ms(live, task)
         only_workflow = live.row.id if task.gang.topology_with else ANY_WORKFLOW
-        project = live.tenant.path if self.is_fair else ALL_PROJECTS
-        user = live.row.by if self.is_fair else ""
+        project, user = (live.tenant.path, live.row.by) if self.is_fair else (ALL_PROJECTS, "")
         rerun = rerun_of(task) if self.policy.backfill and self.policy.reservations_count else "undeclared"
         lane = self.ready_queue.lane(
             task.resources, task.gang, only_workflow, is_small, duration_ms, project, user, owner, rerun, avoided
