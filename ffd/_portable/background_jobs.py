@@ -22,10 +22,9 @@ from ffd._portable.shell_files import load_shell
 
 REMEMBERED_CHARS = 8_000  # of the list of jobs. A shell may forget the exit codes of more jobs than fit.
 
+_PLACEHOLDERS = {"UNKNOWN": "{unknown}", "STOPPED": "{stopped}", "TRAPS_SIGNALS": "{traps_signals}"}
 _FUNCTIONS = " ".join(
-    load_shell(
-        __file__, "background_jobs.sh", REMEMBERED_CHARS=REMEMBERED_CHARS, UNKNOWN="{unknown}", STOPPED="{stopped}"
-    ).split()
+    load_shell(__file__, "background_jobs.sh", REMEMBERED_CHARS=REMEMBERED_CHARS, **_PLACEHOLDERS).split()
 )
 _JOBS = re.compile(r"\bjobs\b")  # In dash, this command makes the shell forget the jobs that have ended.
 _KILL_OR_STOP = re.compile(r"p?kill|killall|stop")
@@ -58,6 +57,7 @@ def with_checked_waits(script: str) -> str:
         consumed = offset
     functions = _FUNCTIONS.replace("{unknown}", "127" if _JOBS.search(script) else "")
     functions = functions.replace("{stopped}", _SIGNAL_CODES if _kills_indirectly(parsed) else "")
+    functions = functions.replace("{traps_signals}", "true" if _traps_signals(parsed) else "false")
     return f"{functions} {''.join(pieces)}{script[consumed:]}"
 
 
@@ -75,6 +75,11 @@ def _bare_waits(script: ShellScript) -> set[int]:
         if is_plain and not (has_trap and braces_count > 0):
             offsets.add(command.words[0].start)
     return offsets
+
+
+def _traps_signals(script: ShellScript) -> bool:
+    traps = (command.words for command in script.commands if command.words and command.words[0].text == "trap")
+    return any(word.text not in ("EXIT", "ERR", "0") for words in traps for word in words[2:])
 
 
 def _is_understood(script: str, parsed: ShellScript) -> bool:

@@ -1,24 +1,23 @@
-# shellcheck shell=sh
+# shellcheck shell=sh disable=SC2119,SC2120,SC2170,SC3028,SC3044 # other shells ignore what is only for Bash
 # Remember a script's background jobs, so that `_ffd_wait` can fail with one. See `background_jobs.py`, which joins
 # these lines, so each command needs a semicolon. The redirections hide the bookkeeping from `set -x`.
 #
 #     _ffd_jobs       "PID:LINE " for each job that this shell has started since its last bare `wait`
 #     _ffd_ignored    " PID " for each job that the script has killed, or whose exit code it has read itself
-#     _ffd_unknown    the codes that `wait` may return for a job whose exit code the shell has lost: 127 for a job that
-#                     it has forgotten, and 255 in Bash for one that ended just as a trap interrupted a `wait`
+#     _ffd_unknown    127 if the shell may have forgotten a job, for which `wait` returns that code
 
-_ffd_shell= _ffd_jobs= _ffd_ignored= _ffd_unknown=__UNKNOWN__;
+_ffd_shell='' _ffd_jobs='' _ffd_ignored='' _ffd_unknown=__UNKNOWN__;
 
 # A subshell inherits the variables, but not the jobs.
 _ffd_own_jobs() {
   _ffd_self=${BASHPID:-$(exec /bin/sh -c 'echo "$PPID"')};
-  [ "$_ffd_self" = "${_ffd_shell-}" ] || _ffd_shell=$_ffd_self _ffd_jobs= _ffd_ignored=;
+  [ "$_ffd_self" = "${_ffd_shell-}" ] || _ffd_shell=$_ffd_self _ffd_jobs='' _ffd_ignored='';
 } 2>/dev/null;
 
 _ffd_started() {
   _ffd_own_jobs;
   _ffd_jobs="$_ffd_jobs$!:$1 ";
-  [ ${#_ffd_jobs} -lt __REMEMBERED_CHARS__ ] || _ffd_unknown=${_ffd_unknown:-127};
+  [ ${#_ffd_jobs} -lt __REMEMBERED_CHARS__ ] || _ffd_unknown=127;
 } 2>/dev/null;
 
 # Take the first job from `_ffd_left`. Word splitting would depend on the script's IFS.
@@ -67,11 +66,10 @@ disown() { _ffd_jobs=; command disown "$@"; };
 wait() {
   command wait "$@" && _ffd_code=0 || _ffd_code=$?;
   {
-    [ "$_ffd_code" -le 128 ] || _ffd_unknown="127 255";
     if [ $# = 0 ]; then
-      _ffd_jobs= _ffd_ignored=;
+      _ffd_jobs='' _ffd_ignored='';
     elif ! _ffd_ignore "$@"; then
-      _ffd_unknown=${_ffd_unknown:-127};
+      _ffd_unknown=127;
       [ "$_ffd_code" = 0 ] || _ffd_ignore_all ended;
     fi;
     return "$_ffd_code";
@@ -87,19 +85,33 @@ _ffd_wait_for() {
   fi;
 };
 
+# Wait for all jobs in one command, because a signal between two `wait` commands would interrupt neither. Fail if a trap
+# has interrupted it. BusyBox then forgets their exit codes.
+_ffd_wait_for_all() {
+  {
+    _ffd_left=$_ffd_jobs;
+    while _ffd_next_job; do set -- "$@" "$_ffd_pid"; done;
+    [ $# != 0 ] || return 0;
+    _ffd_unknown=127;
+  } 2>/dev/null;
+  command wait "$@" && _ffd_code=0 || _ffd_code=$?;
+  for _ffd_pid; do
+    if [ "$_ffd_code" -gt 128 ] && command kill -0 "$_ffd_pid"; then return "$_ffd_code"; fi;
+  done 2>/dev/null;
+};
+
 # A trap can call these functions during a `wait`, so the remaining jobs, the result and the current job's PID and line
 # are the arguments $1 to $4.
 _ffd_wait() {
   { _ffd_own_jobs; set -- "$_ffd_jobs" 0; } 2>/dev/null;
+  if __TRAPS_SIGNALS__; then _ffd_wait_for_all || return; fi;
   while { _ffd_left=$1; _ffd_next_job && set -- "$_ffd_left" "$2" "$_ffd_pid" "${_ffd_job#*:}"; } 2>/dev/null; do
     _ffd_wait_for "$3" && _ffd_code=0 || _ffd_code=$?;
     {
-      # A trap has interrupted the `wait`.
-      if [ "$_ffd_code" -gt 128 ] && command kill -0 "$3"; then
-        _ffd_unknown="127 255";
-        return "$_ffd_code";
-      fi;
-      case " 0 $_ffd_unknown __STOPPED__ " in *" $_ffd_code "*) continue ;; esac;
+      # A trap that a sourced file has set can interrupt this `wait`.
+      if [ "$_ffd_code" -gt 128 ] && command kill -0 "$3"; then return "$_ffd_code"; fi;
+      # Bash returns -1 for a job that ended just as a trap interrupted an earlier `wait`.
+      case " 0 -1 $_ffd_unknown __STOPPED__ " in *" $_ffd_code "*) continue ;; esac;
       case $_ffd_ignored in *" $3 "*) continue ;; esac;
       [ "$2" != 0 ] || set -- "$1" "$_ffd_code" "$3" "$4";
     } 2>/dev/null;

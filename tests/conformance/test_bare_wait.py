@@ -118,13 +118,18 @@ def test_the_other_jobs_finish_and_the_log_names_the_line(shell, tmp_path):
     assert result.stderr == "ffd: the background job of line 2 failed with exit code 3\n"
 
 
-def test_a_trap_interrupts_the_wait_and_keeps_its_standard_error(shell, tmp_path):
-    script = (
-        "trap 'echo saving >&2' USR1\nsleep 30 & p=$!\n(sleep 0.2; kill -USR1 $$) &\nwait || echo $?\nkill $p; wait"
-    )
-    result = run(shell, tmp_path, script)
+@pytest.mark.parametrize("jobs", ["sleep 30 & p=$!\n{timer}", "{timer}\nsleep 30 & p=$!"])
+def test_a_trap_interrupts_the_wait_and_keeps_its_standard_error(shell, tmp_path, jobs):
+    jobs = jobs.format(timer="(sleep 0.2; kill -USR1 $$) &")
+    result = run(shell, tmp_path, f"trap 'echo saving >&2' USR1\n{jobs}\nwait || echo $?\nkill $p; wait")
     assert (result.returncode, result.stdout) == (0, "138\n")
     assert "saving" in result.stderr
+
+
+@pytest.mark.parametrize("name", ["bash", "bash -c", "dash"])
+def test_a_script_that_traps_a_signal_also_fails_with_a_job(name, tmp_path):
+    assert run(SHELLS[name], tmp_path, "trap : USR1; (exit 3) & sleep 0.1 & wait").returncode == 3
+    assert run(SHELLS[name], tmp_path, "trap : USR1; true & wait; wait").returncode == 0
 
 
 def test_the_exit_code_is_that_of_the_first_job_that_failed_by_itself(shell, tmp_path):

@@ -185,3 +185,16 @@ def test_every_command_refuses_a_certain_mistake(tmp_path: Path) -> None:
     finally:
         runner.close()
     assert not (tmp_path / "work/ran").exists()
+
+
+def test_a_bare_wait_fails_with_its_job_and_a_closed_pipe_is_explained(client: ffd.Daemon, tmp_path: Path) -> None:
+    tasks = {
+        "fails": {"run": "(exit 3) &\nsleep 0.1 &\nwait"},
+        "role": {"roles": {"only": {"run": "(exit 3) & wait"}}},
+        "kills": {"run": "sleep 600 & sleep 0.1; kill $!; wait"},
+        "pipe": {"run": "yes | head -1"},
+    }
+    run = submit(client, tmp_path, "waits", tasks).wait(WAIT_S)
+    assert [name for name in tasks if run[name].state == "succeeded"] == ["kills"]
+    assert "the background job of line 1 failed with exit code 3" in run["fails"].logs()
+    assert "closed a pipe early" in str(run["pipe"].why())

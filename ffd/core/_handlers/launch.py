@@ -270,6 +270,7 @@ def _basic_request(
         argv=argv,
         function=task.function,
         with_=with_,
+        checks_waits=live.dag.spec._keeps_values,
         is_sbatch=task.kind == "sbatch",
         # Inputs and outputs
         inputs=input_artifacts(live, live_task, evaluated_fields) if has_expressions else (),

@@ -371,6 +371,8 @@ def run_locally(launch: Launch, directory: Path) -> str:
     [
         ({"argv": ("echo", "$(X) $$ $$(X) ${X}"), "env": {"X": "1"}}, "$(X) $$ $$(X) ${X}\n"),
         ({"script": 'echo "$X $(echo 2)"\nfalse | true; echo no'}, None),
+        ({"script": "(exit 3) & true & wait; echo no", "checks_waits": True}, None),
+        ({"script": "echo $$ >/dev/null & wait; echo yes", "checks_waits": True}, "yes\n"),
         ({"script": 'echo "$X $(echo 2)" $((1 + 2))', "env": {"X": "$(FFD_TASK)"}}, "$(FFD_TASK) 2 3\n"),
         (
             {"script": 'cat "conf/a b.txt"; echo ${FFD_FILE_0-}', "files": {"conf/a b.txt": "it's $(X)\n"}},
