@@ -74,11 +74,11 @@ async def pinned(client: Client, target: Target) -> Target:
     return target._replace(workflow=page.ref or page.handle)
 
 
-async def ref_to_stream(client: Client, ref: str) -> str:
-    """Return the ID for a name that is to be streamed, because only a unary call says whose run a name selects."""
-    if not ref or EXACT_REF.fullmatch(ref):
-        return ref
-    return str((await client.get(ref)).id)
+async def say_whose(client: Client, ref: str) -> None:
+    """Print whose run `ref` selects, for a command that sends it only in streams, which carry no notes."""
+    if ref and not EXACT_REF.fullmatch(ref):
+        with suppress(Refusal):  # The command's own request reports it.
+            await client.get(ref)
 
 
 async def find_task(client: Client, target: Target) -> TaskPage:

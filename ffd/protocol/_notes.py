@@ -1,7 +1,7 @@
 """Notes that accompany a response, such as whose run a name has selected.
 
 Any code that serves a request can add one. The server sends them percent-encoded and separated by commas, in the
-header `HEADER` of an HTTP response that is not a stream, and in the metadata of a unary gRPC call.
+header `HEADER` of an HTTP response, and in the metadata of a unary gRPC call.
 """
 
 from __future__ import annotations
@@ -31,8 +31,9 @@ def add(text: str) -> None:
         notes.append(encoded)
 
 
-def header_of(notes: list[str]) -> dict[str, str]:
-    """Return the header that carries the collected notes, or none if there are no notes."""
+def header() -> dict[str, str]:
+    """Return the header that carries the request's notes, or none if there are no notes."""
+    notes = _collected.get()
     return {HEADER: ",".join(notes)} if notes else {}
 
 

@@ -91,10 +91,10 @@ def unary(
                         _requests(stream, serving.limits) if many else await _single_request(stream, serving.limits)
                     )
                     await access.recheck()
-                    notes = _notes.collect()
+                    _notes.collect()
                     reply = await method(self, access, (authorization, request) if with_authorization else request)
-                if notes:
-                    await stream.send_initial_metadata(metadata=_notes.header_of(notes))
+                if notes := _notes.header():
+                    await stream.send_initial_metadata(metadata=notes)
                 await stream.send_message(_message(reply))
                 # Send the trailers while the call is still tracked. During shutdown, the server closes its connections
                 # as soon as no calls remain.

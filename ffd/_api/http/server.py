@@ -76,6 +76,7 @@ class HttpServer:
         self._public_origin = f"{public.scheme}://{public.authority}".lower() if public else None
         self._server: asyncio.AbstractServer | None = None
         app = web.Application(middlewares=[self._guard], client_max_size=serving.limits.document_bytes)
+        app.on_response_prepare.append(_add_notes)
         for route in ROUTES:
             handler = self._handler(route)
             app.router.add_route(route.method, route.path, handler)
@@ -132,10 +133,8 @@ class HttpServer:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Next) -> web.StreamResponse:
-        notes = _notes.collect()
+        _notes.collect()
         response = await self._respond(request, handler)
-        if notes and not response.prepared:
-            response.headers.update(_notes.header_of(notes))
         if _is_worth_compressing(request, response):
             response.enable_compression(web.ContentCoding.gzip)
         if "Upgrade" in request.headers and self._forwarding(request).is_forwarded:
@@ -430,6 +429,10 @@ def _wants_stream(request: web.Request, route: Route) -> bool:
     if route.stream is None or request.method == "HEAD":
         return False
     return route.handler is None or EVENTS_TYPE in request.headers.get("Accept", "")
+
+
+async def _add_notes(request: web.Request, response: web.StreamResponse) -> None:
+    response.headers.update(_notes.header())
 
 
 def _response(result: Any) -> web.Response:

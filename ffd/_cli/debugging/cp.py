@@ -57,6 +57,7 @@ def cp(
         raise click.BadParameter("the path is not valid UTF-8; copy its directory instead", param_hint="REF/TASK:PATH")
 
     async def work(client: Client) -> Copied:
+        await refs.say_whose(client, target.workflow)
         replica = await replica_of(client, target, rank, role)
         try:
             return await copy_files(

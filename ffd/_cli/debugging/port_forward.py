@@ -16,7 +16,7 @@ import click
 
 from ffd._cli import output
 from ffd._cli.debugging.exec import RANK, replica_of
-from ffd._cli.refs import ROLE_PATTERN, TARGET, Target
+from ffd._cli.refs import ROLE_PATTERN, TARGET, Target, say_whose
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._view import terminal
 from ffd.core.model import TERMINAL
@@ -77,6 +77,7 @@ async def pin_replica(client: Client, replica: pb.ReplicaRef, port: int) -> pb.P
 
     await client._port_forward(pb.PortForwardRequest(replica=replica, port=port, check_only=True), None, remember)
     found.replica.attempt = replica.attempt
+    await say_whose(client, replica.ref)
     return found
 
 

@@ -83,8 +83,8 @@ def events(
         read = client.events if export or form == "text" else client.watch
         has_gap = False
         format_events = _formatter("export" if export else form)
-        run = await refs.ref_to_stream(client, ref)
-        async for page in read(run, token=token, project=_project_filter(session, ref), follow=follow):
+        await refs.say_whose(client, ref)
+        async for page in read(ref, token=token, project=_project_filter(session, ref), follow=follow):
             if page.gap:
                 terminal.say("-- some events are missing because the daemon no longer stores them --")
                 has_gap = True
@@ -176,8 +176,8 @@ def watch(session: Session, target: refs.Target | None, from_start: bool, form: 
     async def work(client: Client) -> None:
         read = client.events if form == "text" else client.watch
         format_events = _formatter(form)
-        run = await refs.ref_to_stream(client, ref)
-        async for page in read(run, token=START if from_start else "", project=_project_filter(session, ref)):
+        await refs.say_whose(client, ref)
+        async for page in read(ref, token=START if from_start else "", project=_project_filter(session, ref)):
             if page.gap:
                 terminal.say("-- some events were skipped because this client could not keep up --")
             output.write(format_events(page.events))

@@ -66,7 +66,7 @@ def tui(
             client, name=name, start=" ".join(start), is_readonly=readonly, is_ascii=use_ascii, is_demo=is_demo,
             run_command=partial(_run_command, session.flags),
         )  # fmt: skip
-        client._connection.on_note = cache(partial(dashboard.notify, markup=False))  # Each note is shown once.
+        client._connection.on_note = cache(dashboard.show_result)  # Each note is shown once.
         await dashboard.run_async(mouse=not no_mouse)
 
     session.browse(work)
