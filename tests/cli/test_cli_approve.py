@@ -111,12 +111,9 @@ def test_approval_is_bound_to_one_run_and_its_approvers(users: Users) -> None:
     for run in ("llm.1", "llm.2"):
         users.python("bob").submit(WORKFLOW_YAML)
         users.wait_for_approval_request(run)
-    assert (
-        "'llm' is ambiguous: it could refer to llm.2, llm.1"
-        in users.run("anna", "approve", "llm/publish", code=7).stderr
-    )
+    assert "to act on that run, write llm.2" in users.run("anna", "approve", "llm/publish", code=7).stderr
     users.python("anna").run("llm.1")["publish"].reject()
-    assert users.run("anna", "approve", "llm/publish").stdout == "llm.2/publish approved\n"
+    assert users.run("anna", "approve", "llm.2/publish").stdout == "llm.2/publish approved\n"
 
     ungated = WORKFLOW_YAML.replace(", approve: [group:llm-leads]", "")
     denied = users.run("bob", "retry", "llm.1", "--with", "-", input=ungated, code=4).stderr

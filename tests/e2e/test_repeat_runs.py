@@ -180,7 +180,7 @@ def test_sub_workflows_are_stored_and_compiled_for_the_new_values(team) -> None:
 
     team.ana.write({"src/notes.txt": ""})
     team.ana.run("flows/main.yaml", "-p", "xs=[1]", "--code", "src")
-    assert "sub-workflow ../steps/one.yaml is not in place" in team.bo("code", "get", "nested", "out").stderr
+    assert "sub-workflow ../steps/one.yaml is not in place" in team.bo("code", "get", "nested.3", "out").stderr
 
 
 def test_code_get_fails_and_writes_nothing_for_a_run_without_a_snapshot(team) -> None:

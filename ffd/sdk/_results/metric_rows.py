@@ -19,7 +19,7 @@ async def metric_rows(
     """Return one row per point. `path` is the URL path of the workflow, and the rest is as in `Task.metrics`."""
     if item is not None and item < 0:
         raise Refusal(f"{task} has no item {item}", code="not_found", field="item")
-    query = {"task": task, "item": item, "name": name, "attempt": attempt, "points": points}
+    query: dict[str, Any] = {"task": task, "item": item, "name": name, "attempt": attempt, "points": points}
     table, after = Table(), ""
     names: dict[str, None] = {}
     warnings: dict[str, None] = {}
