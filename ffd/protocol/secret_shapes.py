@@ -17,6 +17,7 @@ class SecretPage(msgspec.Struct, frozen=True):
         problem: Why the daemon cannot decrypt the value, or "".
         warnings: After the value was set, what is probably wrong with it.
         updated_by_display_name: In a list, the display name of `updated_by`, or "".
+        owner: For a personal secret, the user whose runs get it. It is "" for a secret of the project.
     """
 
     project: str
@@ -27,6 +28,7 @@ class SecretPage(msgspec.Struct, frozen=True):
     problem: str = ""
     warnings: tuple[str, ...] = ()
     updated_by_display_name: str = ""
+    owner: str = ""
 
 
 class SecretList(msgspec.Struct, frozen=True):

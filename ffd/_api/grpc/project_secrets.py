@@ -16,15 +16,19 @@ class Secrets(secrets_grpc.SecretsBase):
 
     @unary("set_secret")
     async def Set(self, access: Access, request: pb.SetSecretRequest) -> SecretPage:
-        return await self.serving.secrets.set(access, request.project, request.name, request.value)
+        return await self.serving.secrets.set(
+            access, request.project, request.name, request.value, mine=request.mine, force=request.force
+        )
 
     @unary("secrets")
     async def List(self, access: Access, request: pb.ListSecretsRequest) -> SecretList:
-        return await self.serving.secrets.page(access, request.project, request.after)
+        return await self.serving.secrets.page(access, request.project, request.after, mine=request.mine)
 
     @unary("remove_secret")
     async def Remove(self, access: Access, request: pb.SecretRequest) -> SecretPage:
-        return await self.serving.secrets.remove(access, request.project, request.name)
+        return await self.serving.secrets.remove(
+            access, request.project, request.name, mine=request.mine, user=request.user, force=request.force
+        )
 
     @unary("rotate_secret_key")
     async def Rotate(self, access: Access, request: pb.RotateKeyRequest) -> KeyRotation:

@@ -12,7 +12,36 @@ class SecretBody(Body):
 
 
 class ListSecrets(Scope):
+    """The selection of secrets to list.
+
+    Attributes:
+        mine: List only the caller's personal secrets.
+    """
+
     after: str = ""
+    mine: bool = False
+
+
+class SetSecret(Scope):
+    """The options for changing a secret.
+
+    Attributes:
+        mine: Change the caller's personal secret, which only their runs get, and not the project's.
+        force: Change the project's secret even if another user has set it.
+    """
+
+    mine: bool = False
+    force: bool = False
+
+
+class RemoveSecret(SetSecret):
+    """The options for deleting a secret.
+
+    Attributes:
+        user: Delete this user's personal secret. Requires an admin of the project.
+    """
+
+    user: str = ""
 
 
 def _name(call: Call) -> str:
@@ -20,15 +49,21 @@ def _name(call: Call) -> str:
 
 
 async def set_secret(call: Call) -> SecretPage:
-    return await call.serving.secrets.set(call.access, call.query.project, _name(call), call.body.value)
+    query = call.query
+    return await call.serving.secrets.set(
+        call.access, query.project, _name(call), call.body.value, mine=query.mine, force=query.force
+    )
 
 
 async def list_secrets(call: Call) -> SecretList:
-    return await call.serving.secrets.page(call.access, call.query.project, call.query.after)
+    return await call.serving.secrets.page(call.access, call.query.project, call.query.after, mine=call.query.mine)
 
 
 async def remove(call: Call) -> SecretPage:
-    return await call.serving.secrets.remove(call.access, call.query.project, _name(call))
+    query = call.query
+    return await call.serving.secrets.remove(
+        call.access, query.project, _name(call), mine=query.mine, user=query.user, force=query.force
+    )
 
 
 async def rotate(call: Call) -> KeyRotation:
@@ -40,6 +75,6 @@ ONE = S + "/{id}/{key}"
 SECRET_ROUTES: tuple[Route, ...] = (
     Route("GET", S, "secrets", "List secrets, without their values", list_secrets, SecretList, ListSecrets),
     Route("POST", S + ":rotate", "rotate_secret_key", "Re-encrypt all secrets with a new key", rotate, KeyRotation),
-    Route("PUT", ONE, "set_secret", "Create or replace a secret", set_secret, SecretPage, Scope, SecretBody),
-    Route("DELETE", ONE, "remove_secret", "Delete a secret", remove, SecretPage, Scope),
+    Route("PUT", ONE, "set_secret", "Create or replace a secret", set_secret, SecretPage, SetSecret, SecretBody),
+    Route("DELETE", ONE, "remove_secret", "Delete a secret", remove, SecretPage, RemoveSecret),
 )

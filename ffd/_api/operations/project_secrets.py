@@ -16,14 +16,16 @@ import anyio.to_thread
 import msgspec
 
 from ffd._api.access import Access
-from ffd._api.auth.permissions import covers
+from ffd._api.auth.permissions import covers, holds
 from ffd._api.auth.request_context import DEFAULT_PROJECT
 from ffd._api.auth.user_names import display_names
+from ffd._api.limits import check_name
+from ffd._view.user_label import user_label
 from ffd.errors import Refusal
 from ffd.plugins._interfaces.records import Changes, Records
 from ffd.plugins._secrets.keys import Keyring
 from ffd.plugins._secrets.run_secrets import RUN_SECRETS, context_of
-from ffd.plugins._secrets.stored import SECRETS, StoredSecret, decode, decrypt, record_key, split_key
+from ffd.plugins._secrets.stored import SECRETS, SecretId, StoredSecret, decode, decrypt, record_key, split_key
 from ffd.plugins._secrets.values import value_warning
 from ffd.plugins.ports import Capabilities
 from ffd.protocol.secret_shapes import SECRET_BYTES, KeyRotation, SecretList, SecretPage
@@ -39,10 +41,19 @@ class ProjectSecrets:
         self._capabilities = capabilities
         self._writing = asyncio.Lock()  # otherwise, a rotation could write back a value that was just replaced
 
-    async def set(self, access: Access, project: str, name: str, value: str) -> SecretPage:
-        """Create or replace a secret."""
-        key = _checked_key(access, project, name)
+    async def set(
+        self, access: Access, project: str, name: str, value: str, *, mine: bool = False, force: bool = False
+    ) -> SecretPage:
+        """Create or replace a secret of the project, or with `mine` a personal one.
+
+        Replacing a value that another user has set needs `force`.
+        """
+        wanted = _checked_id(access, project, name, access.principal.name if mine else "")
+        key = record_key(*wanted)
         _check_value(value)
+        if mine and access.principal.is_job:
+            message = "a CI job cannot have personal secrets, because other jobs have the same name"
+            raise Refusal(message, field="mine", hint="pass the key with --env, or store it for the project")
         if not self._capabilities.delivers_secrets:
             message = "this daemon's runtime cannot pass stored secrets to tasks"
             raise Refusal(message, code="unsupported", hint="use the runtime's own secrets, if it has any")
@@ -50,37 +61,61 @@ class ProjectSecrets:
             view, key_file = await access.engine.records().cached(SECRETS), access.engine.secret_keys
             if key not in view:
                 _check_room(view, key)
+            elif not force:
+                hint = f"store your own with `ffd secret set {name} --mine`, or add --yes to replace it for everyone"
+                await _refuse_others_value(access, wanted, view[key], hint)
             # If secrets exist, the key file was lost. A new one would hide that, and a restore would overwrite it.
             if not view:
                 await _to_completion(anyio.to_thread.run_sync(key_file.create_if_missing))
             keyring = await anyio.to_thread.run_sync(key_file.read)
             secret = StoredSecret(keyring.encrypt(value, key), access.principal.name, time.time_ns() // 1_000_000)
-            changes = {key: msgspec.msgpack.encode(secret)}
-            await _to_completion(access.write(changes, project=split_key(key)[0], target=name))
-        warning = value_warning(name, value)
-        return msgspec.structs.replace(_page(key, secret), warnings=(warning,) if warning else ())
+            await _to_completion(_write(access, wanted, msgspec.msgpack.encode(secret)))
+        warnings = [value_warning(name, value)]
+        if not mine and record_key(wanted.project, name, access.principal.name) in view:
+            warnings.append(f"your own runs still get your personal {name}; `ffd secret rm {name} --mine` deletes it")
+        return msgspec.structs.replace(_page(key, secret), warnings=tuple(filter(None, warnings)))
 
-    async def remove(self, access: Access, project: str, name: str) -> SecretPage:
-        """Delete a secret. Raise `Refusal` (`not_found`) if there is none, so that a typo is not a success."""
-        key = _checked_key(access, project, name)
-        project = split_key(key)[0]
+    async def remove(
+        self, access: Access, project: str, name: str, *, mine: bool = False, user: str = "", force: bool = False
+    ) -> SecretPage:
+        """Delete a secret of the project, or the personal one of the caller (`mine`) or of another `user`.
+
+        Deleting a project's secret that another user has set needs `force`. Raise `Refusal` (`not_found`) if there is
+        no such secret, so that a typo is not a success.
+        """
+        if mine and user:
+            raise Refusal("`mine` cannot be combined with `user`", field="user", hint="pass only one of them")
+        owner = access.principal.name if mine else check_name(user, "user", access.limits)
+        wanted = _checked_id(access, project, name, owner)
+        key = record_key(*wanted)
+        if not _is_visible(access, wanted):
+            message = f"only an admin of project {wanted.project} can delete another user's personal secret"
+            raise access.refused(Refusal(message, code="forbidden", field="user"), wanted.project, name)
         async with self._writing:
             record = (await access.engine.records().cached(SECRETS)).get(key)
             if record is None:
-                message = f"project {project} has no stored secret {name}"
-                raise Refusal(message, code="not_found", field="name", hint="run `ffd secret ls` to list the secrets")
-            await _to_completion(access.write({key: None}, project=project, target=name))
+                raise _not_found(wanted)
+            if not owner and not force:
+                hint = "add --yes to delete it for everyone, or --mine to delete your personal one"
+                await _refuse_others_value(access, wanted, record, hint)
+            await _to_completion(_write(access, wanted, None))
         return _page(key, decode(record))
 
-    async def page(self, access: Access, project: str = "", after: str = "") -> SecretList:
-        """List the secrets of `project` and its subprojects, or of all projects that the caller can read."""
+    async def page(self, access: Access, project: str = "", after: str = "", *, mine: bool = False) -> SecretList:
+        """List the secrets of `project` and its subprojects, or of all projects that the caller can read.
+
+        With `mine`, list only the caller's personal secrets.
+        """
         if project:
             access.check_project(project)
         view, size = await access.engine.records().cached(SECRETS), access.limits.page_count
 
         def is_wanted(key: str) -> bool:
-            owner = split_key(key)[0]
-            return key > SECRETS + after and (covers(project, owner) if project else access.may_use(owner))
+            found = split_key(key)
+            if key <= SECRETS + after or (mine and found.owner != access.principal.name):
+                return False
+            is_in_scope = covers(project, found.project) if project else access.may_use(found.project)
+            return is_in_scope and _is_visible(access, found)
 
         keys = heapq.nsmallest(size + 1, filter(is_wanted, view))
         records, key_file = {key: view[key] for key in keys[:size]}, access.engine.secret_keys
@@ -117,8 +152,8 @@ class ProjectSecrets:
         return KeyRotation(keyring.current_id, str(key_file.path), count, len(outdated) - count)
 
 
-def _checked_key(access: Access, project: str, name: str) -> str:
-    """Check the caller's permission and the secret's name, and return the key of its record."""
+def _checked_id(access: Access, project: str, name: str, owner: str) -> SecretId:
+    """Check the caller's permission in the project, and the secret's name."""
     from ffd.core._document.tasks import is_secret_reference  # It loads the workflow compiler.
 
     project = access.check_project(project or DEFAULT_PROJECT)
@@ -128,7 +163,37 @@ def _checked_key(access: Access, project: str, name: str) -> str:
             field="name",
             hint="use lowercase letters, digits, - and . in NAME; KEY may also contain capitals and _",
         )
-    return record_key(project, name)
+    return SecretId(project, name, owner)
+
+
+def _is_visible(access: Access, secret: SecretId) -> bool:
+    """Return whether the caller may list and delete a secret. A personal one needs its owner or a project's admin."""
+    return secret.owner in ("", access.principal.name) or holds(access.principal, "project_admin", secret.project)
+
+
+async def _refuse_others_value(access: Access, secret: SecretId, record: bytes, hint: str) -> None:
+    """Raise `Refusal` (`conflict`) if another user has set the value in `record`."""
+    setter = decode(record).updated_by
+    if setter in ("", access.principal.name):  # A damaged record names nobody.
+        return
+    label = user_label(setter, (await display_names(access.engine))(setter))
+    message = f"the secret {secret.name} of project {secret.project} was set by {label}, and other runs may use it"
+    raise access.refused(Refusal(message, code="conflict", field="force", hint=hint), secret.project, secret.name)
+
+
+def _not_found(secret: SecretId) -> Refusal:
+    message = f"project {secret.project} has no stored secret {secret.name}"
+    hint = "run `ffd secret ls` to list the secrets"
+    if secret.owner:
+        message = f"{secret.owner} has no personal secret {secret.name} in project {secret.project}"
+    else:
+        hint += "; to delete a personal one, add --mine"
+    return Refusal(message, code="not_found", field="name", hint=hint)
+
+
+async def _write(access: Access, secret: SecretId, record: bytes | None) -> None:
+    detail = f"owner={secret.owner}" if secret.owner else ""
+    await access.write({record_key(*secret): record}, project=secret.project, target=secret.name, detail=detail)
 
 
 def _check_value(value: str) -> None:
@@ -142,7 +207,7 @@ def _check_value(value: str) -> None:
 
 
 def _check_room(view: Mapping[str, bytes], new_key: str) -> None:
-    top = split_key(new_key)[0].partition("/")[0]
+    top = split_key(new_key).project.partition("/")[0]
     prefixes = (f"{SECRETS}{top} ", f"{SECRETS}{top}/")
     if sum(key.startswith(prefixes) for key in view) >= PROJECT_SECRETS_COUNT:
         raise Refusal(
@@ -154,7 +219,9 @@ def _check_room(view: Mapping[str, bytes], new_key: str) -> None:
 
 
 def _page(key: str, secret: StoredSecret, problem: str = "") -> SecretPage:
-    return SecretPage(*split_key(key), secret.updated_by, secret.updated_at_ms, secret.sealed.key_id, problem)
+    project, name, owner = split_key(key)
+    key_id = secret.sealed.key_id
+    return SecretPage(project, name, secret.updated_by, secret.updated_at_ms, key_id, problem, owner=owner)
 
 
 def _problem(keyring: Keyring, key: str, record: bytes) -> str:

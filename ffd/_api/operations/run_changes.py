@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from ffd._api.access import Access
 from ffd._api.auth import inherited_env
 from ffd._api.limits import check_after
+from ffd._api.submit import run_keys
 from ffd.core._handlers.tags import check_tag
 from ffd.core.commands import Done, SetAfter, SetDescription, SetTag, Tagged
 from ffd.core.spec import Spec
@@ -19,6 +20,8 @@ LISTED_ARTIFACTS_COUNT = 20  # of a tagged run that are not stored
 async def set_after(access: Access, ref: str, project: str, key: str, after: str) -> Done:
     workflow = await access.locate(ref, project, to_change=True)
     await inherited_env.check_workflow(access, workflow)  # The awaited run supplies files, which may be programs.
+    if after:
+        await run_keys.for_change_of(access, workflow)
     return await access.control(SetAfter, str(workflow), "", key, after=check_after(after, access.limits))
 
 

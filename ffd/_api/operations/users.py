@@ -7,6 +7,7 @@ stored. If the daemon stops in between, each remaining schedule pauses at its ne
 from __future__ import annotations
 
 import asyncio
+import shlex
 import time
 from contextlib import suppress
 
@@ -20,7 +21,9 @@ from ffd._api.auth.blocks import BLOCKED, Block, block_of, exempt_peers
 from ffd._api.auth.permissions import SETTINGS
 from ffd._api.limits import check_name
 from ffd._api.operations.schedules import Schedules
+from ffd.core._text import some
 from ffd.errors import Refusal
+from ffd.plugins._secrets import stored
 from ffd.plugins.ports import Auth, ListQuery
 from ffd.protocol.role_shapes import RoleBinding, UserPage
 
@@ -83,6 +86,7 @@ class Users:
             warnings += (f"{name} can still connect without a token from the daemon's machine",)
         if block is not None:
             warnings += await self._namesake_warnings(access, name)
+            warnings += await _personal_secret_warnings(access, name)
         return UserPage(
             name=name,
             display_name=seen.display_name,
@@ -159,6 +163,16 @@ class Users:
         found = " or ".join(labels)
         hint = f"did you mean {found}" if found else "use the name that `ffd audit` shows"
         raise Refusal(f"the daemon knows no user {name!r}", code="not_found", field="name", hint=hint + hint_end)
+
+
+async def _personal_secret_warnings(access: Access, name: str) -> tuple[str, ...]:
+    """Warn that a blocked user's personal secrets remain, for their runs and for whoever gets the name next."""
+    secrets = map(stored.split_key, await access.engine.records().cached(stored.SECRETS))
+    own = sorted(f"{secret.name} in {secret.project}" for secret in secrets if secret.owner == name)
+    if not own:
+        return ()
+    command = f"ffd secret rm NAME/KEY --project PROJECT --user {shlex.quote(name)}"
+    return (f"the runs of {name} still get their personal secrets ({some(own)}); delete them with `{command}`",)
 
 
 def _bare(name: str) -> str:

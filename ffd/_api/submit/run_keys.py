@@ -1,11 +1,15 @@
-"""Accept the keys that come with a submission, and keep them from the code of other users.
+"""Accept the keys that come with a submission, and keep them and personal secrets from the code of other users.
 
 | Request                                              | From the run's submitter | From a colleague          |
 |------------------------------------------------------|--------------------------|---------------------------|
 | A retry or restart                                   | Has the run's keys       | Has the run's keys        |
 | The same, with another file, code or parameters      | Has the run's keys       | Is refused                |
+| A change of the runs that it waits for               | Has the run's keys       | Is refused                |
 | A repeat                                             | Gets a copy              | Must bring their own      |
 | A shell for one of its tasks                         | Gets a copy              | Runs without them         |
+
+A colleague may change a run that has neither. It then never gets a personal secret, and nor do its submitter's repeats
+and shells, which would run the colleague's code (`Workflow.withholds_personal_secrets`).
 """
 
 from __future__ import annotations
@@ -13,10 +17,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Set
 
 import anyio.to_thread
+from msgspec.structs import replace
 
 from ffd._api.access import Access
 from ffd.core._key_variables import SUBMITTER, submitter_keys
 from ffd.core._text import some
+from ffd.core.model import Workflow
 from ffd.core.pages import WorkflowPage
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
@@ -87,17 +93,34 @@ async def encrypt_keys(access: Access, values: Mapping[str, str]) -> bytes:
     return run_secrets.encrypt(keyring, access.principal.name, values)
 
 
-async def check_update(access: Access, run: WorkflowPage, updated: Spec) -> None:
-    """Raise `Refusal` unless the caller may give a run's keys to the `updated` workflow, and the run has them all."""
-    needed = await anyio.to_thread.run_sync(needed_keys, updated)
-    if needed and run.by != access.principal.name:
+def for_copy_of(access: Access, original: Workflow) -> Access:
+    """Return the caller's access for a repeat or a shell that is made from the run `original`."""
+    is_withheld = original.withholds_personal_secrets and original.by == access.principal.name
+    return replace(access, withholds_personal_secrets=is_withheld)
+
+
+async def for_change_of(access: Access, workflow: int) -> Access:
+    """Return the caller's access for changing what a run does. Raise `Refusal` if it has another user's keys.
+
+    The tasks that need a key do not matter, because any task can read what an earlier one has left in its files.
+    """
+    row = (await access.engine.stored_run(workflow)).row
+    if row.by == access.principal.name:
+        return for_copy_of(access, row)
+    if row.personal_secrets or await access.engine.records().get(run_secrets.record_key(workflow)) is not None:
         refusal = Refusal(
-            f"{run.handle} uses the {_listed(needed)} of its submitter, so only they can change what it runs",
+            f"{row.handle} uses personal keys of {row.by}, so only they can change what it runs",
             code="forbidden",
             field="secrets",
-            hint=f"retry it unchanged, or repeat it with `ffd submit --from {run.handle} --env {min(needed)}`",
+            hint=f"retry it unchanged, or repeat it with your own keys: `ffd submit --from {row.handle}`",
         )
-        raise access.refused(refusal, run.project, run.handle)
+        raise access.refused(refusal, row.project, row.handle)
+    return replace(access, withholds_personal_secrets=True)
+
+
+async def check_update(access: Access, run: WorkflowPage, updated: Spec) -> None:
+    """Raise `Refusal` unless a run has all the keys that the `updated` workflow needs."""
+    needed = await anyio.to_thread.run_sync(needed_keys, updated)
     if missing := needed - (await own_keys(access, run.id, run.by, needed)).keys():
         message = f"{run.handle} was submitted without {_listed(missing)}"
         raise Refusal(message, field="secrets", hint=f"submit a new run with --env {min(missing)}, or {STORE_HINT}")

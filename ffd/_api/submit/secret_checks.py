@@ -1,4 +1,7 @@
-"""Check the secrets that a submitted workflow names. A stored secret takes precedence over the runtime's own."""
+"""Check the secrets that a submitted workflow names.
+
+The submitter's personal secret takes precedence over the project's, and that over the runtime's own.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +9,9 @@ from collections.abc import Collection
 
 from ffd._api.access import Access
 from ffd.core._key_variables import SUBMITTER
+from ffd.core._text import some
 from ffd.errors import Refusal
-from ffd.plugins._secrets.stored import decrypt_all, find
+from ffd.plugins._secrets.stored import decrypt_all, find_preferring, personal_names, split_key
 from ffd.plugins._secrets.values import value_warning
 from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import Capabilities
@@ -20,8 +24,10 @@ async def check_secrets(
     names = [name for name in names if not name.startswith(SUBMITTER)]  # `run_keys` checks the others.
     if not names:
         return ()
-    stored = await find(access.engine.records(), project, sorted(names))
-    others = sorted(set(names) - stored.keys())
+    personal = await personal_secrets(access, names, project)
+    found = await find_preferring(access.engine.records(), project, names, access.principal.name, personal)
+    stored = {split_key(key).name for key in found}
+    others = sorted(set(names) - stored)
     if stored and not capabilities.delivers_secrets:
         raise Refusal(
             f"this daemon's runtime cannot pass the stored secret {min(stored)} to tasks",
@@ -38,8 +44,29 @@ async def check_secrets(
             error = Refusal(refusal.message, code=refusal.code, field=refusal.field, hint=hint)
             raise access.refused(error, project) from None
     warnings = list(await access.engine.secret_warnings(others)) if others else []
+    warnings += await _withheld_warnings(access, names, project)
     try:
-        values = await decrypt_all(access.engine.secret_keys, project, stored) if stored else {}
+        values = await decrypt_all(access.engine.secret_keys, found) if found else {}
     except Refusal as refusal:
         return (*warnings, f"tasks will wait for their secrets: {refusal.message}")
-    return (*warnings, *filter(None, (value_warning(name, value) for name, value in values.items())))
+    return (*warnings, *filter(None, (value_warning(name, value) for name, value in sorted(values.items()))))
+
+
+async def personal_secrets(access: Access, names: Collection[str], project: str) -> tuple[str, ...]:
+    """Return those `names` for which the run that the caller submits gets the caller's personal secret."""
+    if not names or access.withholds_personal_secrets:
+        return ()
+    return await personal_names(access.engine.records(), project, names, access.principal.name)
+
+
+async def _withheld_warnings(access: Access, names: Collection[str], project: str) -> tuple[str, ...]:
+    """Warn if the caller has personal secrets among `names` that the request's run does not get."""
+    if not access.withholds_personal_secrets:
+        return ()
+    withheld = await personal_names(access.engine.records(), project, names, access.principal.name)
+    if not withheld:
+        return ()
+    return (
+        f"the tasks do not get your personal {some(withheld)}, because another user has chosen what they run; "
+        "to use it, submit the workflow file yourself",
+    )

@@ -22,7 +22,7 @@ from ffd._api.auth import inherited_env
 from ffd._api.auth.permissions import owner_of
 from ffd._api.limits import check_name, limit_exceeded
 from ffd._api.submit.job_setup import JobSetup, split_job_setup
-from ffd._api.submit.run_keys import own_keys
+from ffd._api.submit.run_keys import for_copy_of, own_keys
 from ffd._runner.shell import COMMAND, FILES
 from ffd.core._document.scalars import InvalidScalar, duration_ms
 from ffd.core._key_variables import submitter_keys
@@ -81,6 +81,7 @@ async def submit_shell(
         page = await access.engine.workflow(await access.locate(origin.ref, origin.project, to_change=True))
         access.require("exec", page.project, page.handle, owner=owner_of(page))  # The shell reveals the task's files.
         await inherited_env.check_workflow(access, page.id)
+        access = for_copy_of(access, (await access.engine.stored_run(page.id)).row)
         source = await access.engine.shell_source(page.id, check_name(origin.task, "task", access.limits), origin.item)
         settings |= source.settings
         needed_keys = submitter_keys(source.task.secrets.values())

@@ -32,6 +32,7 @@ from ffd._api.submit.pinned_locks import resolvers, with_locks_of
 from ffd._api.submit.repeat_summary import summarize
 from ffd._api.submit.repeats import Repeat, find_repeat, refuse_repeat_fields
 from ffd._api.submit.review import Review
+from ffd._api.submit.secret_checks import personal_secrets
 from ffd._api.submit.submission_compiler import (
     CompiledFile,
     SubmissionCompiler,
@@ -118,7 +119,7 @@ class Submitter:
             return result, command
         self._check_request(request)
         repeat = await find_repeat(access, self._capabilities, request)
-        return await self._prepare(access, repeat.submission, repeat)
+        return await self._prepare(run_keys.for_copy_of(access, repeat.original.row), repeat.submission, repeat)
 
     async def _prepare(
         self, access: Access, submission: Submission, repeat: Repeat | None, trigger: str = ""
@@ -194,6 +195,7 @@ class Submitter:
         `project` serves only to look up `ref`. The file is checked against the workflow's own project.
         """
         run = await self._run_to_update(access, submission, ref, project)
+        access = await run_keys.for_change_of(access, run.id)
         merged = await _with_existing_values(access, submission, run)
         stored = await access.engine.spec(run.id)
         # An update never changes how values are evaluated, or new results would disagree with the kept ones.
@@ -220,6 +222,7 @@ class Submitter:
         if submission.params or submission.params_text or submission.documents:
             raise Refusal("new params require `source`", field="source", hint="send the workflow file too")
         run = await self._run_to_update(access, submission, ref, project)
+        access = await run_keys.for_change_of(access, run.id)
         if not run.code:
             message = f"{run.handle} has no code snapshot to replace"
             raise Refusal(message, code="conflict", field="code", hint="to add one, send the workflow file too")
@@ -454,6 +457,8 @@ async def _build_command(review: Review, compiled: CompiledFile) -> Submit:
         after=submission.after or compiled.spec.after,
         encrypted_keys=encrypted_keys,
         inherits_terminal=review.inherits_terminal,
+        personal_secrets=await personal_secrets(review.access, compiled.asked.secrets, review.project),
+        withholds_personal_secrets=review.access.withholds_personal_secrets,
     )
 
 

@@ -17,7 +17,7 @@ from ffd.core._text import counted
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
-    pass
+    from ffd.protocol.secret_shapes import SecretPage
 
 NAME = click.argument("name", metavar="NAME/KEY")
 TERMINAL_LINE_BYTES = 4_095  # Linux drops the rest of a longer line
@@ -25,7 +25,7 @@ TERMINAL_LINE_BYTES = 4_095  # Linux drops the rest of a longer line
 
 @click.group()
 def secret() -> None:
-    """Store secrets for the tasks of a project.
+    """Store secrets for the tasks of a project, or only for your own.
 
     Tasks receive them through the `secrets` field. None of these commands shows a value.
     """
@@ -33,12 +33,15 @@ def secret() -> None:
 
 @secret.command("set", cls=ClientCommand, context_settings={"allow_extra_args": True})
 @NAME
+@click.option("--mine", is_flag=True, help="Store a personal secret, which your runs get in place of the project's.")
+@click.option("-y", "--yes", is_flag=True, help="Replace the project's secret even if another user has set it.")
 @pass_session
-def set_(session: Session, name: str) -> None:
+def set_(session: Session, name: str, mine: bool, yes: bool) -> None:
     """Create or replace a secret. The value comes from standard input, or from a hidden prompt.
 
     \b
       ffd secret set wandb/api-key
+      ffd secret set env/HF_TOKEN --mine
       ffd secret set git/key --project research/llm < deploy_key
     """
     if click.get_current_context().args or "=" in name:
@@ -46,10 +49,14 @@ def set_(session: Session, name: str) -> None:
             "pass the value on standard input or at the prompt; arguments show in `ps` and the shell's history"
         )
     value = _read_value(session)
-    page = session.change(lambda client: client.set_secret(name, value), may_create=True)
+    page = session.change(lambda client: client.set_secret(name, value, mine=mine, force=yes), may_create=True)
     for warning in page.warnings:
         terminal.say(f"warning: {warning}")
-    output.write(terminal.cell(f"stored the secret {page.name} in project {page.project}") + "\n")
+    output.write(terminal.cell(f"stored {_described(page)} in project {page.project}") + "\n")
+
+
+def _described(page: SecretPage) -> str:
+    return f"the personal secret {page.name} of {page.owner}" if page.owner else f"the secret {page.name}"
 
 
 def _read_value(session: Session) -> str:
@@ -74,14 +81,16 @@ def _read_value(session: Session) -> str:
 
 
 @secret.command(cls=ClientCommand)
+@click.option("--mine", is_flag=True, help="List only your personal secrets.")
 @output.output_option
 @pass_session
-def ls(session: Session, form: str) -> None:
+def ls(session: Session, mine: bool, form: str) -> None:
     """List the stored secrets that you can see, without their values."""
-    pages = session.read(lambda client: client.secrets(session.config.project.text))
+    pages = session.read(lambda client: client.secrets(session.config.project.text, mine=mine))
     columns = [
         Column("PROJECT", lambda page: page.project),
         Column("NAME", lambda page: page.name),
+        Column("FOR", lambda page: page.owner or "everyone"),
         Column("UPDATED", lambda page: f"{datetime.fromtimestamp(page.updated_at_ms / 1000):%Y-%m-%d %H:%M:%S}"),
         Column("BY", lambda page: user_label(page.updated_by, page.updated_by_display_name)),
         Column("KEY ID", lambda page: page.key_id, wide=True),
@@ -93,11 +102,14 @@ def ls(session: Session, form: str) -> None:
 
 @secret.command(cls=ClientCommand)
 @NAME
+@click.option("--mine", is_flag=True, help="Delete your personal secret.")
+@click.option("--user", default="", metavar="NAME", help="Delete this user's personal secret. Needs a project's admin.")
+@click.option("-y", "--yes", is_flag=True, help="Delete the project's secret even if another user has set it.")
 @pass_session
-def rm(session: Session, name: str) -> None:
+def rm(session: Session, name: str, mine: bool, user: str, yes: bool) -> None:
     """Delete a secret. Running tasks keep the value that they have."""
-    page = session.change(lambda client: client.remove_secret(name), may_create=True)
-    output.write(terminal.cell(f"deleted the secret {page.name} from project {page.project}") + "\n")
+    page = session.change(lambda client: client.remove_secret(name, mine=mine, user=user, force=yes), may_create=True)
+    output.write(terminal.cell(f"deleted {_described(page)} from project {page.project}") + "\n")
 
 
 @secret.command(cls=ClientCommand)

@@ -1,5 +1,8 @@
 """Add stored secrets and the submitter's keys to a launch request, just before the runtime receives it.
 
+The submitter's personal secret takes precedence over the project's. A task gets it only once the run's row names it, so
+that its result is never cached for other users, and they can no longer change what the run does.
+
 If a value cannot be decrypted, the attempt waits instead of failing. The cause is usually a key file that is missing
 after a failover or a restore, and the launcher's retries succeed as soon as the operator provides it.
 """
@@ -9,9 +12,12 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.write_path.inbox import Inbox
 from ffd.core._key_variables import submitter_keys, submitter_reference
+from ffd.core._state.apply import State
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
+from ffd.core.reports import _PersonalSecretsFound
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins._interfaces.records import Records
 from ffd.plugins._secrets import run_secrets, stored
@@ -31,17 +37,19 @@ def uses_secrets(launch: Launch) -> bool:
 class LaunchSecrets:
     """The source of secret values during one leader term. `obstacles` holds the reason of each waiting attempt."""
 
-    def __init__(self, parts: Dependencies, records: Records) -> None:
+    def __init__(self, parts: Dependencies, records: Records, state: State, inbox: Inbox) -> None:
         self._deps = parts
         self._records = records
+        self._state = state
+        self._inbox = inbox
         self.obstacles: dict[AttemptId, str] = {}
 
     async def add_values(self, launch: Launch) -> Launch:
         """Return `launch` with its `secret_values`. Raise Unavailable if one cannot be decrypted."""
-        names = [name for role in launch.roles for name in role.secrets.values()] or launch.secrets.values()
-        found = await stored.find(self._records, launch.project, names)
+        names = [name for role in launch.roles for name in role.secrets.values()] or list(launch.secrets.values())
+        found = await self._find(launch, names)
         try:
-            values = await stored.decrypt_all(self._deps.secret_keys, launch.project, found) if found else {}
+            values = await stored.decrypt_all(self._deps.secret_keys, found) if found else {}
             if submitter_keys(names):
                 keys = await run_secrets.read(self._records, self._deps.secret_keys, launch.attempt.workflow)
                 values |= {submitter_reference(name): value for name, value in keys.items()}
@@ -58,3 +66,14 @@ class LaunchSecrets:
 
         roles = tuple(replace(role, secret_values=by_variable(role.secrets)) for role in launch.roles)
         return replace(launch, secret_values=by_variable(launch.secrets), roles=roles)
+
+    async def _find(self, launch: Launch, names: list[str]) -> dict[str, bytes]:
+        """Return the records of the stored secrets that an attempt gets."""
+        live = self._state.workflows.get(launch.attempt.workflow)
+        if live is None or live.row.withholds_personal_secrets:
+            return await stored.find(self._records, launch.project, names)
+        row = live.row
+        personal = await stored.personal_names(self._records, row.project, names, row.by)
+        if not set(personal) <= set(row.personal_secrets):
+            await self._inbox.tell(_PersonalSecretsFound(row.id, personal))
+        return await stored.find_preferring(self._records, row.project, names, row.by, row.personal_secrets)

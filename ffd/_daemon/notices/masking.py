@@ -73,25 +73,32 @@ async def secret_filter(deps: Dependencies, term: LoadedTerm, page: WorkflowPage
     since been replaced or removed.
     """
 
-    def read(state: State) -> tuple[set[str], list[str]]:
+    def read(state: State) -> tuple[set[str], tuple[str, ...], list[str]]:
         live = state.workflows[page.id]
         spec = live.dag.definition
         names = {name for task in all_role_tasks(spec.tasks + spec.finally_tasks) for name in task.secrets.values()}
-        return names, list(_keys_in(live.row.params))
+        return names, live.row.personal_secrets, list(_keys_in(live.row.params))
 
-    names, keys = await term.reads.read(page.id, read)
-    found = await stored.find(term.records, page.project, names)
+    names, personal, keys = await term.reads.read(page.id, read)
+    shared = await stored.find(term.records, page.project, names)  # An earlier attempt may have had the project's.
+    own = await stored.find(term.records, page.project, personal, page.by)
     known = set()
     with suppress(Refusal):  # The key file is missing.
-        values = await stored.decrypt_all(deps.secret_keys, page.project, found) if found else {}
-        keys += values.values()
-        known |= {name for name in values if stored.decode(found[name]).updated_at_ms <= page.started_at_ms}
+        for found in filter(None, (own, shared)):
+            keys += (await stored.decrypt_all(deps.secret_keys, found)).values()
+        known |= _unchanged_names(own, page) | (_unchanged_names(shared, page) - set(personal))
         values = await run_secrets.read(term.records, deps.secret_keys, page.id)
         keys += values.values()
         known |= set(map(submitter_reference, values))
     keys += _keys_in(getattr(deps.settings.plugins.get("kubernetes"), "env", {}))  # Every pod gets these.
     is_complete = names <= known or deps.settings.daemon.runtime in MASKING_RUNTIMES
     return SecretFilter(keys, term.submitter_envs.inherited_keys, is_complete)
+
+
+def _unchanged_names(found: Mapping[str, bytes], page: WorkflowPage) -> set[str]:
+    """Return the NAME/KEY of each stored secret that has kept its value since the run started."""
+    unchanged = [key for key, record in found.items() if stored.decode(record).updated_at_ms <= page.started_at_ms]
+    return {stored.split_key(key).name for key in unchanged}
 
 
 async def task_keys(term: LoadedTerm, workflow: int, items: Iterable[tuple[str, int]]) -> list[str]:

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x66\x66\x64/v1/secrets.proto\x12\x06\x66\x66\x64.v1\"E\n\x10SetSecretRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\x05value\x18\x03 \x01(\tB\x03\x80\x01\x01\".\n\rSecretRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"4\n\x12ListSecretsRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\t\"\xaa\x01\n\nSecretPage\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\nupdated_by\x18\x03 \x01(\t\x12\x15\n\rupdated_at_ms\x18\x04 \x01(\x03\x12\x0e\n\x06key_id\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\x10\n\x08warnings\x18\x07 \x03(\t\x12\x1f\n\x17updated_by_display_name\x18\x08 \x01(\t\"?\n\nSecretList\x12#\n\x07secrets\x18\x01 \x03(\x0b\x32\x12.ffd.v1.SecretPage\x12\x0c\n\x04next\x18\x02 \x01(\t\"\x12\n\x10RotateKeyRequest\"d\n\x0bKeyRotation\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\x10\n\x08key_file\x18\x02 \x01(\t\x12\x19\n\x11reencrypted_count\x18\x03 \x01(\x03\x12\x18\n\x10unreadable_count\x18\x04 \x01(\x03\x32\xe4\x01\n\x07Secrets\x12\x33\n\x03Set\x12\x18.ffd.v1.SetSecretRequest\x1a\x12.ffd.v1.SecretPage\x12\x36\n\x04List\x12\x1a.ffd.v1.ListSecretsRequest\x1a\x12.ffd.v1.SecretList\x12\x33\n\x06Remove\x12\x15.ffd.v1.SecretRequest\x1a\x12.ffd.v1.SecretPage\x12\x37\n\x06Rotate\x12\x18.ffd.v1.RotateKeyRequest\x1a\x13.ffd.v1.KeyRotationb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x66\x66\x64/v1/secrets.proto\x12\x06\x66\x66\x64.v1\"b\n\x10SetSecretRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\x05value\x18\x03 \x01(\tB\x03\x80\x01\x01\x12\x0c\n\x04mine\x18\x04 \x01(\x08\x12\r\n\x05\x66orce\x18\x05 \x01(\x08\"Y\n\rSecretRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04mine\x18\x03 \x01(\x08\x12\x0c\n\x04user\x18\x04 \x01(\t\x12\r\n\x05\x66orce\x18\x05 \x01(\x08\"B\n\x12ListSecretsRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x02 \x01(\t\x12\x0c\n\x04mine\x18\x03 \x01(\x08\"\xb9\x01\n\nSecretPage\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x12\n\nupdated_by\x18\x03 \x01(\t\x12\x15\n\rupdated_at_ms\x18\x04 \x01(\x03\x12\x0e\n\x06key_id\x18\x05 \x01(\t\x12\x0f\n\x07problem\x18\x06 \x01(\t\x12\x10\n\x08warnings\x18\x07 \x03(\t\x12\x1f\n\x17updated_by_display_name\x18\x08 \x01(\t\x12\r\n\x05owner\x18\t \x01(\t\"?\n\nSecretList\x12#\n\x07secrets\x18\x01 \x03(\x0b\x32\x12.ffd.v1.SecretPage\x12\x0c\n\x04next\x18\x02 \x01(\t\"\x12\n\x10RotateKeyRequest\"d\n\x0bKeyRotation\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\x10\n\x08key_file\x18\x02 \x01(\t\x12\x19\n\x11reencrypted_count\x18\x03 \x01(\x03\x12\x18\n\x10unreadable_count\x18\x04 \x01(\x03\x32\xe4\x01\n\x07Secrets\x12\x33\n\x03Set\x12\x18.ffd.v1.SetSecretRequest\x1a\x12.ffd.v1.SecretPage\x12\x36\n\x04List\x12\x1a.ffd.v1.ListSecretsRequest\x1a\x12.ffd.v1.SecretList\x12\x33\n\x06Remove\x12\x15.ffd.v1.SecretRequest\x1a\x12.ffd.v1.SecretPage\x12\x37\n\x06Rotate\x12\x18.ffd.v1.RotateKeyRequest\x1a\x13.ffd.v1.KeyRotationb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,19 +34,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SETSECRETREQUEST'].fields_by_name['value']._loaded_options = None
   _globals['_SETSECRETREQUEST'].fields_by_name['value']._serialized_options = b'\200\001\001'
   _globals['_SETSECRETREQUEST']._serialized_start=32
-  _globals['_SETSECRETREQUEST']._serialized_end=101
-  _globals['_SECRETREQUEST']._serialized_start=103
-  _globals['_SECRETREQUEST']._serialized_end=149
-  _globals['_LISTSECRETSREQUEST']._serialized_start=151
-  _globals['_LISTSECRETSREQUEST']._serialized_end=203
-  _globals['_SECRETPAGE']._serialized_start=206
-  _globals['_SECRETPAGE']._serialized_end=376
-  _globals['_SECRETLIST']._serialized_start=378
-  _globals['_SECRETLIST']._serialized_end=441
-  _globals['_ROTATEKEYREQUEST']._serialized_start=443
-  _globals['_ROTATEKEYREQUEST']._serialized_end=461
-  _globals['_KEYROTATION']._serialized_start=463
-  _globals['_KEYROTATION']._serialized_end=563
-  _globals['_SECRETS']._serialized_start=566
-  _globals['_SECRETS']._serialized_end=794
+  _globals['_SETSECRETREQUEST']._serialized_end=130
+  _globals['_SECRETREQUEST']._serialized_start=132
+  _globals['_SECRETREQUEST']._serialized_end=221
+  _globals['_LISTSECRETSREQUEST']._serialized_start=223
+  _globals['_LISTSECRETSREQUEST']._serialized_end=289
+  _globals['_SECRETPAGE']._serialized_start=292
+  _globals['_SECRETPAGE']._serialized_end=477
+  _globals['_SECRETLIST']._serialized_start=479
+  _globals['_SECRETLIST']._serialized_end=542
+  _globals['_ROTATEKEYREQUEST']._serialized_start=544
+  _globals['_ROTATEKEYREQUEST']._serialized_end=562
+  _globals['_KEYROTATION']._serialized_start=564
+  _globals['_KEYROTATION']._serialized_end=664
+  _globals['_SECRETS']._serialized_start=667
+  _globals['_SECRETS']._serialized_end=895
 # @@protoc_insertion_point(module_scope)

@@ -6,33 +6,45 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class SetSecretRequest(_message.Message):
-    __slots__ = ("project", "name", "value")
+    __slots__ = ("project", "name", "value", "mine", "force")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    MINE_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     value: str
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    mine: bool
+    force: bool
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., value: _Optional[str] = ..., mine: bool = ..., force: bool = ...) -> None: ...
 
 class SecretRequest(_message.Message):
-    __slots__ = ("project", "name")
+    __slots__ = ("project", "name", "mine", "user", "force")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    MINE_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+    mine: bool
+    user: str
+    force: bool
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., mine: bool = ..., user: _Optional[str] = ..., force: bool = ...) -> None: ...
 
 class ListSecretsRequest(_message.Message):
-    __slots__ = ("project", "after")
+    __slots__ = ("project", "after", "mine")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    MINE_FIELD_NUMBER: _ClassVar[int]
     project: str
     after: str
-    def __init__(self, project: _Optional[str] = ..., after: _Optional[str] = ...) -> None: ...
+    mine: bool
+    def __init__(self, project: _Optional[str] = ..., after: _Optional[str] = ..., mine: bool = ...) -> None: ...
 
 class SecretPage(_message.Message):
-    __slots__ = ("project", "name", "updated_by", "updated_at_ms", "key_id", "problem", "warnings", "updated_by_display_name")
+    __slots__ = ("project", "name", "updated_by", "updated_at_ms", "key_id", "problem", "warnings", "updated_by_display_name", "owner")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     UPDATED_BY_FIELD_NUMBER: _ClassVar[int]
@@ -41,6 +53,7 @@ class SecretPage(_message.Message):
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     UPDATED_BY_DISPLAY_NAME_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     updated_by: str
@@ -49,7 +62,8 @@ class SecretPage(_message.Message):
     problem: str
     warnings: _containers.RepeatedScalarFieldContainer[str]
     updated_by_display_name: str
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., updated_by: _Optional[str] = ..., updated_at_ms: _Optional[int] = ..., key_id: _Optional[str] = ..., problem: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., updated_by_display_name: _Optional[str] = ...) -> None: ...
+    owner: str
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., updated_by: _Optional[str] = ..., updated_at_ms: _Optional[int] = ..., key_id: _Optional[str] = ..., problem: _Optional[str] = ..., warnings: _Optional[_Iterable[str]] = ..., updated_by_display_name: _Optional[str] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class SecretList(_message.Message):
     __slots__ = ("secrets", "next")
