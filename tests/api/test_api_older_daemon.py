@@ -52,3 +52,18 @@ async def test_options_that_a_daemon_before_0_11_may_ignore_are_refused(tmp_path
                 await call()
         assert not daemon.engine.commands
         assert len(await client.list()) == 1
+
+
+@pytest.mark.anyio
+async def test_a_personal_secret_is_not_sent_to_a_daemon_that_would_share_it(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        daemon.engine.page = replace(daemon.engine.page, version="0.11.0")
+        calls = (
+            lambda: client.set_secret("hub/key", "value", mine=True),
+            lambda: client.remove_secret("hub/key", mine=True),
+            lambda: client.remove_secret("hub/key", user="ana"),
+            lambda: client.secrets(mine=True),
+        )
+        for call in calls:
+            with pytest.raises(Refusal, match=r"need a daemon of version 0\.12\.0 or newer"):
+                await call()
