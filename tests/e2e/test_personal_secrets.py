@@ -121,7 +121,7 @@ def test_a_colleagues_code_never_gets_a_secret_that_is_stored_later(users: Users
     assert ana("shell", "trap.1/main", "--", "sh", "-c", "echo $KEY").stdout.strip() == VALUES["project"]
 
 
-@pytest.mark.parametrize("cache", [True, {"key": "one"}], ids=["all", "key"])
+@pytest.mark.parametrize("cache", [True, {"key": ["one"]}], ids=["all", "key"])
 def test_a_result_is_cached_for_the_owner_of_its_secret(users: Users, cache: object) -> None:
     name = f"cached-{type(cache).__name__}"
 
@@ -183,7 +183,7 @@ def test_only_the_owner_and_admins_list_and_delete_a_personal_secret(users: User
     assert "listed/key in a" in admin("user", "block", "bo").stderr
     admin("secret", "rm", "listed/key", "--user", "bo")
     admin("user", "unblock", "bo")
-    assert "bo has no personal secret" in bo("secret", "rm", "listed/key", "--mine", code=3).stderr
+    assert "bo has no personal secret" in bo("secret", "rm", "listed/key", "--mine", code=6).stderr
     assert http(ana, "DELETE", "/listed/key?mine=true")["owner"] == "ana"
     assert listed(admin, "listed/key") == [""]
 
@@ -208,4 +208,4 @@ def test_a_reused_idempotency_key_names_the_colleague_and_opens_nothing(users: U
 
 
 def test_the_history_explains_the_rows(users: Users, home: Path) -> None:
-    users["owner"]("fsck", "--state", home / "d" / "state")
+    users["owner"]("fsck", "--state", home / "d")
