@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -54,13 +54,15 @@ class User:
 
 
 @contextmanager
-def team_daemon(home: Path, settings: str = "") -> Iterator[dict[str, User]]:
+def team_daemon(home: Path, settings: str = "", colleagues: Iterable[str] = ()) -> Iterator[dict[str, User]]:
     """Run a daemon, and yield its users.
 
     `owner` is the daemon's own user, whose files it sees. The others connect over TCP: `ana` and `bo` can write in the
-    project `a`, `reader` can read there, `both` can write in `a` and `b`, and `outsider` only in `b`.
+    project `a`, `reader` can read there, `both` can write in `a` and `b`, and `outsider` only in `b`. The
+    `colleagues` are further users who can write in `a`.
     """
     roles = {"ana": ["a"], "bo": ["a"], "reader": ["a"], "both": ["a", "b"], "outsider": ["b"]}
+    roles |= {name: ["a"] for name in colleagues}
     tokens = {
         name: add_token(home / "tokens.toml", name, projects, False, ["read"] if name == "reader" else [])
         for name, projects in roles.items()
