@@ -198,8 +198,6 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         """
         await self.recheck()
         action, changed, detail = audit.describe(command, target)
-        if self.withholds_personal_secrets and isinstance(command, Submit):
-            command = msgspec.structs.replace(command, personal_secrets=(), withholds_personal_secrets=True)
         if self.submitter_env and isinstance(command, Submit | Retry):
             command = msgspec.structs.replace(command, submitter_env=self.submitter_env)
 

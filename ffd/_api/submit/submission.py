@@ -250,6 +250,10 @@ class Submitter:
         answer = await access.ask(command, partial(_records_of_keys, command))
         assert isinstance(answer, Accepted)
         warnings = prepared.warnings + answer.warnings
+        if answer.duplicate and answer.handle:
+            first_submitter = (await access.engine.workflow(answer.workflow)).by
+            if first_submitter != access.principal.name:
+                warnings += (f"{answer.handle} was submitted by {first_submitter}, with the same idempotency key",)
         modules = prepared.python_modules
         # There is no handle if a repeated idempotency key refers to a workflow that has been deleted.
         url = page_url(self._public_url, str(answer.workflow)) if answer.handle else ""
