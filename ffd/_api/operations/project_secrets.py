@@ -20,7 +20,6 @@ from ffd._api.auth.permissions import covers, holds
 from ffd._api.auth.request_context import DEFAULT_PROJECT
 from ffd._api.auth.user_names import display_names
 from ffd._api.limits import check_name
-from ffd._view.user_label import user_label
 from ffd.errors import Refusal
 from ffd.plugins._interfaces.records import Changes, Records
 from ffd.plugins._secrets.keys import Keyring
@@ -63,7 +62,7 @@ class ProjectSecrets:
                 _check_room(view, key)
             elif not force:
                 hint = f"store your own with `ffd secret set {name} --mine`, or add --yes to replace it for everyone"
-                await _refuse_others_value(access, wanted, view[key], hint)
+                _refuse_others_value(access, wanted, view[key], hint)
             # If secrets exist, the key file was lost. A new one would hide that, and a restore would overwrite it.
             if not view:
                 await _to_completion(anyio.to_thread.run_sync(key_file.create_if_missing))
@@ -97,7 +96,7 @@ class ProjectSecrets:
                 raise _not_found(wanted)
             if not owner and not force:
                 hint = "add --yes to delete it for everyone, or --mine to delete your personal one"
-                await _refuse_others_value(access, wanted, record, hint)
+                _refuse_others_value(access, wanted, record, hint)
             await _to_completion(_write(access, wanted, None))
         return _page(key, decode(record))
 
@@ -171,13 +170,12 @@ def _is_visible(access: Access, secret: SecretId) -> bool:
     return secret.owner in ("", access.principal.name) or holds(access.principal, "project_admin", secret.project)
 
 
-async def _refuse_others_value(access: Access, secret: SecretId, record: bytes, hint: str) -> None:
+def _refuse_others_value(access: Access, secret: SecretId, record: bytes, hint: str) -> None:
     """Raise `Refusal` (`conflict`) if another user has set the value in `record`."""
     setter = decode(record).updated_by
     if setter in ("", access.principal.name):  # A damaged record names nobody.
         return
-    label = user_label(setter, (await display_names(access.engine))(setter))
-    message = f"the secret {secret.name} of project {secret.project} was set by {label}, and other runs may use it"
+    message = f"the secret {secret.name} of project {secret.project} was set by {setter}, and other runs may use it"
     raise access.refused(Refusal(message, code="conflict", field="force", hint=hint), secret.project, secret.name)
 
 
