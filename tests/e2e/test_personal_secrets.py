@@ -1,4 +1,4 @@
-"""A personal secret reaches only the code that its owner has chosen, and a project's secret is not replaced unawares."""
+"""A personal secret reaches only code that its owner has chosen, and a project's secret is not replaced unawares."""
 
 from __future__ import annotations
 
