@@ -3,6 +3,8 @@
 A search that fails is the most expensive kind, because it backtracks. For example, a gang needs all 256 GPUs of its
 nominal quota while a node is down. 8 GPUs are free, and another tenant borrows 240 in jobs of 8. That tenant stops
 losing jobs once it is back within its own quota, so at most 248 GPUs can become free.
+
+The GPUs must also be in the right places. A replica of 8 GPUs gains nothing from nodes on which one task must stay.
 """
 
 from __future__ import annotations
@@ -12,8 +14,9 @@ from math import gcd
 from ffd.core._quota.guarantee import common_ancestor
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import GPU_MILLIS
-from ffd.core._role_request import parts_of
+from ffd.core._role_request import RoleRequest, parts_of, resources_of_rank
 from ffd.core._scheduler.eviction import SimulatedEviction
+from ffd.core._scheduler.release_search import allocation_of
 from ffd.core._scheduler.victim_rules import LENT, Victim
 
 
@@ -21,28 +24,51 @@ def may_free_enough(simulation: SimulatedEviction, victims: list[Victim]) -> boo
     """Return False if the gang needs more whole GPUs than are free plus the most that the victims could release."""
     ask, size = simulation.shape.ask, simulation.shape.sizes()[-1]
     needed = sum(part.gpu_count * count for part, count in parts_of(ask, size) if part.gpu_millis == GPU_MILLIS)
-    if size == 1 or not needed:
+    if needed <= 1:
         return True
-    sizes: dict[Tenant | None, list[int]] = {}  # the victims' GPUs, by the tenant whose quota limits their eviction
+
+    # Group the victims by the tenant whose quota limits their eviction.
+    sizes: dict[Tenant | None, list[int]] = {}  # each victim's GPUs
+    by_node: dict[Tenant | None, dict[str, int]] = {}  # the victims' GPUs on each node
+    borrowers: dict[Tenant, Tenant | None] = {}  # a cache
     for rule, _, _, _, attempt in victims:
-        live, places, request, _ = simulation.allocation_of(attempt)
+        places, request = allocation_of(simulation.state, attempt)
+        project = simulation.state.workflows[attempt.workflow].tenant
+        if project not in borrowers:
+            borrowers[project] = _borrower(simulation.tenant, project)
+        borrower = borrowers[project] if rule == LENT else None
+        on_nodes = by_node.setdefault(borrower, {})
         held = 0
-        for part, count in parts_of(request, len(places)):
+        for rank, place in enumerate(places):
+            part = resources_of_rank(request, rank)
             if part.gpu_count and part.gpu_millis != GPU_MILLIS:
                 return True  # Evicting a fraction of a GPU can free all of it.
-            held += part.gpu_count * count
+            held += part.gpu_count
+            on_nodes[place.node] = on_nodes.get(place.node, 0) + part.gpu_count
         if held:
-            borrower = _borrower(simulation.tenant, live.tenant) if rule == LENT else None
             sizes.setdefault(borrower, []).append(held)
-    count = sum(max(node.whole_count, 0) for node in simulation.state.capacity.order if not node.is_closed)
+
+    open_nodes = [node for node in simulation.state.capacity.order if not node.is_closed]
+    available = {node.node.name: max(node.whole_count, 0) for node in open_nodes}
+    total = sum(available.values())
     for borrower, counts in sizes.items():
-        most = sum(counts)
-        if borrower is not None:
-            excess = -((borrower.row.quotas["gpus"].nominal - borrower.usage.get("gpus", 0)) // GPU_MILLIS)
-            unit = gcd(*counts)
-            most = min(most, (excess + max(counts) - 1) // unit * unit)  # The last victim may overshoot.
-        count += max(most, 0)
-    return count >= needed
+        most = _most_released(borrower, counts)
+        total += most
+        for name, count in by_node[borrower].items():
+            if name in available:
+                available[name] += min(count, most)
+    if total < needed:
+        return False
+    return type(ask) is RoleRequest or sum([count // ask.gpu_count for count in available.values()]) >= size
+
+
+def _most_released(borrower: Tenant | None, sizes: list[int]) -> int:
+    """Return the most GPUs that victims of these `sizes` can release before `borrower` is back within its quota."""
+    if borrower is None:
+        return sum(sizes)
+    excess = -((borrower.row.quotas["gpus"].nominal - borrower.usage.get("gpus", 0)) // GPU_MILLIS)
+    unit = gcd(*sizes)
+    return max(0, min(sum(sizes), (excess + max(sizes) - 1) // unit * unit))  # The last victim may overshoot.
 
 
 def _borrower(preemptor: Tenant, project: Tenant) -> Tenant | None:

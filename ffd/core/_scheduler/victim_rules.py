@@ -168,9 +168,26 @@ class Entitlement:
             guests.pop(victim[VICTIM_ATTEMPT], None)
         for path in paths if guests else ():
             own_guests = [each for each in candidates.for_tenant(path) if guests.get(each[1])]
-            stoppable = [(GUEST, each) for each in own_guests if self.may_stop_guest(each[1], priority)]
-            victims += _unprotected_victims(state, stoppable, now_ms)
+            if own_guests:
+                victims += _unprotected_victims(state, self._stoppable_guests(own_guests, priority), now_ms)
         return victims
+
+    def _stoppable_guests(self, guests: list[AllocationEntry], priority: int) -> list[tuple[int, AllocationEntry]]:
+        """Pair the guests that the gang may still stop with the rule `GUEST`. `priority` is the gang's."""
+        may_stop: dict[object, bool] = {}  # a cache: equal items of one task get the same answer
+        stoppable: list[tuple[int, AllocationEntry]] = []
+        for guest in guests:
+            _, attempt, workflow = guest
+            task = workflow.tasks[attempt.task]
+            running = task.items[attempt.item].live
+            assert running is not None
+            request = task.vertex_of(attempt.item).ask
+            key = attempt.workflow, attempt.task, request, len(running.places), running.models
+            if key not in may_stop:
+                may_stop[key] = self.may_stop_guest(attempt, priority)
+            if may_stop[key]:
+                stoppable.append((GUEST, guest))
+        return stoppable
 
     def may_stop_guest(self, guest: AttemptId, priority: int | None = None) -> bool:
         """Return whether the gang may still stop a guest that was admitted as stoppable.
