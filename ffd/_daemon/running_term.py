@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -30,8 +31,9 @@ from ffd.core.reports import RecordsQueued, Recovered
 from ffd.errors import Unavailable
 from ffd.plugins._interfaces import optional
 from ffd.plugins._interfaces.degradation import Degradation, Kind, by_kind
+from ffd.plugins._interfaces.records import ROW_PREFIX
 from ffd.plugins._interfaces.use_samples import SupportsUseSamples
-from ffd.plugins._support.trigger_records import TRIGGERS
+from ffd.plugins._support.trigger_records import SUCCESSES, TRIGGERS
 from ffd.plugins.ports import Batch, Runtime
 
 if TYPE_CHECKING:
@@ -115,6 +117,7 @@ class RunningTerm(LoadedTerm):
         self.watcher = executor.watcher
         self.files_check = self.checks.exits
         self.attention.is_unheard = executor.activity.is_unheard
+        self.successes_changed = asyncio.Event()  # set when a schedule has a success to handle, or the term ends
         self.controller = Controller(
             parts, self.epoch, state, self.commits, self.inbox, metrics, self._dispatch, executor.refresh_demand
         )
@@ -232,6 +235,7 @@ class RunningTerm(LoadedTerm):
     def close(self, reason: Unavailable) -> None:
         """Fail the requests that are still waiting."""
         self.controller.close(reason)
+        self.successes_changed.set()
         self.inbox.close(reason)
         self.publisher.close(reason)
         self.launcher.close()
@@ -261,6 +265,8 @@ class RunningTerm(LoadedTerm):
         if batch is not None:
             self.restores.committed(batch)
             self.records.committed(batch.rows.meta)
+            if any(name.startswith(ROW_PREFIX + SUCCESSES) for name in batch.rows.meta):
+                self.successes_changed.set()
             self.blob_collector.committed(batch.rows)
             self.ephemeral.polls.recheck(batch.rows.items)
             self.names.learn(batch.listings)

@@ -487,7 +487,7 @@ class _Result(msgspec.Struct, frozen=True, gc=False):
 
 
 class _RunResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """An entry of the main workflow's top-level `outputs`. See `core._views.results`."""
+    """An entry of the main workflow's top-level `outputs`. See `core._trials.run_results`."""
 
     source: str = ""  # a CEL expression, as written before sub-workflows were inlined
     types: dict[str, str] = {}  # the type of each of its variables

@@ -73,6 +73,11 @@ async def test_only_force_replaces_or_deletes_the_schedule_of_a_colleague(shared
     assert await ana.schedules() == []
 
 
+async def test_http_sets_a_schedule_on_a_success(shared: Shared) -> None:
+    status, page = await http(shared, "PUT", "s", json={"on": "lm", "source": SOURCE.decode(), "project": "research"})
+    assert (status, page["timetable"]["on"], page["timetable"]["overlap"]) == (200, "lm", "allow")
+
+
 async def test_get_returns_what_was_set(shared: Shared) -> None:
     ana = shared.users["ana"]
     documents = {"sub.yaml": b"tasks: {u: {run: 'true'}}"}

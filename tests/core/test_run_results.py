@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ffd._source import compile_source
 from ffd.core._state.apply import State
 from ffd.core._trials.best_trial import best_trial
-from ffd.core._views.results import RunResults, run_results
+from ffd.core._trials.run_results import RunResults, run_results
 from ffd.core._views.why import explain
 from ffd.core._views.workflows import item_pages, task_pages, workflow_page
 from ffd.core.model import AttemptId

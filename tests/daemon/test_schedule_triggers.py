@@ -82,6 +82,17 @@ async def test_each_success_starts_one_run_although_leaders_stop_during_commits(
 
 
 @run
+async def test_a_success_starts_its_run_in_the_same_instant():
+    site = Site()
+    async with site.serving():
+        await site.set(on="lm")
+        await anyio.sleep(0.5)
+        first = await site.submit(LM)
+        await anyio.sleep(10)
+        assert (await site.engine.workflow(first + 1)).accepted_at_ms == (await site.engine.workflow(first)).ended_at_ms
+
+
+@run
 async def test_a_success_waits_for_a_daemon_that_runs_schedules_however_long():
     site = Site()
     async with site.serving(runs=False):

@@ -136,3 +136,43 @@ def test_a_colleagues_success_starts_a_one_line_job_that_reads_its_outputs(tmp_p
         assert 'lm.1 {"train":{"loss":1}}' in ana("logs", "eval.1").stdout
         assert ana("schedule", "run", "eval").stdout == "eval.2\n"
         assert "eval" not in outsider("schedule", "ls").stdout + outsider("ls").stdout
+
+
+TRAIN = """
+name: lm
+params: {loss: 0.5}
+tasks:
+  train:
+    run: |
+      echo "weights ${{ params.loss }}" > model
+      printf '%s\\n' "loss=${{ params.loss }}" 'note=a $b `c`' >> "$FFD_OUTPUT"
+    outputs: {loss: float, note: string}
+    artifacts: {model: {path: model, store: true}}
+outputs: {best: "${{ tasks.train.outputs.loss }}"}
+"""
+SCORE = """
+name: eval
+tasks:
+  score:
+    cache: true
+    when: ${{ run.after_outputs.best < 1.0 }}
+    inputs: {m: "run:lm/train/model"}
+    run: echo "$(cat m) / ${{ run.after_outputs.train.loss }} / ${{ run.after_outputs.train.note }}"
+  variable: {cache: true, command: [sh, -c, 'echo "$FFD_AFTER_OUTPUTS"']}
+"""
+
+
+def test_cached_tasks_read_the_artifacts_and_outputs_of_exactly_their_trigger(tmp_path):
+    with team_daemon(tmp_path) as users:
+        ana = users["ana"]
+        ana.write({"lm.yaml": TRAIN, "eval.yaml": SCORE})
+        ana("schedule", "set", "eval", "eval.yaml", "--on", "lm")
+        for number, loss in enumerate((0.5, 0.25, 2.5), 1):
+            ana("run", "lm.yaml", "-p", f"loss={loss}")
+            eventually(lambda: f"eval.{number}" in ana("ls").stdout, what="the triggered run")  # noqa: B023
+            ana("wait", f"eval.{number}")
+            passed = json.loads(ana("logs", f"eval.{number}/variable").stdout)
+            assert (passed["best"], passed["train"]["note"]) == (loss, "a $b `c`")
+            if loss < 1:
+                assert ana("logs", f"eval.{number}/score").stdout == f"weights {loss} / {loss} / a $b `c`\n"
+        assert ana.tasks("eval.3")["score"]["state"] == "skipped"

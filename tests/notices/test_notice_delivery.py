@@ -22,8 +22,8 @@ from ffd._api.operations.notices import Notices
 from ffd._daemon.notices import mail
 from ffd._daemon.notices.message import DROPPED
 from ffd._daemon.notices.outbox import GATHER_MS, NAMED_COUNT, STALE_MS, News, Outbox
-from ffd.core.commands import Cancel, ReportSchedule, Retry, Submit
-from ffd.core.spec import Spec
+from ffd.core.commands import Cancel, Drain, ReportSchedule, Retry, Submit, Uncordon
+from ffd.core.spec import Checkpoint, Spec
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 from ffd.testing._simloop import simulate
@@ -199,6 +199,23 @@ async def test_a_schedule_that_skips_each_minute_is_told_once_in_12_hours(mailbo
         "schedule other deleted by bo",
         "schedule s skipped a run",
     ]
+
+
+@pytest.mark.parametrize(
+    ("ran_s", "checkpoint", "is_told"), [(600, None, True), (20, None, False), (600, Checkpoint(), False)]
+)
+@simulated
+async def test_a_preemption_is_a_problem_if_it_lost_unsaved_work(mailbox, ran_s, checkpoint, is_told):
+    async with Site(mailbox).running() as site:
+        await site.notify(mine=True, on=["problem"])
+        await site.submit(job("24h", checkpoint=checkpoint))
+        for _ in range(2):
+            await anyio.sleep(ran_s)
+            await site.engine.ask(Drain(nodes=("n0",), by="bo"))
+            await anyio.sleep(MINUTE_S)
+            await site.engine.ask(Uncordon(nodes=("n0",), by="bo"))
+    assert mailbox.subjects() == (["wf.1 lost unsaved work in a preemption"] if is_told else [])
+    assert not is_told or "main lost 10m00s: n0 was drained by bo" in mailbox.body()
 
 
 @simulated

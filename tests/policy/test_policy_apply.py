@@ -57,7 +57,10 @@ def random_schedule(rng):
         "no_cache": True,
     }
     chosen = {name: value for name, value in options.items() if rng.random() < 0.3}
-    return {"file": rng.choice(("one.yaml", "two.yaml")), "cron": rng.choice(CRONS), **chosen}
+    when = {"cron": rng.choice(CRONS)}
+    if "catch_up" not in chosen and rng.random() < 0.3:
+        when = {"on": "lm"}
+    return {"file": rng.choice(("one.yaml", "two.yaml")), **when, **chosen}
 
 
 async def random_command(rng, client):

@@ -415,6 +415,16 @@ async def test_an_export_writes_only_below_its_directory_and_replaces_nothing_un
     assert (await ffd("export")).stdout.count(": keep") == 3
 
 
+async def test_a_schedule_on_a_success_is_applied_and_exported(shared):
+    write("eval.yaml", WORKFLOW)
+    await shared.users["ana"].set_schedule("eval", Timetable(RARELY), submission())
+    await applied("tenants: {research: {schedules: {eval: {file: eval.yaml, on: lm}}}}")
+    assert (await shared.owner.schedule("eval")).timetable == Timetable(on="lm", overlap="allow")
+    assert (await ffd("export", "out/policy.yaml")).exit_code == 0
+    assert "overlap" not in read("out/policy.yaml") and "cron" not in read("out/policy.yaml")
+    assert (await ffd("diff", "out/policy.yaml")).exit_code == 0
+
+
 @pytest.mark.slow
 async def test_schedules_with_code_or_a_directory_are_applied_but_exported_as_keep(tmp_path):
     write("app/flow.yaml", f"code: .\n{WORKFLOW}")

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from itertools import islice, takewhile
 from typing import Any
 from weakref import WeakValueDictionary
@@ -141,7 +141,7 @@ class Schedules:
         self._limits = limits
         self._now_ms = now_ms
         self._locks: WeakValueDictionary[str, anyio.Lock] = WeakValueDictionary()
-        self._setting = anyio.Lock()  # Two concurrent requests must not each add half of a cycle.
+        self._trigger_lock = anyio.Lock()  # Two concurrent requests must not each add half of a cycle.
         self._waiting: dict[str, ScheduleRun] = {}  # by record key: the due times that could not be handled yet
 
     # ------------------------------------------------------------------------------------------------ user requests
@@ -169,7 +169,8 @@ class Schedules:
         if len(stored) > SUBMISSION_BYTES:
             raise Refusal(f"a scheduled workflow file can have at most {SUBMISSION_BYTES:,} bytes", code="limit")
         detail = _audit_detail(timetable, submission)
-        async with self._locked(f"{project} {name}") as locked, self._setting:
+        trigger_lock = self._trigger_lock if timetable.on else nullcontext()
+        async with self._locked(f"{project} {name}") as locked, trigger_lock:
             if locked.page is None:
                 await self._check_count(project)
             elif not force:

@@ -11,12 +11,13 @@ from ffd._api.operations.schedules import PAGES, Schedules, decode_page
 from ffd._daemon.backend.engine import DaemonEngine
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.error_boundary import capture_error
+from ffd._daemon.running_term import RunningTerm
 from ffd.errors import FfdError
 from ffd.plugins._support.trigger_records import SUCCESSES, schedule_of
 from ffd.protocol.schedule_shapes import ScheduleRun
 
 MINUTE_MS = 60_000  # the resolution of cron
-RETRY_MS = 1_000  # how often to look for successes or for a new leader term, and the delay after a failure
+RETRY_MS = 1_000  # how often a standby checks whether it has become the leader, and the delay after a failure
 CONCURRENT_COUNT = 16
 BUG = "an internal error occurred; see the daemon's log"
 
@@ -24,7 +25,7 @@ Handle = Callable[[str], Awaitable[ScheduleRun | None]]
 
 
 class ScheduleRunner:
-    """A job that checks the schedules' times each minute, and their triggers each second.
+    """A job that checks the schedules' times each minute, and their triggers after each success.
 
     It writes nothing unless a run is due.
     """
@@ -48,7 +49,12 @@ class ScheduleRunner:
 
     async def _follow_successes(self) -> None:
         while True:
-            await self.trigger_due()
+            term = self._engine.term
+            if isinstance(term, RunningTerm):
+                term.successes_changed.clear()
+                if await self.trigger_due():
+                    await term.successes_changed.wait()
+                    continue
             await self._deps.clock.sleep_ms(RETRY_MS)
 
     async def fire_due(self) -> bool:

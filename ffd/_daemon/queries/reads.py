@@ -26,9 +26,9 @@ from ffd.core._document.staging import RunReference
 from ffd.core._limits import Limits
 from ffd.core._state.apply import State
 from ffd.core._state.reload import load_ended, view_and_free
+from ffd.core._trials.run_results import RunResults, run_results
 from ffd.core._views.listed_metrics import MeasuredTask, has_few_items, listed_metrics, measured_tasks
 from ffd.core._views.listed_outputs import listed_outputs
-from ffd.core._views.results import RunResults, run_results
 from ffd.core._views.workflows import page_of, workflow_page
 from ffd.core.model import TERMINAL, Listing, Rows, Workflow
 from ffd.core.pages import WorkflowPage

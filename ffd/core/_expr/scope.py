@@ -29,6 +29,7 @@ _RUN_FIELDS = {
     "scheduled_at": "string",
     "after": "string",
     "after_dir": "string",
+    "after_outputs": "map",
 }
 _NEAREST_CANDIDATES = 2_000
 

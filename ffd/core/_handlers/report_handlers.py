@@ -25,7 +25,7 @@ from ffd.core._causes.program_error import error_line
 from ffd.core._cluster.gpu_assignment import place_on
 from ffd.core._cluster.node_health import blamed_node, gpu_error_line, proven_nodes
 from ffd.core._handlers.cache_lookup import note_reads
-from ffd.core._handlers.checkpoints.lost_progress import with_lost_progress
+from ffd.core._handlers.checkpoints.lost_progress import lost_by_preemption_ms, with_lost_progress
 from ffd.core._handlers.cluster.quarantine import review_hardware
 from ffd.core._handlers.doubts import raise_for_item
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
@@ -527,6 +527,7 @@ def _end_attempt(
                 use=usage,
                 gpu_models=attempt.models,
                 exited_at_ms=exited_at_ms,
+                lost_ms=lost_by_preemption_ms(spec, item, attempt, cause, exited_at_ms or work.now_ms),
             )
         )
 

@@ -15,7 +15,7 @@ from ffd.core._document.staging import STORED_URI, RunReference, uri_error
 from ffd.core._text import did_you_mean, some
 from ffd.core._trials.best_trial import best_trial
 from ffd.core._trials.copies import copy_pages, mapped_copies
-from ffd.core._views.results import run_results
+from ffd.core._trials.run_results import run_results
 from ffd.core._workflow.copies.subworkflows import task_state
 from ffd.core._workflow.expr_context import output_values
 from ffd.core._workflow.live import LiveWorkflow

@@ -14,6 +14,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
+import msgspec
+
 from ffd.core._document.scalars import is_file_path
 from ffd.core._expr import (
     LIMITS,
@@ -315,9 +317,11 @@ class ExprContext(Mapping[str, Any]):
         row = self._live.row
         if field == "after":
             return row.after.handle if row.after else ""
-        if field == "after_dir":
+        if field in ("after_dir", "after_outputs"):
             if row.after is None:
                 raise NoValue("the run was submitted without `after`")
+            if field == "after_outputs":
+                return msgspec.json.decode(row.after.outputs or "{}")
             if not row.after.directory:
                 raise NoValue(row.after.missing_text)
             return row.after.directory

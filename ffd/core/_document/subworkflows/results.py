@@ -11,8 +11,8 @@ An expression with a whole artifact is repeated for each field, so it can also c
 not declared is *searched*: it means the output of the only task that has it. `_workflow.copies.subworkflow_results`
 has the run-time part.
 
-The `outputs` of the main file are the run's results. `RunResultReader` compiles them, and `_views.results` evaluates
-them.
+The `outputs` of the main file are the run's results. `RunResultReader` compiles them, and `_trials.run_results`
+evaluates them.
 """
 
 from __future__ import annotations
