@@ -145,6 +145,37 @@ async def test_overlap_policies():
 
 
 @run
+async def test_a_run_that_can_never_start_gives_way_to_the_next_time():
+    failing = b"{name: tr, tasks: {t: {run: a, env: {VIRTUAL_EXIT: '1'}}}}"
+    slow = b"{name: tr, tasks: {t: {run: a, env: {VIRTUAL_DURATION: 1h}}}}"
+    waiting = b"{name: tr, after: tr, tasks: {t: {run: a}}}"
+    after = "{name: w, after: tr, tasks: {t: {run: a}}}"
+    for earlier, source, reason in (
+        ([failing], after, "w.1 waited for a retry of tr.1"),
+        ([failing, waiting], after, "tr.2 waited for a retry of tr.1"),
+        ([], "{name: w, tasks: {t: {run: a, MISFIT}}}", "w.1 could never start a task"),
+        ([], "{name: w, tasks: {t: {run: a}, u: {needs: [t], run: a, MISFIT}}}", "w.1 could never start a task"),
+        ([slow], after, ""),
+        ([], "{name: w, tasks: {t: {run: a, MISFIT}, u: {run: a, env: {VIRTUAL_DURATION: 1h}}}}", ""),
+        ([], "{name: w, tasks: {t: {run: a, approve: ['user:second']}}}", ""),
+    ):
+        site = Site()
+        site.set_time(NEW_YEAR_MS)
+        async with site.serving():
+            for each in earlier:
+                await site.submit(each)
+            await site.set(
+                "* * * * *", replace(SHORT, source=source.replace("MISFIT", "resources: {cpus: 999}").encode())
+            )
+            await anyio.sleep(130)
+            assert await site.outcomes() == ["started", "started" if reason else "skipped"], source
+            cancelled = [each for each in await site.events(ev.WorkflowDoomed) if each.verdict == "cancelled"]
+            assert [(each.by, reason in each.cause.message) for each in cancelled] == (
+                [("ffd", True)] if reason else []
+            )
+
+
+@run
 async def test_each_omitted_run_and_each_change_of_owner_is_an_event():
     site = Site()
     site.set_time(NEW_YEAR_MS)

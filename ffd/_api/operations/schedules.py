@@ -14,7 +14,7 @@ the permissions, `schedule_triggers` checks `on`, and `schedule_contents` descri
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from itertools import islice, takewhile
 from typing import Any
@@ -133,6 +133,9 @@ class Locked:
 
 class Schedules:
     """The operations on schedules. `now_ms` returns the wall-clock time."""
+
+    # Says why a run can never continue, or returns "". The caller of `fire` and `trigger` sets it.
+    find_obstacle: Callable[[int], Awaitable[str]]
 
     def __init__(self, engine: Engine, submitter: Submitter, auth: Auth, limits: ApiLimits, now_ms: Callable[[], int]):
         self._engine = engine
@@ -418,10 +421,16 @@ class Schedules:
     async def _run_due(
         self, access: Access, locked: Locked, page: SchedulePage, due_ms: int, success: Success | None
     ) -> ScheduleRun:
-        """Apply the overlap policy and submit the workflow. `page` is stored only if the outcome is `started`."""
+        """Apply the overlap policy and submit the workflow. `page` is stored only if the outcome is `started`.
+
+        A previous run that can never start is cancelled, or it would make the schedule skip all later runs.
+        """
         previous = await self._unfinished_run(page) if page.timetable.overlap != "allow" else ""
+        obstacle = ""
         if previous and page.timetable.overlap == "skip":
-            return ScheduleRun(due_ms, "skipped", detail=f"{previous} had not finished")
+            obstacle = await self.find_obstacle(page.last_workflow_id)
+            if not obstacle:
+                return ScheduleRun(due_ms, "skipped", detail=f"{previous} had not finished")
         submission = await locked.submission()
         if success is not None:
             submission = replace(submission, after=success.handle)
@@ -430,7 +439,7 @@ class Schedules:
         _, command = await self._submitter.prepare(access, submission)
         assert command is not None
         if previous:
-            await self._cancel_previous(access, locked, page, previous)
+            await self._cancel_previous(access, locked, page, previous, obstacle)
         return ScheduleRun(due_ms, "started", (await self._start(access, locked, page, command, due_ms)).handle)
 
     async def _unfinished_run(self, page: SchedulePage) -> str:
@@ -441,10 +450,14 @@ class Schedules:
             return ""  # retention has deleted it
         return workflow.handle if workflow is not None and workflow.state not in TERMINAL else ""
 
-    async def _cancel_previous(self, access: Access, locked: Locked, page: SchedulePage, handle: str) -> None:
+    async def _cancel_previous(
+        self, access: Access, locked: Locked, page: SchedulePage, handle: str, obstacle: str
+    ) -> None:
         locked.check_term()
         why = f"the schedule {page.name} replaced it with a newer run"
         command = Cancel(by=page.owner, project=page.project, workflow=page.last_workflow_id, why=why)
+        if obstacle:  # The owner has not asked for this, and so gets a notice.
+            command = replace(command, by="ffd", why=f"{why}, because {obstacle}")
         try:
             await access.ask(command, target=handle)
         except Refusal as refusal:

@@ -11,6 +11,7 @@ from ffd._api.operations.schedules import PAGES, Schedules, decode_page
 from ffd._daemon.backend.engine import DaemonEngine
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.error_boundary import capture_error
+from ffd._daemon.queries.unfinished_work import lasting_obstacle
 from ffd._daemon.running_term import RunningTerm
 from ffd.errors import FfdError
 from ffd.plugins._support.trigger_records import SUCCESSES, schedule_of
@@ -34,6 +35,10 @@ class ScheduleRunner:
         self._deps = parts
         self._engine = engine
         self._schedules = schedules
+        schedules.find_obstacle = self._find_obstacle
+
+    async def _find_obstacle(self, workflow: int) -> str:
+        return await self._engine.require_leader().reads.cluster(lambda state: lasting_obstacle(state, workflow))
 
     async def run(self) -> None:
         async with anyio.create_task_group() as group:

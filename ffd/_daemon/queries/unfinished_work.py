@@ -1,4 +1,4 @@
-"""Decide whether unfinished workflows need a daemon, and find the jobs that a reboot has interrupted."""
+"""Decide whether unfinished workflows need a daemon or are stuck, and find the jobs that a reboot has interrupted."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ffd.core._scheduler.fit.feasibility import (
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.one_line import ONE_LINE_TASK
-from ffd.core.model import Item
+from ffd.core.model import TERMINAL, Item
 from ffd.core.spec import Task
 
 
@@ -58,6 +58,46 @@ def _will_start(state: State, live: LiveWorkflow, task: LiveTask) -> bool:
         if not infeasible_reason_on_open_nodes(state, spec):
             return True
     return False
+
+
+def lasting_obstacle(state: State, workflow: int) -> str:
+    """Explain why a waiting run cannot continue however long it waits, or return "".
+
+    Either a run that it awaits has failed, or its next tasks can never fit. The same holds through a chain of `after`.
+    """
+    chain = [workflow]
+    for each in chain:
+        live = state.workflows.get(each)
+        if live is None or live.row.state == "suspended" or live.row.verdict:
+            continue
+        for run in live.row._after_runs:
+            if run.state in ("failed", "cancelled"):
+                return f"{live.handle} waited for a retry of {run.handle}"
+            if run.is_pending and run.workflow not in chain:
+                chain.append(run.workflow)
+        if reason := _misfit_reason(state, live):
+            return f"{live.handle} could never start a task: {reason}"
+    return ""
+
+
+def _misfit_reason(state: State, live: LiveWorkflow) -> str:
+    """Explain why none of a run's unfinished items can ever start. Return "" if one can, or has already run."""
+    if not (state.nodes or state.capacity.batch_pools):  # It is too early to tell.
+        return ""
+    reason = ""
+    checked: Task | None = None
+    for task in live.tasks.values():
+        for number, item in enumerate(task.items if task.left else ()):
+            if item.state in TERMINAL:
+                continue
+            if item.state != "ready" or item.number:
+                return ""
+            if (spec := task.vertex_of(number).spec) is not checked:
+                checked = spec
+                reason = unschedulable_reason(state, live.tenant, spec, ignores_budget=True)
+                if not reason or missing_gpus_reason(state, spec):
+                    return ""
+    return reason
 
 
 def started_in_place(state: State) -> Iterator[tuple[LiveWorkflow, Item]]:
