@@ -11,6 +11,7 @@ from support.api.scripted import served
 from ffd._api.grpc.series import Metrics
 from ffd.client._shell_client import review_trial
 from ffd.errors import Refusal
+from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 
 pytestmark = pytest.mark.process
@@ -67,3 +68,11 @@ async def test_a_personal_secret_is_not_sent_to_a_daemon_that_would_share_it(tmp
         for call in calls:
             with pytest.raises(Refusal, match=r"need a daemon of version 0\.12\.0 or newer"):
                 await call()
+
+
+@pytest.mark.anyio
+async def test_a_schedule_on_a_success_needs_a_daemon_that_knows_triggers(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, daemon.client() as client:
+        daemon.engine.page = replace(daemon.engine.page, version="0.11.0")
+        with pytest.raises(Refusal, match=r"needs a daemon of version 0\.12\.0"):
+            await client.set_schedule("s", Timetable(on="lm"), Submission(source=b"tasks: {t: {run: echo}}"))

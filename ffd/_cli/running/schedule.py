@@ -38,7 +38,8 @@ class SetCommand(OneLineCommand):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         of_jobs = {param.name for param in job_options(click.Command("")).params}
-        own = [param.get_help_record(ctx) for param in self.get_params(ctx) if param.name not in of_jobs]
+        options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
+        own = [option.get_help_record(ctx) for option in options if option.name not in of_jobs]
         with formatter.section("Options"):
             formatter.write_dl([record for record in own if record])
 
