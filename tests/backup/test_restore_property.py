@@ -149,8 +149,8 @@ class Scenario:
         (self.home / "code/main.py").touch()
         (self.home / "era").write_text("before")
         site.start()
-        for project in ("one", "two"):
-            site.ffd("secret", "set", "api/key", project=project, input=SECRET)
+        site.ffd("secret", "set", "api/key", project="one", input=SECRET)
+        site.ffd("secret", "set", "api/key", "--mine", project="two", input=SECRET)
         finished = self.some_work(["curve", "flaky"], may_expire=case.history == "archive")
         self.wait(finished)
         if self.random.random() < 0.5 and case.tool == "ffd":

@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.full, pytest.mark.safety]
 def user():
     with slurm_user("", ["KillWait=60"]) as user:
         user.start_daemon()
-        user.ffd("secret", "set", "hub/token", input="very-secret-value")
+        user.ffd("secret", "set", "hub/token", "--mine", input="very-secret-value")
         yield user
 
 

@@ -52,7 +52,7 @@ def _read_ports(ctx: click.Context, param: click.Parameter, text: str) -> tuple[
 def port_forward(session: Session, target: Target, ports: tuple[int, int], rank: int | None, role: str = "") -> None:
     """Forward a local port to a port of a running task, until the task finishes or you press ctrl+c.
 
-    The command listens on 127.0.0.1. An empty LOCAL picks a free port. By default, you need the `exec` permission.
+    The command listens on 127.0.0.1. An empty LOCAL picks a free port. A colleague's run needs the `exec` permission.
 
     \b
       ffd port-forward llm.3/train 6006

@@ -15,6 +15,7 @@ from support.forked_cli import run_ffd
 # Where the value of each route may appear. `log` includes the log's tail in causes and events.
 ALLOWED = {
     "stored secret": (),
+    "personal secret": (),
     "runtime's secret": (),  # a secret file, or a Kubernetes Secret
     "--env": (),
     "ignored file": (),
@@ -55,12 +56,14 @@ class Planted:
     def submit(self, user: User, wait_s: float = 0) -> None:
         """Submit a run that prints every value, waits, and then fails with a value as its last line."""
         variables, values = self.variables, self.values
-        stored = run_ffd("secret", "set", f"{self.run}/value", env=user.env, input=values["stored secret"])
-        assert stored.returncode == 0, stored.stderr
+        for route, arguments in (("stored", [f"{self.run}/value"]), ("personal", [f"{self.run}/own", "--mine"])):
+            stored = run_ffd("secret", "set", *arguments, env=user.env, input=values[f"{route} secret"])
+            assert stored.returncode == 0, stored.stderr
         user = user.at(user.directory / self.run, **{variables["--env"]: values["--env"]})
         task = {
             "secrets": {
                 variables["stored secret"]: f"{self.run}/value",
+                variables["personal secret"]: f"{self.run}/own",
                 variables["runtime's secret"]: f"{self.runtime_secret}/value",
                 variables["--env"]: "@submitter",
             },
@@ -71,7 +74,7 @@ class Planted:
         names = [name for route, name in variables.items() if route != "ignored file"]
         lines = [self._rng.choice(PRINTS).replace("NAME", name) for name in (*names, *names, "FFD_TOKEN")]
         self._rng.shuffle(lines)
-        secret = variables[self._rng.choice(["stored secret", "runtime's secret", "--env"])]
+        secret = variables[self._rng.choice(["stored secret", "personal secret", "runtime's secret", "--env"])]
         ending = [f"sleep {wait_s}", f'echo "Error: ${self._rng.choice(names)} was refused"', "exit 3"]
         tasks = {
             "first": task | {"run": f'echo "url=https://x.test/?t=${secret}" >> "$FFD_OUTPUT"', "allow_failure": True},
