@@ -133,6 +133,25 @@ def test_a_result_is_cached_for_the_owner_of_its_secret(users: Users, cache: obj
     assert is_reused(users["both"].at(users["both"].directory, FFD_PROJECT="a"))  # Bo has used the project's secret.
 
 
+def test_a_schedule_gives_personal_secrets_only_to_the_user_who_set_it(users: Users) -> None:
+    ana, bo = users["ana"], users["bo"]
+
+    def run(user: User) -> str:
+        handle = user("schedule", "run", "nightly").stdout.strip()
+        user("wait", handle)
+        return used(user, handle)
+
+    ana("schedule", "set", "nightly", file(ana, "nightly"), "--cron", "@yearly")
+    assert (run(ana), run(bo)) == ("ana", "project")
+    bo("schedule", "set", "nightly", file(bo, "nightly"), "--cron", "@yearly", "--yes")
+    assert run(ana) == "project"
+    bo("schedule", "pause", "nightly")
+    assert "bo set this schedule" in ana("schedule", "resume", "nightly").stderr
+    assert run(ana) == "project"
+    ana("schedule", "set", "nightly", "nightly.json", "--cron", "@yearly")
+    assert run(ana) == "ana"
+
+
 def test_replacing_or_deleting_a_colleagues_value_needs_yes(users: Users) -> None:
     ana, bo = users["ana"], users["bo"]
     put(ana, "shared/key", "the first value")

@@ -2,6 +2,9 @@
 
 A person's groups and claims come from their newest token (see `auth.identities`). The claims of a CI job say nothing
 about other jobs of the same name, so each schedule keeps those of the job that set it, in a record of its own.
+
+A run gets personal secrets only if its submitter is the schedule's *author*, who last set it. The author is the owner,
+unless another user has resumed the schedule since.
 """
 
 from __future__ import annotations
@@ -16,9 +19,10 @@ from ffd._api.auth.permissions import holds
 from ffd.errors import Refusal
 from ffd.plugins._interfaces.records import Changes, Records
 from ffd.plugins.ports import Auth, Principal
-from ffd.protocol.schedule_shapes import _NEVER, Timetable
+from ffd.protocol.schedule_shapes import _NEVER, SchedulePage, Timetable
 
 OWNERS = "schedule-owner/"  # a record prefix, followed by "PROJECT NAME"
+AUTHORS = "schedule-author/"  # likewise; the record exists only if the schedule was resumed after it was last set
 NO_LOOKUP_WARNING = "no run will start at the scheduled times: the daemon's auth plugin cannot look up users"
 
 
@@ -42,6 +46,29 @@ async def check_owner(
     is_too_old = (seen.groups or seen.claims) and not (owner.groups or owner.claims)
     detail = ", because the groups and claims of their last token no longer count" if is_too_old else ""
     return owner, f"{name} may no longer submit to {project}{detail}"
+
+
+async def author_of(records: Records, key: str, page: SchedulePage) -> str:
+    """Return the user who last set the schedule `key`."""
+    record = await records.get(AUTHORS + key)
+    return page.owner if record is None else record.decode()
+
+
+async def for_run_of(access: Access, key: str, page: SchedulePage) -> Access:
+    """Return the access with which the caller submits a run of the schedule `key`."""
+    author = await author_of(access.engine.records(), key, page)
+    return replace(access, withholds_personal_secrets=author != access.principal.name)
+
+
+async def keep_author(access: Access, key: str, page: SchedulePage) -> tuple[Changes, tuple[str, ...]]:
+    """Return the record that keeps the author of a schedule that the caller resumes, and any warnings."""
+    author = await author_of(access.engine.records(), key, page)
+    warnings = []
+    if page.owner != access.principal.name:
+        warnings.append(f"the schedule belonged to {page.owner}, and now runs as you")
+    if author != access.principal.name:
+        warnings.append(f"{author} set this schedule, so its runs get none of your personal secrets until you set it")
+    return {AUTHORS + key: author.encode()}, tuple(warnings)
 
 
 async def take_ownership(

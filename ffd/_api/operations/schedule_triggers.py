@@ -11,7 +11,7 @@ from ffd._api.engine import Engine
 from ffd.core._text import some
 from ffd.core.commands import Submit
 from ffd.errors import Refusal
-from ffd.plugins._support.trigger_records import Success, trigger_record, triggers_on
+from ffd.plugins._support.trigger_records import trigger_record, triggers_on
 
 
 def checked_trigger(triggers: Mapping[str, bytes], key: str, on: str, command: Submit) -> bytes:
@@ -41,13 +41,13 @@ def checked_trigger(triggers: Mapping[str, bytes], key: str, on: str, command: S
     return trigger_record(project, on, started)
 
 
-async def is_own_success(engine: Engine, success: Success, owner: str) -> bool:
+async def is_own_success(engine: Engine, workflow: int, owner: str) -> bool:
     """Return whether only `owner` has decided what a run produced. Raise `Refusal` if the run was deleted.
 
     A run that a colleague's run has triggered is not the owner's either, so the answer holds along a chain.
     """
     try:
-        row = (await engine.stored_run(success.workflow)).row
+        row = (await engine.stored_run(workflow)).row
     except Refusal:
         raise Refusal("it was deleted", code="not_found") from None
     is_settled = row.state == "succeeded"  # A colleague could still change a run that is being retried.

@@ -32,7 +32,15 @@ from ffd._api.engine import Engine
 from ffd._api.limits import ApiLimits, check_name, limit_exceeded
 from ffd._api.operations import timetables
 from ffd._api.operations.schedule_contents import schedule_digest, source_of, with_contents, without_unused_documents
-from ffd._api.operations.schedule_owners import OWNERS, blocked_reason, check_owner, take_ownership
+from ffd._api.operations.schedule_owners import (
+    AUTHORS,
+    OWNERS,
+    blocked_reason,
+    check_owner,
+    for_run_of,
+    keep_author,
+    take_ownership,
+)
 from ffd._api.operations.schedule_triggers import checked_trigger, is_own_success
 from ffd._api.submit.overrides import with_params
 from ffd._api.submit.run_keys import refuse_keys
@@ -190,6 +198,7 @@ class Schedules:
             page = self._advanced(page) if (is_retimed or old.paused) and not paused else page
             changes = {**locked.changes(page), **owner_changes, SUBMISSIONS + locked.key: stored}
             changes[TRIGGERS + locked.key] = trigger
+            changes[AUTHORS + locked.key] = None
             await locked.write(access, page, changes, detail, _news_for_owner(access, old, "replaced"))
         is_recurring = timetable.cron != _NEVER
         if is_recurring and not command.spec.ttl_success_ms and not self._engine.has_retention_policy():
@@ -270,9 +279,11 @@ class Schedules:
                 owner_changes, warnings = await take_ownership(
                     access, self._auth, page.project, locked.key, page.timetable
                 )
+                author_changes, author_warnings = await keep_author(access, locked.key, page)
+                warnings += author_warnings
                 news = _news_for_owner(access, page, "resumed")
                 page = self._advanced(replace(page, paused="", is_paused_by_user=False, owner=access.principal.name))
-                await locked.write(access, page, {**locked.changes(page), **owner_changes}, news=news)
+                await locked.write(access, page, {**locked.changes(page), **owner_changes, **author_changes}, news=news)
         return replace(await self._described(page), warnings=warnings)
 
     async def remove(self, access: Access, name: str, project: str, *, force: bool = False) -> SchedulePage:
@@ -280,7 +291,7 @@ class Schedules:
         async with self._found(access, name, project) as (locked, page):
             if not force:
                 self._refuse_unless_own(access, page, "delete", "ask its owner")
-            changes = {prefix + locked.key: None for prefix in (PAGES, SUBMISSIONS, OWNERS, TRIGGERS)}
+            changes = {prefix + locked.key: None for prefix in (PAGES, SUBMISSIONS, OWNERS, AUTHORS, TRIGGERS)}
             await locked.write(access, page, changes, news=_news_for_owner(access, page, "deleted"))
             self._waiting.pop(PAGES + locked.key, None)
         return page
@@ -304,13 +315,21 @@ class Schedules:
         async with self._found(access, name, project) as (locked, page):
             due_ms = timetables.parse_time(page.timetable, at) if at else self._now_ms()
             submission = with_params(await locked.submission(), params or {}, params_text or {})
+            access = await for_run_of(access, locked.key, page)
             if page.timetable.on:
-                submission = replace(submission, after=f"{page.timetable.on}@succeeded")
+                newest = await access.engine.workflow(
+                    await access.locate(f"{page.timetable.on}@succeeded", page.project)
+                )
+                submission = replace(submission, after=newest.handle)
+                if not await is_own_success(self._engine, newest.id, access.principal.name):
+                    access = replace(access, withholds_personal_secrets=True)
             result, command = await self._submitter.prepare(access, replace(submission, key=key))
             assert command is not None
             if at:  # A repeated idempotency key must not return the run for another time.
                 command = replace(command, payload_digest=f"{command.payload_digest}@{due_ms}")
             warnings = result.warnings
+            if page.owner != access.principal.name:
+                warnings += (f"the schedule {page.name} belongs to {page.owner}, and this run of it is yours",)
             stored = {param.name: param.default for param in command.spec.params} | (page.params or {})
             if any(stored.get(name) != command.params.get(name) for name in (*(params or ()), *(params_text or ()))):
                 scheduled_at = timetables.time_text(page.timetable, due_ms)
@@ -372,7 +391,7 @@ class Schedules:
         access = Access(
             self._engine, owner, self._limits, "run_schedule", f"schedule {page.name}", is_daemon_user=is_own
         )
-        return access, reason
+        return await for_run_of(access, locked.key, page), reason
 
     async def _fire_due(self, locked: Locked, page: SchedulePage, now_ms: int) -> ScheduleRun:
         access, reason = await self._owner_access(locked, page)
@@ -434,7 +453,7 @@ class Schedules:
         submission = await locked.submission()
         if success is not None:
             submission = replace(submission, after=success.handle)
-            if not await is_own_success(self._engine, success, page.owner):
+            if not await is_own_success(self._engine, success.workflow, page.owner):
                 access = replace(access, withholds_personal_secrets=True)
         _, command = await self._submitter.prepare(access, submission)
         assert command is not None
