@@ -1,15 +1,18 @@
-"""Format a run's results for a terminal."""
+"""Format a run's results and final outputs for a terminal."""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from ffd._view import formatting, terminal
+from ffd.core._final_tasks import final_task_names
 from ffd.core._text import counted
 
 if TYPE_CHECKING:
-    from ffd.core.pages import WorkflowPage
+    from ffd.core.pages import TaskPage, WorkflowPage
 
 RESULTS_SHOWN = 30
 VALUE_CHARS = 200
@@ -19,12 +22,29 @@ def result_lines(page: WorkflowPage, ffd: str = "ffd") -> list[str]:
     """Return an indented line for each result of a successful run, such as `loss = 0.25`, or for why it is missing."""
     if page.state != "succeeded":
         return []
-    texts = {name: _value_text(value) for name, value in page.results.items()}
-    lines = [f"  {name} = {_shortened(text)}" for name, text in texts.items()][:RESULTS_SHOWN]
-    lines += [f"  {name} is missing: {reason}" for name, reason in page.missing_results.items()][:RESULTS_SHOWN]
+    return _value_lines(page.results, page.missing_results, f"{ffd} get {page.handle} -o json")
+
+
+def final_outputs(page: WorkflowPage, tasks: Sequence[TaskPage]) -> dict[str, Any]:
+    """Return the final tasks' outputs under names such as `score.accuracy`, unless the run declares results."""
+    if page.result_count:
+        return {}
+    main = {task.name: task for task in tasks if not task.finally_}
+    names = final_task_names({name: task.needs for name, task in main.items()})
+    return {f"{task}.{name}": value for task in names for name, value in main[task].outputs.items()}
+
+
+def final_output_lines(page: WorkflowPage, tasks: Sequence[TaskPage], ffd: str = "ffd") -> list[str]:
+    return _value_lines(final_outputs(page, tasks), {}, f"{ffd} describe {page.handle} -o json")
+
+
+def _value_lines(values: Mapping[str, Any], missing: Mapping[str, str], full_command: str) -> list[str]:
+    texts = {name: _value_text(value) for name, value in islice(values.items(), RESULTS_SHOWN)}
+    lines = [f"  {name} = {_shortened(text)}" for name, text in texts.items()]
+    lines += [f"  {name} is missing: {reason}" for name, reason in missing.items()][:RESULTS_SHOWN]
     is_cut = any(len(text) > VALUE_CHARS for text in texts.values())
-    if is_cut or len(lines) < len(texts) + len(page.missing_results):
-        lines.append(f"  in full:  {ffd} get {page.handle} -o json")
+    if is_cut or len(lines) < len(values) + len(missing):
+        lines.append(f"  in full:  {full_command}")
     return [terminal.cell(line) for line in lines]
 
 

@@ -36,6 +36,8 @@ def diff_text(page: RunDiff, has_color: bool) -> str:
             lines.append(f"  and {page.omitted[kind]:,} more")
     if not page.differences:
         lines += ["", "ffd found no difference in what it could compare."]
+    if page.outputs:
+        lines += ["", "Outputs", *(f"  {_output_text(each)}" for each in page.outputs)]
     if page.unknown:
         lines += ["", "Not compared"]
         lines += [terminal.cell(f"  {_subject(each)}: {each.reason}") for each in page.unknown]
@@ -64,6 +66,12 @@ def _difference_text(difference: Difference) -> str:
     if difference.note:
         line += f" ({difference.note})"
     return terminal.cell(line)
+
+
+def _output_text(output: Difference) -> str:
+    if output.a == output.b:
+        return terminal.cell(f"{output.name}: {output.a} in both")
+    return _difference_text(output)
 
 
 def _patch_lines(patch: str, has_color: bool) -> list[str]:

@@ -65,6 +65,7 @@ class RunDiff(msgspec.Struct, frozen=True):
         unknown: What ffd could not compare for these two runs.
         omitted: For each kind, how many differences are not listed because there are too many.
         never_seen: What ffd cannot compare for any run.
+        outputs: The first 100 results of both runs, or else the outputs of their final tasks, even if they are equal.
     """
 
     a: ComparedRun
@@ -73,3 +74,4 @@ class RunDiff(msgspec.Struct, frozen=True):
     unknown: tuple[Unknown, ...] = ()
     omitted: dict[str, int] = {}
     never_seen: tuple[str, ...] = ()
+    outputs: tuple[Difference, ...] = ()

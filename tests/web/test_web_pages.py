@@ -14,6 +14,7 @@ from support.web.web_daemon import request
 pytestmark = pytest.mark.server
 
 MARKUP = "<img src=x onerror=alert(1)><b id=injected>&amp;"
+PNG = "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQAAAABJRU5ErkJggg=="
 LINES_COUNT = 6_000
 PROGRAM = f"""
 import os, sys, ffd
@@ -217,6 +218,35 @@ def test_artifacts_are_saved_and_never_opened(trained, page):
     assert download(page.locator("dialog tr", has_text="a.txt")) == "first"
     assert download(page.locator("dialog tr", has_text=MARKUP)) == "second"
     assert page.url == f"{trained}?tab=artifacts"
+
+
+@pytest.mark.full
+@pytest.mark.safety
+def test_images_are_shown_and_their_scripts_never_run(daemon, page):
+    svg = (
+        '<?xml version="1.0"?><svg xmlns="http://www.w3.org/2000/svg" width="300" height="200" onload="alert(1)">'
+        '<script>localStorage.ran = 1</script><path d="M0 0Q50 190 300 195" fill="none" stroke="teal"/></svg>'
+    )
+    script = (
+        'cd "$FFD_RUN_DIR"; mkdir plots; echo "$SVG" > loss.svg; cp loss.svg edited.svg; echo "$PAGE" > plots/page.png\n'
+        'echo "$PNG" | base64 -d > plots/dot.png; cat plots/dot.png /dev/zero | head -c 5000000 > plots/big.png || true'
+    )
+    paths = {"loss": "loss.svg", "edited": "edited.svg", "plots": "plots"}
+    artifacts = {name: {"path": f"{FOLDER}/{path}"} for name, path in paths.items()}
+    artifacts |= {f"stored_{name}": artifacts[name] | {"store": True} for name in ("loss", "plots")}
+    tasks = {
+        "draw": {"run": script, "env": {"SVG": svg, "PNG": PNG, "PAGE": MARKUP}, "artifacts": artifacts},
+        "edit": {"needs": ["draw"], "run": 'sed -i s/teal/pink/ "$FFD_RUN_DIR/edited.svg"'},
+    }
+    run = wait_for_end(daemon, daemon.submit({"name": "plots", "tasks": tasks}))
+    for place in ("?tab=artifacts", "/tasks/draw?tab=artifacts"):
+        page.goto(f"{daemon.url}/ui/#/runs/{run}{place}")
+        page.reload()
+        page.wait_for_function("() => [...document.querySelectorAll('.gallery img')].filter((e) => e.naturalWidth).length > 3")
+        captions = sorted(page.locator(".gallery figcaption").all_inner_texts())
+        assert captions == ["draw/loss", "draw/plots/dot.png", "draw/stored_loss", "draw/stored_plots/dot.png"]
+        assert all(image.get_attribute("src").startswith("data:image/") for image in page.locator(".gallery img").all())
+        assert page.evaluate("() => localStorage.ran") is None
 
 
 @pytest.mark.full

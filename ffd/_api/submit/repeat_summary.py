@@ -11,10 +11,10 @@ from ffd._api.submit.pinned_locks import resolvers
 from ffd._api.submit.repeats import Repeat
 from ffd._portable.word_diff import changed_arguments
 from ffd._source.used_documents import Files, used_documents
+from ffd.core._packed_env import inherits_env
 from ffd.core._repeats.source_files import source_of
 from ffd.core._repeats.stored_run import own_params, pinned_lock
 from ffd.core._text import some
-from ffd.core._workflow.inheritance import inheriting_tasks
 from ffd.core._workflow.one_line import is_one_line
 from ffd.core.commands import Submit
 from ffd.core.spec import WHOLE_SNAPSHOT
@@ -139,7 +139,7 @@ def _options(repeat: Repeat, command: Submit) -> Iterator[Part]:
         yield KEPT, f"run.scheduled_at={command.scheduled_at}"
     if request.keep_checkpoints:
         yield KEPT, "the checkpoints in its `checkpoint.path`"
-    if inheriting_tasks(spec, command.inherits_terminal):
+    if any(inherits_env(task.env) for task in (*spec.tasks, *spec.finally_tasks)):
         yield CHANGED, "the tasks inherit today's variables"
 
     priority = spec.priority if request.priority is None else request.priority

@@ -23,6 +23,7 @@ from ffd._view.expiry import expiry_text
 from ffd._view.results import result_lines
 from ffd.core._workflow.one_line import has_no_file
 from ffd.core.spec import PYTHON_RESOLVER, Spec
+from ffd.core._final_tasks import final_task_names
 from ffd.errors import Refusal, Unavailable
 from ffd.protocol._gang_roles import lead_ranks
 from ffd.protocol.shapes import _FROM_LABEL
@@ -193,8 +194,8 @@ async def _last_task_lines(
     Cleanup (`finally`) tasks are ignored. If the task has no outputs and is not a fan-out, show its last log line
     instead, unless the logs have already been printed (`is_printed`).
     """
-    dependencies = {need for row in board.rows.values() for need in row.page.needs}
-    final_tasks = [row for row in board.in_state("succeeded") if row.name not in dependencies and not row.page.finally_]
+    names = set(final_task_names({row.name: row.page.needs for row in board.rows.values() if not row.page.finally_}))
+    final_tasks = [row for row in board.in_state("succeeded") if row.name in names]
     if not final_tasks:
         return []
     row = final_tasks[-1]

@@ -21,7 +21,8 @@ def diff(session: Session, a: refs.Target, b: refs.Target, form: str) -> None:
     """Show what differs between two runs.
 
     Compares the parameters, the definition, the code, the Python packages, the images, the inputs, the attempts and
-    the GPUs, and lists what ffd cannot see. A difference need not be the reason why the results differ.
+    the GPUs, shows the final outputs, and lists what ffd cannot see. A difference need not be the reason why the
+    outputs differ.
 
     Name a run of another project by its ID. The exit code is 0 whether or not the runs differ.
 

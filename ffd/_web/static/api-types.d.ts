@@ -117,7 +117,7 @@ declare namespace Api {
   interface RetryTaskPage { task: string; state?: string; item_count?: number; total_count?: number; }
   interface RoleBinding { subject: string; project: string; role: string; source?: string; display_name?: string; }
   interface RunDiff { a: ComparedRun; b: ComparedRun; differences?: Array<Difference>; unknown?: Array<Unknown>;
-    omitted?: Record<string, number>; never_seen?: Array<string>; }
+    omitted?: Record<string, number>; never_seen?: Array<string>; outputs?: Array<Difference>; }
   interface RunWish { id: number; handle: string; project: string; state: string; on?: Array<string>; }
   interface ScheduleFiles { filename: string; format: string; source: string; documents?: Record<string, string>;
     params?: Record<string, any>; params_text?: Record<string, string>; labels?: Record<string, string>;

@@ -1,8 +1,9 @@
-// List and download artifacts. Their bytes are only ever saved as a file, so an HTML or SVG artifact cannot run here.
+// List and download artifacts. Their bytes only become a saved file or an image, so no HTML or SVG script can run here.
 
 import { get, messageOf, request, url } from "./api.js";
 import { h } from "./dom.js";
 import * as format from "./format.js";
+import { imageGallery, MAX_IMAGE_BYTES } from "./images.js";
 import { href } from "./router.js";
 import { card, link, note, openDialog, table, toast } from "./widgets.js";
 
@@ -12,7 +13,14 @@ import { card, link, note, openDialog, table, toast } from "./widgets.js";
 const MAX_DOWNLOAD_BYTES = 2 ** 31; // The browser holds a whole file before it saves it.
 const MAX_VERIFIED_BYTES = 2 ** 28;
 const MAX_LISTED_FILES = 500;
+const MAX_SEARCHED_COUNT = 50; // of the artifacts that are searched for images
+const MAX_SEARCHED_BYTES = 2 ** 26; // of all stored artifacts that are searched, because their files share blobs
+const IMAGE_NAME = /\.(png|jpe?g|gif|webp|svg)$/i;
+const READABLE_URI = /^(ffd:\/)?\//;
 const MANIFEST_START = '{"ffd_manifest":';
+
+/** The images that were shown last. A page that refreshes does not read them again. */
+let shown = { key: "", gallery: h("div") };
 
 /** @param {number} run @param {string} task @param {number} item @param {Record<string, any>} [outputs] @returns {Artifact[]} */
 function artifactsIn(run, task, item, outputs = {}) {
@@ -43,7 +51,9 @@ export function artifactsOfItem(run, task, item) {
 /** @param {Api.WorkflowPage} run @param {Artifact[]} artifacts */
 function artifactsCard(run, artifacts) {
   /** @param {Artifact} artifact */
-  const action = (artifact) => /^(ffd:\/)?\//.test(artifact.uri) && downloadButton(() => open(artifact));
+  const action = (artifact) => READABLE_URI.test(artifact.uri) && downloadButton(() => open(artifact));
+  const key = JSON.stringify(artifacts);
+  if (shown.key !== key) shown = { key, gallery: imageGallery(possibleImages(artifacts)) };
   return card("",
     table(artifacts, [
       ["Artifact", (each) => [h("b", {}, each.name), each.remark]],
@@ -52,7 +62,29 @@ function artifactsCard(run, artifacts) {
       ["Location", (each) => h("code", { class: "value", title: each.uri }, each.uri), "muted"],
       ["", action, "number"],
     ], { name: "artifacts", none: "There are no artifacts." }),
-    run.archived && artifacts.length > 0 && note("The archive does not keep artifacts, so these may be gone."));
+    run.archived && artifacts.length > 0 && note("The archive does not keep artifacts, so these may be gone."),
+    shown.gallery);
+}
+
+/** Yield the small files that have an image's name, or no name. @param {Artifact[]} artifacts */
+async function* possibleImages(artifacts) {
+  let leftBytes = MAX_SEARCHED_BYTES;
+  for (const artifact of artifacts.filter(({ uri }) => READABLE_URI.test(uri)).slice(0, MAX_SEARCHED_COUNT)) {
+    const isStored = artifact.uri.startsWith("ffd://");
+    if (isStored && (artifact.size ?? Infinity) > leftBytes) continue;
+    if (isStored) leftBytes -= artifact.size ?? 0;
+    for (const file of await filesOf(artifact).catch(() => [])) {
+      const isNameless = isStored && !file.path;
+      if (file.size > MAX_IMAGE_BYTES || !(isNameless || IMAGE_NAME.test(file.path || artifact.uri))) continue;
+      const caption = [artifact.task, artifact.name, file.path].filter(Boolean).join("/") + (artifact.remark ?? "");
+      yield { caption, read: () => readVerified(file, caption, file.path ? undefined : artifact.sha256) };
+    }
+  }
+}
+
+/** @param {Artifact} artifact */
+function filesOf(artifact) {
+  return artifact.uri.startsWith("ffd://") ? storedFiles(artifact) : localFiles(artifact);
 }
 
 /** @param {() => Promise<void>} work */
@@ -68,7 +100,7 @@ export function downloadButton(work) {
 
 /** Download a file, or list the files of a directory. @param {Artifact} artifact */
 async function open(artifact) {
-  const files = await (artifact.uri.startsWith("ffd://") ? storedFiles(artifact) : localFiles(artifact));
+  const files = await filesOf(artifact);
   if (files[0]?.path === "") return save(files[0], artifact.name, artifact.sha256);
   const list = table(files.slice(0, MAX_LISTED_FILES), [
     ["File", (file) => file.path, "wrap"],
@@ -96,13 +128,18 @@ async function storedFiles({ uri }) {
   /** @type {{chunks: [string, number][], entries: [string, string, number][]}} */
   const { chunks, entries } = JSON.parse(await root.text());
   let total = 0;
+  let last = { name: digest, blob: root }; // Small files share a chunk.
+  const readChunk = async (/** @type {string} */ name) => {
+    if (last.name !== name) last = { name, blob: await readBlob(name) };
+    return last.blob;
+  };
   return entries.filter(isFile).map(([path, , size]) => {
     const [start, end] = [total, (total += size)];
     const read = async () => {
       const parts = [];
       let at = 0;
       for (const [name, length] of chunks) {
-        if (at < end && at + length > start) parts.push((await readBlob(name)).slice(Math.max(0, start - at), end - at));
+        if (at < end && at + length > start) parts.push((await readChunk(name)).slice(Math.max(0, start - at), end - at));
         at += length;
       }
       return parts;
@@ -137,6 +174,11 @@ function isFile([, kind]) {
 /** @param {Entry} file @param {string} name @param {string} [sha256] */
 async function save(file, name, sha256) {
   if (file.size > MAX_DOWNLOAD_BYTES) throw new Error(`${name} is larger than ${format.size(MAX_DOWNLOAD_BYTES)}; use ffd artifact get`);
+  saveBlob(await readVerified(file, name, sha256), name);
+}
+
+/** @param {Entry} file @param {string} name @param {string} [sha256] */
+async function readVerified(file, name, sha256) {
   const blob = new Blob(await file.read(), { type: "application/octet-stream" });
   let isIntact = blob.size === file.size;
   if (isIntact && sha256 && isSecureContext && blob.size <= MAX_VERIFIED_BYTES) {
@@ -144,7 +186,7 @@ async function save(file, name, sha256) {
     isIntact = [...digest].map((byte) => byte.toString(16).padStart(2, "0")).join("") === sha256;
   }
   if (!isIntact) throw new Error(`${name} has changed since its task wrote it`);
-  saveBlob(blob, name);
+  return blob;
 }
 
 /** @param {Blob} blob @param {string} name */

@@ -5,11 +5,13 @@ from __future__ import annotations
 from functools import partial
 
 import anyio.to_thread
+from msgspec.structs import replace
 
 from ffd._daemon.backend.diff import files, packages
 from ffd._daemon.backend.diff.attempt_log import read_attempt_log
 from ffd._daemon.backend.diff.attempts import compare_attempts
 from ffd._daemon.backend.diff.definitions import compare_definitions
+from ffd._daemon.backend.diff.outputs import compare_outputs, read_outputs
 from ffd._daemon.backend.diff.programs import compare_programs
 from ffd._daemon.backend.diff.report import Report
 from ffd._daemon.backend.diff.run_facts import RunFacts, read_facts
@@ -43,7 +45,9 @@ async def compare_runs(term: LoadedTerm, first: int, second: int) -> RunDiff:
     await anyio.to_thread.run_sync(_note_shared_checkpoints, report, a, b)
     log_a, log_b = [await read_attempt_log(term.history, run) for run in (first, second)]
     await anyio.to_thread.run_sync(compare_attempts, report, a, b, log_a, log_b)
-    return await anyio.to_thread.run_sync(report.result, _compared(a), _compared(b))
+    result = await anyio.to_thread.run_sync(report.result, _compared(a), _compared(b))
+    outputs = [await term.reads.read_in_thread(run, partial(read_outputs, run)) for run in (first, second)]
+    return replace(result, outputs=await anyio.to_thread.run_sync(compare_outputs, *outputs))
 
 
 def _note_shared_checkpoints(report: Report, a: RunFacts, b: RunFacts) -> None:

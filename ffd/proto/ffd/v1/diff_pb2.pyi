@@ -62,7 +62,7 @@ class Unknown(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., name: _Optional[str] = ..., reason: _Optional[str] = ..., tasks: _Optional[_Iterable[str]] = ..., task_count: _Optional[int] = ...) -> None: ...
 
 class RunDiff(_message.Message):
-    __slots__ = ("a", "b", "differences", "unknown", "omitted", "never_seen")
+    __slots__ = ("a", "b", "differences", "unknown", "omitted", "never_seen", "outputs")
     class OmittedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -76,10 +76,12 @@ class RunDiff(_message.Message):
     UNKNOWN_FIELD_NUMBER: _ClassVar[int]
     OMITTED_FIELD_NUMBER: _ClassVar[int]
     NEVER_SEEN_FIELD_NUMBER: _ClassVar[int]
+    OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     a: ComparedRun
     b: ComparedRun
     differences: _containers.RepeatedCompositeFieldContainer[Difference]
     unknown: _containers.RepeatedCompositeFieldContainer[Unknown]
     omitted: _containers.ScalarMap[str, int]
     never_seen: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, a: _Optional[_Union[ComparedRun, _Mapping]] = ..., b: _Optional[_Union[ComparedRun, _Mapping]] = ..., differences: _Optional[_Iterable[_Union[Difference, _Mapping]]] = ..., unknown: _Optional[_Iterable[_Union[Unknown, _Mapping]]] = ..., omitted: _Optional[_Mapping[str, int]] = ..., never_seen: _Optional[_Iterable[str]] = ...) -> None: ...
+    outputs: _containers.RepeatedCompositeFieldContainer[Difference]
+    def __init__(self, a: _Optional[_Union[ComparedRun, _Mapping]] = ..., b: _Optional[_Union[ComparedRun, _Mapping]] = ..., differences: _Optional[_Iterable[_Union[Difference, _Mapping]]] = ..., unknown: _Optional[_Iterable[_Union[Unknown, _Mapping]]] = ..., omitted: _Optional[_Mapping[str, int]] = ..., never_seen: _Optional[_Iterable[str]] = ..., outputs: _Optional[_Iterable[_Union[Difference, _Mapping]]] = ...) -> None: ...

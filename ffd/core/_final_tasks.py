@@ -1,0 +1,11 @@
+"""Select the tasks whose outputs stand for a run that declares no results."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+
+def final_task_names(needs: Mapping[str, Iterable[str]]) -> list[str]:
+    """Return the tasks that no task needs. `needs` has the dependencies of every task outside `finally`."""
+    needed = {name for names in needs.values() for name in names}
+    return [name for name in needs if name not in needed]
