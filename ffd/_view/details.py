@@ -46,6 +46,7 @@ def describe_workflow(page: WorkflowPage, now_ms: int) -> Facts:
             ("Commit", _commit_text(page)),
             ("Accepted", terminal.timestamp(page.accepted_at_ms)),
             ("Took", formatting.run_time(page, now_ms)),
+            ("GPU-hours", formatting.gpu_hours(page)),
             ("Items", formatting.counts(page.counts)),
             ("Expiry", expiry_text(page)),
         ]

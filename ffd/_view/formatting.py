@@ -391,6 +391,11 @@ def artifact(value: Any) -> str:
     return f"{value['uri']} ({terminal.size(value['size'])})" if "size" in value else str(value["uri"])
 
 
+def gpu_hours(page: WorkflowPage) -> str:
+    """Format a run's GPU-hours as `ffd usage` does. Return "" if it has used none, or if they are unknown."""
+    return f"{page.gpu_hours:,.2f}" if page.gpu_hours else ""
+
+
 def ended(page: WorkflowPage) -> str:
     """Format a workflow's outcome and duration, e.g. `llm.42 succeeded in 3m05s` or `llm.42 failed after 3m05s`."""
     text = f"{page.handle} {page.state}"

@@ -51,6 +51,7 @@ class TenantCalls:
         """Report the GPU-hours of your projects since a time, grouped by any of `project`, `user` and `model`.
 
         If `project` is given, report only that project and its sub-projects. The period ends at `until_at_ms`, or now.
+        With `by=["run"]`, the report has the most expensive `runs` instead of `rows`.
         """
         request = pb.UsageRequest(since_at_ms=since_at_ms, by=by, project=project, until_at_ms=until_at_ms)
         if until_at_ms:

@@ -103,6 +103,7 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
     personal_secrets: tuple[str, ...] = ()
     withholds_personal_secrets: bool = False
     inherits_terminal: bool = False
+    counts_gpu_time: bool = False  # whether to record `Workflow.gpu_time`; False in events of older releases
 
 
 class PersonalSecretsAdded(Event, frozen=True, gc=False):

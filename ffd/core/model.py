@@ -683,6 +683,8 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     withholds_personal_secrets: bool = False  # another user has chosen what it runs, so its tasks get none from now on
     tags: tuple[str, ...] = ()  # sorted; a run with a tag does not expire
     inherits_terminal: bool = False  # its tasks inherit their submitter's variables by default (`inheritance_of`)
+    # What its finished rounds used, in thousandths of a GPU times milliseconds. None if submitted before format 19.
+    gpu_time: int | None = None
 
     @property
     def handle(self) -> str:

@@ -15,6 +15,7 @@ from ffd.core._pages.usage import IdleReplica as IdleReplica
 from ffd.core._pages.usage import IdleReport as IdleReport
 from ffd.core._pages.usage import MeasuredUsage as MeasuredUsage
 from ffd.core._pages.usage import ReservationPage as ReservationPage
+from ffd.core._pages.usage import RunUsage as RunUsage
 from ffd.core._pages.usage import UsagePage as UsagePage
 from ffd.core._pages.usage import UsageReport as UsageReport
 from ffd.core.model import Cause
@@ -139,6 +140,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     command: str = ""
     tags: tuple[str, ...] = ()
     inputs: tuple[InputPage, ...] = ()
+    gpu_hours: float | None = None  # of all rounds until now; None in live views of an unfinished run, or if unknown
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):

@@ -115,6 +115,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.MeasuredUsage: pages_pb2.MeasuredUsage,
     pages.UsagePage: pages_pb2.UsagePage,
     pages.ClusterUsage: pages_pb2.ClusterUsage,
+    pages.RunUsage: pages_pb2.RunUsage,
     pages.UsageReport: pages_pb2.UsageReport,
     pages.EventPage: pages_pb2.EventPage,
     pages.DaemonPage: pages_pb2.DaemonPage,

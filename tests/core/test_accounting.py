@@ -12,7 +12,8 @@ from ffd._simulate.result import result_of
 from ffd._simulate.scenario import Scenario, read_workload, start
 from ffd.core._quota import accounting
 from ffd.core._quota.accounting import DAY_MS, HOUR_MS, UsageLedger
-from ffd.core._views.usage import DIMENSIONS, grouped, usage_report
+from ffd.core._views.usage import DIMENSIONS, grouped, usage_report, with_gpu_hours
+from ffd.core._views.workflows import workflow_page
 from ffd.core.commands import Cancel, Drain
 from ffd.core.model import Attempt, Node, Place
 from ffd.core.spec import Checkpoint, Resources
@@ -61,6 +62,18 @@ def test_usage_is_split_by_hour_and_survives_a_restart() -> None:
         ("p", "bob", "A100"): (2, 0, 2),
         ("q", "", "7g.80gb"): (2, 0, 0),
     }
+
+
+def test_a_runs_gpu_hours_survive_a_restart_without_a_write_of_its_row() -> None:
+    world = Cluster(nodes(1, gpu_count=8), {"short": lasting(1), "long": lasting(3)}, now_ms=NOON_MS)
+    world.send(submit(spec(task("short", resources=gpus(4)), task("long", resources=gpus(2)))))
+    world.run(2 * HOUR_MS)
+    world.restart()
+    (page,) = with_gpu_hours(world.state, [workflow_page(world.state, 1)], world.now_ms)
+    assert (page.gpu_hours, world.state.workflows[1].row.gpu_time) == (8, 0)
+    world.run()
+    world.restart()
+    assert not world.state.round_gpu_times
 
 
 @pytest.mark.parametrize(

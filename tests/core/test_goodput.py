@@ -12,8 +12,8 @@ from ffd._view.time_split import time_facts
 from ffd.core import events as ev
 from ffd.core._limits import Limits
 from ffd.core._state.apply import State
-from ffd.core._views.usage import grouped, usage_report
-from ffd.core._views.workflows import item_pages, task_pages
+from ffd.core._views.usage import grouped, usage_report, with_gpu_hours
+from ffd.core._views.workflows import item_pages, task_pages, workflow_page
 from ffd.core.commands import Cancel, Drain, Resume, Retry, Suspend, Uncordon
 from ffd.core.model import Item
 from ffd.core.pages import TimePage
@@ -200,6 +200,9 @@ def test_parts_add_up_and_agree_with_the_usage_report(seed):
                 total[2] -= time.waiting_ms - (item.times.waiting_ms - item.times.last_wait_ms if item.times else 0)
         (row,) = grouped(usage_report(world.state, 0, world.now_ms).rows, ())
         assert row.failures == page.time.failures
+        (run,) = with_gpu_hours(world.state, [workflow_page(state, 1)], world.now_ms)
+        assert run.gpu_hours == pytest.approx(row.gpu_hours, abs=1e-6)
+        assert bool(world.state.round_gpu_times) <= (not run.ended_at_ms)
         lost = row.failed_gpu_hours + row.preempted_gpu_hours
         reported = [row.running_gpu_hours, row.starting_gpu_hours, row.waiting_gpu_hours, lost]
         expected = [2 * page.replicas * part_ms / HOUR for part_ms in total]

@@ -15,13 +15,13 @@ from ffd._cli.capacity.cluster_usage import cluster_usage_table
 from ffd._cli.output import Column
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._cli.times import TimeType, local_time
-from ffd._cli.viewing.compare import spreadsheet_text
+from ffd._cli.viewing.compare import csv_text, spreadsheet_text
 from ffd._view import terminal
 from ffd._view.time_split import failures_text
 from ffd._view.user_label import user_label
 
 if TYPE_CHECKING:
-    from ffd.core.pages import UsagePage
+    from ffd.core.pages import UsagePage, UsageReport
 
 MEASURES = {
     "gpu_hours": "GPU-HOURS",
@@ -58,7 +58,7 @@ _MEASURED_FIELDS = ("busy_gpu_hours", "idle_gpu_hours", *(name for pair in _COMP
     metavar="LIST",
     default="project",
     show_default=True,
-    help="Group by project, user or model. Separate several with commas.",
+    help="Group by project, user or model. Separate several with commas. With run, list the 50 most expensive runs.",
 )
 @click.option(
     "-o",
@@ -92,6 +92,9 @@ def usage(session: Session, since_at_ms: int, by: str, form: str, until_at_ms: i
     if form == "json":
         output.write(output.encode(report, indent=2) + "\n")
         return
+    if dimensions == ["run"]:
+        _print_runs(report, form)
+        return
     if form == "csv":
         output.write(to_csv(report.rows, dimensions))
     elif report.rows:
@@ -114,6 +117,23 @@ def usage(session: Session, since_at_ms: int, by: str, form: str, until_at_ms: i
     terminal.say(f"{'' if report.rows else 'no '}GPU usage since {local_time(report.since_at_ms)}{end}")
     if cluster is not None and cluster.since_at_ms > report.since_at_ms:
         terminal.say(f"the cluster's records begin at {local_time(cluster.since_at_ms)}")
+
+
+def _print_runs(report: UsageReport, form: str) -> None:
+    if form == "csv":
+        rows = [(run.handle, run.project, run.user, run.state, run.gpu_hours) for run in report.runs]
+        output.write(csv_text([("run", "project", "user", "state", "gpu_hours"), *rows]))
+    elif report.runs:
+        columns = [
+            Column("RUN", lambda run: run.handle),
+            Column("GPU-HOURS", lambda run: f"{run.gpu_hours:,.2f}", right=True),
+            Column("STATE", lambda run: run.state, state=True),
+            Column("PROJECT", lambda run: run.project),
+            Column("USER", lambda run: user_label(run.user, run.display_name)),
+        ]
+        output.write(output.table(report.runs, columns, is_whole=form == "wide"))
+    since = local_time(report.since_at_ms)
+    terminal.say(f"each run counts in full, also before {since}" if report.runs else f"no run used GPUs since {since}")
 
 
 def _name(dimension: str, row: UsagePage) -> str:

@@ -23,7 +23,7 @@ SCAN_COUNT = 2_000  # the most listings per read while the daemon filters them
 
 async def list_pages(term: LoadedTerm, store: Store, query: ListQuery) -> list[WorkflowPage]:
     """Return the status of each matching workflow, newest first."""
-    pages = await _status_pages(term, store, query)
+    pages = term.with_gpu_hours(await _status_pages(term, store, query))
     pages = [with_running_warning(page, term.state, term.ephemeral) for page in pages]
     return [await _with_outputs(term, page) for page in pages] if query.outputs else pages
 

@@ -88,13 +88,14 @@ class RunDetails:
         return f"ffd {name} {ref} --project {self._page.project}"
 
     def _times(self) -> str:
-        page = self._page
+        (page,) = self._term.with_gpu_hours([self._page])
         started_at_ms, counts = formatting.ran_since_ms(page), formatting.counts(page.counts)
         if not started_at_ms:
             return counts
         submitted_at_ms = page.accepted_at_ms if page.round == 1 else page.started_at_ms
         waited = terminal.duration(started_at_ms - submitted_at_ms)
-        return f"waited {waited}, ran {formatting.run_time(page, self._now_ms)}: {counts}"
+        cost = f", used {formatting.gpu_hours(page)} GPU-hours" if page.gpu_hours else ""
+        return f"waited {waited}, ran {formatting.run_time(page, self._now_ms)}{cost}: {counts}"
 
     async def _failure(self, tasks: list[TaskPage]) -> tuple[TaskPage | None, Cause | None]:
         """Return the run's cause and its task. A run that allows failures has none, so use its first failed item's."""

@@ -219,6 +219,7 @@ def meta_of(state: State, is_whole: bool) -> dict[str, object]:
         "the number of idempotency keys": state.key_count,
         **{f"the latest run number of {name}": number for name, number in state.numbers.items()},
         **{f"idempotency key {scope}": entry for scope, entry in state.keys.items()},
+        **{f"the GPU time of workflow {key}": used for key, used in state.round_gpu_times.items()},
         **{f"the cached result {key}": row for key, row in state.result_cache},
         **{f"the duration estimate for {estimate[1]}": estimate for estimate in state.duration_estimates},
     }

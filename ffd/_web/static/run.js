@@ -234,6 +234,7 @@ function overview(data) {
     ["Priority", String(run.priority ?? 500)],
     ["Submitted", format.timestamp(run.accepted_at_ms)],
     ["Ended", format.timestamp(run.ended_at_ms)],
+    ["GPU-hours", run.gpu_hours ? format.number(run.gpu_hours) : ""],
     ["Items", format.countsText(run.counts)],
     ["Round", run.round && format.round(run)],
     [run.code ? "Commit" : "Commit at submission", run.code_commit?.replace("-dirty", " with uncommitted changes")],

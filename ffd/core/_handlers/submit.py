@@ -136,6 +136,7 @@ def _create_workflow(work: StepContext, command: Submit, run_number: int, priori
             personal_secrets=command.personal_secrets,
             withholds_personal_secrets=command.withholds_personal_secrets,
             inherits_terminal=command.inherits_terminal,
+            counts_gpu_time=True,
         )
     )
     state.prebuilt = None

@@ -138,6 +138,18 @@ class ClusterUsage(Page, frozen=True, kw_only=True):
     unrecorded_gpu_hours: float = 0.0
 
 
+class RunUsage(Page, frozen=True, kw_only=True):
+    """The GPU-hours of one run in all its rounds, as in `WorkflowPage`."""
+
+    id: int
+    handle: str
+    project: str
+    user: str = ""
+    display_name: str = ""
+    state: str = ""
+    gpu_hours: float = 0.0
+
+
 class UsageReport(Page, frozen=True, kw_only=True):
     """The GPU time that was used in a period. `since_at_ms` is the requested start, rounded down.
 
@@ -148,3 +160,4 @@ class UsageReport(Page, frozen=True, kw_only=True):
     until_at_ms: int
     rows: tuple[UsagePage, ...] = ()
     cluster: ClusterUsage | None = None
+    runs: tuple[RunUsage, ...] = ()  # in a report by run, the most expensive runs that were unfinished in the period

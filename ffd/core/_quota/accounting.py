@@ -65,6 +65,11 @@ def gpu_millis_by_model(task: Task, attempt: Attempt) -> dict[str, int]:
     return totals
 
 
+def gpu_time_until(task: Task, attempt: Attempt, until_ms: int) -> int:
+    """Return the GPU time that an attempt has used from its admission, as the ledger counts it."""
+    return sum(gpu_millis_by_model(task, attempt).values()) * max(0, until_ms - attempt.admitted_at_ms)
+
+
 def lost_since_ms(task: Task, attempt: Attempt, stopped_at_ms: int, ended_at_ms: int = 0) -> int:
     """Return the time from which the work of a failed attempt is lost. The first matching row applies.
 

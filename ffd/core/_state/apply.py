@@ -114,6 +114,7 @@ class State(TenantState):
             personal_secrets=e.personal_secrets,
             withholds_personal_secrets=e.withholds_personal_secrets,
             inherits_terminal=e.inherits_terminal,
+            gpu_time=0 if e.counts_gpu_time else None,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         full_name = f"{e.project}/{e.name}"
@@ -195,6 +196,7 @@ class State(TenantState):
         if live.row.exited_at_ms:
             live.row.exited_at_ms = apply_outcome.last_exit_of_workflow(live)
         live.row.cause = e.cause
+        apply_outcome.close_gpu_time(self, live.row)
         if self.keeps_rows:
             live.row.summary = live.summary()
         self.tenancy.discharge(live.tenant, ONE_WORKFLOW)

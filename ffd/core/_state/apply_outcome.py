@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from ffd.core import events as ev
+from ffd.core._quota.accounting import gpu_time_until
 from ffd.core._quota.goodput import after_attempt, totals_of
 from ffd.core._state import apply_restart
 from ffd.core._state.estimate_changes import invalidate_end_times, reorder_queue
@@ -13,7 +14,7 @@ from ffd.core._workflow.avoided_nodes import awaited_after
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.work_queue.failed_values import has_only_passed_over
 from ffd.core._workflow.work_queue.owners import worker_after_attempt
-from ffd.core.model import Attempt, Item
+from ffd.core.model import REMOVED, Attempt, Item, Workflow
 from ffd.core.spec import Task as TaskSpec
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -43,6 +44,18 @@ def account_for_time(
     if e.attempt in state.allocations.with_gpus:
         row = live.row
         state.usage.charge(row.project, row.by, spec, attempt, failure, stopped_at_ms, at_ms, totals.last_wait_ms)
+        if row.gpu_time is not None:
+            gpu_time = state.round_gpu_times.get(row.id, 0) + gpu_time_until(spec, attempt, at_ms)
+            state.round_gpu_times[row.id] = gpu_time
+            state._dirty_meta[f"gpu-time/{row.id}"] = msgspec.msgpack.encode(gpu_time)
+
+
+def close_gpu_time(state: PersistentState, row: Workflow) -> None:
+    """Move the GPU time of a round that ends to its workflow's row, which is too large to write for each attempt."""
+    gpu_time = state.round_gpu_times.pop(row.id, None)
+    if gpu_time is not None:
+        row.gpu_time = (row.gpu_time or 0) + gpu_time
+        state._dirty_meta[f"gpu-time/{row.id}"] = REMOVED
 
 
 def note_late_exit(state: PersistentState, e: ev.AttemptEnded, live: LiveWorkflow, task: LiveTask) -> None:

@@ -53,6 +53,7 @@ class PersistentState(IndexedState):
         self.clock_steps_ms = 0  # the sum of the wall clock's steps in this leader term
         # The attempts of earlier leaders that are not yet found alive, and until when each is known to have run.
         self.unconfirmed: dict[AttemptId, int] = {}
+        self.round_gpu_times: dict[int, int] = {}  # what the ended attempts of each unfinished workflow's round used
         # The rows that have changed since the last `take_rows`.
         self._dirty_workflows: dict[int, LiveWorkflow] = {}
         self._dirty_tasks: dict[tuple[int, str], Task | OwnerRow] = {}
@@ -210,6 +211,8 @@ class PersistentState(IndexedState):
             sync_node_health(self, key)
         elif kind == "usage":
             self.usage.load(key, blob)
+        elif kind == "gpu-time" and blob:
+            self.round_gpu_times[int(key)] = msgspec.msgpack.decode(blob, type=int)
         elif kind == "failures":
             self.failures.load(key, blob)
 

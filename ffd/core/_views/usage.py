@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from math import fsum
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from ffd.core._quota.accounting import (
     CAUSES,
@@ -14,12 +14,13 @@ from ffd.core._quota.accounting import (
     HOUR_MS,
     Account,
     Totals,
+    gpu_time_until,
     sum_of,
 )
 from ffd.core._resources import GPU_MILLIS
 from ffd.core._state.apply import State
 from ffd.core._state.gpu_time import active_usage
-from ffd.core.pages import ClusterUsage, MeasuredUsage, UsagePage, UsageReport
+from ffd.core.pages import ClusterUsage, MeasuredUsage, UsagePage, UsageReport, WorkflowPage
 
 DIMENSIONS = ("project", "user", "model")
 MEASURES = (  # in the order of `accounting.Totals`
@@ -88,6 +89,25 @@ def _usage_since(state: State, since_at_ms: int, now_ms: int) -> dict[Account, T
     for account, part in (*state.usage.since(since_at_ms), *active_usage(state, since_at_ms, now_ms)):
         accounts[account] = sum_of(accounts.get(account, [0] * FIRST_CAUSE), part)
     return accounts
+
+
+def with_gpu_hours(state: State, pages: list[WorkflowPage], now_ms: int) -> list[WorkflowPage]:
+    """Set the GPU-hours of the unfinished runs. One pass over the attempts that hold GPUs serves all of them."""
+    totals = {}
+    for page in pages:
+        live = state.workflows.get(page.id)
+        if live is not None and live.row.gpu_time is not None:
+            totals[page.id] = live.row.gpu_time + state.round_gpu_times.get(page.id, 0)
+    for attempt in state.allocations.with_gpus if any(page.gpu_millis for page in pages) else ():
+        if attempt.workflow in totals:
+            live = state.workflows[attempt.workflow]
+            if running := live.tasks[attempt.task].items[attempt.item].live:
+                totals[attempt.workflow] += gpu_time_until(live.spec_of(attempt.task, attempt.item), running, now_ms)
+    return [replace(page, gpu_hours=gpu_hours(totals[page.id])) if page.id in totals else page for page in pages]
+
+
+def gpu_hours(gpu_time: int) -> float:
+    return round(gpu_time / GPU_HOUR, DECIMALS)
 
 
 def grouped(rows: Iterable[UsagePage], by: Collection[str]) -> tuple[UsagePage, ...]:

@@ -82,7 +82,7 @@ class Hang(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., text: _Optional[str] = ..., rank: _Optional[int] = ..., replica: _Optional[int] = ..., node: _Optional[str] = ...) -> None: ...
 
 class WorkflowPage(_message.Message):
-    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived", "outputs_json", "omitted_outputs_count", "retried_by", "by_display_name", "retried_by_display_name", "warning", "expires_at_ms", "will_be_archived", "doubts", "after", "after_state", "after_runs", "after_files", "inputs", "result_count", "results_json", "missing_results", "attention", "gpu_millis", "first_attempt_at_ms", "unranked_metrics_json", "command", "tags")
+    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived", "outputs_json", "omitted_outputs_count", "retried_by", "by_display_name", "retried_by_display_name", "warning", "expires_at_ms", "will_be_archived", "doubts", "after", "after_state", "after_runs", "after_files", "inputs", "result_count", "results_json", "missing_results", "attention", "gpu_millis", "first_attempt_at_ms", "unranked_metrics_json", "command", "tags", "gpu_hours")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -150,6 +150,7 @@ class WorkflowPage(_message.Message):
     UNRANKED_METRICS_JSON_FIELD_NUMBER: _ClassVar[int]
     COMMAND_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
+    GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
     id: int
     handle: str
     name: str
@@ -196,7 +197,8 @@ class WorkflowPage(_message.Message):
     unranked_metrics_json: bytes
     command: str
     tags: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ..., retried_by: _Optional[str] = ..., by_display_name: _Optional[str] = ..., retried_by_display_name: _Optional[str] = ..., warning: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., will_be_archived: bool = ..., doubts: _Optional[_Iterable[_Union[DoubtPage, _Mapping]]] = ..., after: _Optional[str] = ..., after_state: _Optional[str] = ..., after_runs: _Optional[_Iterable[str]] = ..., after_files: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InputPage, _Mapping]]] = ..., result_count: _Optional[int] = ..., results_json: _Optional[bytes] = ..., missing_results: _Optional[_Mapping[str, str]] = ..., attention: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., unranked_metrics_json: _Optional[bytes] = ..., command: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ...) -> None: ...
+    gpu_hours: float
+    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ..., retried_by: _Optional[str] = ..., by_display_name: _Optional[str] = ..., retried_by_display_name: _Optional[str] = ..., warning: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., will_be_archived: bool = ..., doubts: _Optional[_Iterable[_Union[DoubtPage, _Mapping]]] = ..., after: _Optional[str] = ..., after_state: _Optional[str] = ..., after_runs: _Optional[_Iterable[str]] = ..., after_files: _Optional[str] = ..., inputs: _Optional[_Iterable[_Union[InputPage, _Mapping]]] = ..., result_count: _Optional[int] = ..., results_json: _Optional[bytes] = ..., missing_results: _Optional[_Mapping[str, str]] = ..., attention: _Optional[str] = ..., gpu_millis: _Optional[int] = ..., first_attempt_at_ms: _Optional[int] = ..., unranked_metrics_json: _Optional[bytes] = ..., command: _Optional[str] = ..., tags: _Optional[_Iterable[str]] = ..., gpu_hours: _Optional[float] = ...) -> None: ...
 
 class DoubtPage(_message.Message):
     __slots__ = ("kind", "text", "task", "items")
@@ -1089,16 +1091,36 @@ class UsagePage(_message.Message):
     def __init__(self, project: _Optional[str] = ..., user: _Optional[str] = ..., model: _Optional[str] = ..., gpu_hours: _Optional[float] = ..., preempted_gpu_hours: _Optional[float] = ..., failed_gpu_hours: _Optional[float] = ..., running_gpu_hours: _Optional[float] = ..., starting_gpu_hours: _Optional[float] = ..., waiting_gpu_hours: _Optional[float] = ..., unconfirmed_gpu_hours: _Optional[float] = ..., failures: _Optional[_Mapping[str, int]] = ..., display_name: _Optional[str] = ..., measured: _Optional[_Union[MeasuredUsage, _Mapping]] = ...) -> None: ...
 
 class UsageReport(_message.Message):
-    __slots__ = ("since_at_ms", "until_at_ms", "rows", "cluster")
+    __slots__ = ("since_at_ms", "until_at_ms", "rows", "cluster", "runs")
     SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
     since_at_ms: int
     until_at_ms: int
     rows: _containers.RepeatedCompositeFieldContainer[UsagePage]
     cluster: ClusterUsage
-    def __init__(self, since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., rows: _Optional[_Iterable[_Union[UsagePage, _Mapping]]] = ..., cluster: _Optional[_Union[ClusterUsage, _Mapping]] = ...) -> None: ...
+    runs: _containers.RepeatedCompositeFieldContainer[RunUsage]
+    def __init__(self, since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., rows: _Optional[_Iterable[_Union[UsagePage, _Mapping]]] = ..., cluster: _Optional[_Union[ClusterUsage, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[RunUsage, _Mapping]]] = ...) -> None: ...
+
+class RunUsage(_message.Message):
+    __slots__ = ("id", "handle", "project", "user", "display_name", "state", "gpu_hours")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    HANDLE_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    DISPLAY_NAME_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    handle: str
+    project: str
+    user: str
+    display_name: str
+    state: str
+    gpu_hours: float
+    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., project: _Optional[str] = ..., user: _Optional[str] = ..., display_name: _Optional[str] = ..., state: _Optional[str] = ..., gpu_hours: _Optional[float] = ...) -> None: ...
 
 class ClusterUsage(_message.Message):
     __slots__ = ("since_at_ms", "total_gpu_hours", "running_gpu_hours", "starting_gpu_hours", "preempted_gpu_hours", "failed_gpu_hours", "reserved_gpu_hours", "free_waiting_gpu_hours", "free_gpu_hours", "down_gpu_hours", "outside_gpu_hours", "unrecorded_gpu_hours")
