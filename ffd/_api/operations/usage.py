@@ -59,7 +59,7 @@ async def usage(
 async def _most_expensive_runs(access: Access, query: ListQuery) -> tuple[RunUsage, ...]:
     top: list[WorkflowPage] = []
     searched_count = 0
-    query = replace(query, limit=MAX_SEARCHED_RUNS)  # The server's page size applies.
+    query = replace(query, limit=access.limits.page_count)
     while pages := await access.workflows(query):
         searched_count += len(pages)
         if searched_count > MAX_SEARCHED_RUNS:

@@ -14,12 +14,13 @@ from typing import TYPE_CHECKING
 import click
 
 from ffd._cli import exit_codes, hints, output, refs
-from ffd._cli.running.closing_warnings import closing_warnings
+from ffd._cli.running.closing_warnings import ended_tasks, run_warnings
 from ffd._cli.session import KEY, ClientCommand, DurationType, Session, pass_session, run_async
 from ffd._view import formatting, terminal
 from ffd._view.awaited_runs import start_text
 from ffd._view.changed_run import changed_run_text
 from ffd._view.expiry import expiry_text, print_expiry
+from ffd._view.results import final_output_lines, final_outputs, result_lines
 from ffd.core._text import some
 from ffd.errors import Refusal
 
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from ffd._cli.running.unfinished import AwaitedRuns
     from ffd.client._client import Client
     from ffd.core.commands import Done
-    from ffd.core.pages import WorkflowPage
+    from ffd.core.pages import TaskPage, WorkflowPage
 
 ENDED = ("succeeded", "failed", "cancelled")
 WAIT_STATES = ("running", "suspended", *ENDED, "ended")
@@ -363,8 +364,8 @@ def wait(
     as unsuccessful, and is left waiting. Runs that have already failed do not count, so to check a batch, pass the
     names that `ffd submit` printed.
 
-    With `-o json`, stdout has an object for each run, with its `state`, its `results` and the `cause` of a
-    failure, also after a timeout. Runs that have ended need no daemon.
+    With `-o json`, stdout has an object for each run, with its `state`, its `results` or else its final tasks'
+    `outputs`, and the `cause` of a failure, also after a timeout. Runs that have ended need no daemon.
     """
     from ffd._cli.lifecycle import embedded, routing
     from ffd._cli.lifecycle.runtime_choice import other_hosts_hint
@@ -409,6 +410,7 @@ async def _wait_for_each(
     With `awaited`, give up on a workflow that can start only after a retry of another.
     """
     import anyio
+    from msgspec.structs import replace
 
     code = exit_codes.OK
     with anyio.move_on_after(timeout_ms / 1000 if timeout_ms else None) as limit:
@@ -425,9 +427,10 @@ async def _wait_for_each(
                 page = await wait_for_state(client, page, wanted)
                 left_s = limit.deadline - anyio.current_time()
                 limit.deadline = math.inf  # Reading the warnings must not turn a result into a timeout.
-                warnings = await closing_warnings(client, page)
+                tasks = await ended_tasks(client, page)
                 limit.deadline = anyio.current_time() + left_s
-                workflow_code = _report_wait_result(page, wanted, warnings)
+                workflow_code = _report_wait_result(page, wanted, tasks)
+                page = replace(page, outputs=final_outputs(page, tasks or ()) or None)
             del pages[0]
             output.emit_object(page, form, str, page.handle)
             code = code or workflow_code
@@ -453,14 +456,16 @@ async def _refresh(client: Client, pages: list[WorkflowPage]) -> None:
             return
 
 
-def _report_wait_result(page: WorkflowPage, wanted: str, warnings: list[str]) -> int:
+def _report_wait_result(page: WorkflowPage, wanted: str, tasks: list[TaskPage] | None) -> int:
     """Print a workflow's summary at the end of `ffd wait`, and return the exit code.
 
     `page` is the workflow's status. `wanted` is the state that the user waited for, or "ended" for any final state.
     """
     terminal.say(formatting.summary(page))
+    for line in result_lines(page, hints.program()) + final_output_lines(page, tasks or (), hints.program()):
+        terminal.say(line)
     print_expiry(page, hints.program())
-    for text in warnings:
+    for text in run_warnings(page, tasks):
         warning = hints.complete_warning(text, hints.program())
         terminal.say(terminal.cell(f"warning: {warning}"))
     if wanted == "ended":

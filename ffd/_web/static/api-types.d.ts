@@ -118,6 +118,8 @@ declare namespace Api {
   interface RoleBinding { subject: string; project: string; role: string; source?: string; display_name?: string; }
   interface RunDiff { a: ComparedRun; b: ComparedRun; differences?: Array<Difference>; unknown?: Array<Unknown>;
     omitted?: Record<string, number>; never_seen?: Array<string>; outputs?: Array<Difference>; }
+  interface RunUsage { id: number; handle: string; project: string; user?: string; display_name?: string;
+    state?: string; gpu_hours?: number; }
   interface RunWish { id: number; handle: string; project: string; state: string; on?: Array<string>; }
   interface ScheduleFiles { filename: string; format: string; source: string; documents?: Record<string, string>;
     params?: Record<string, any>; params_text?: Record<string, string>; labels?: Record<string, string>;
@@ -171,7 +173,7 @@ declare namespace Api {
     waiting_gpu_hours?: number; unconfirmed_gpu_hours?: number; failures?: Record<string, number>;
     display_name?: string; measured?: MeasuredUsage | null; }
   interface UsageReport { since_at_ms: number; until_at_ms: number; rows?: Array<UsagePage>;
-    cluster?: ClusterUsage | null; }
+    cluster?: ClusterUsage | null; runs?: Array<RunUsage>; }
   interface UsePage { overall: UseValues; now?: UseValues | null; measured_ms?: number; unmeasured_count?: number;
     replicas?: Array<UseValues>; gpu_total_memory_bytes?: number; idlest_rank?: number;
     idlest_gpu_percent?: number | null; requested_gpu_millis?: number; requested_mig_count?: number;
@@ -195,6 +197,6 @@ declare namespace Api {
     results?: Record<string, any>; missing_results?: Record<string, string>; after?: string; after_state?: string;
     attention?: string; gpu_millis?: number; first_attempt_at_ms?: number | null; after_runs?: Array<string>;
     after_files?: string; unranked_metrics?: Record<string, any>; command?: string; tags?: Array<string>;
-    inputs?: Array<InputPage>; }
+    inputs?: Array<InputPage>; gpu_hours?: number | null; }
   interface _NeededFile { task: string; path: string; role: string; python_minor?: number; may_appear?: boolean; }
 }

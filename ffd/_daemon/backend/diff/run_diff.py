@@ -46,8 +46,8 @@ async def compare_runs(term: LoadedTerm, first: int, second: int) -> RunDiff:
     log_a, log_b = [await read_attempt_log(term.history, run) for run in (first, second)]
     await anyio.to_thread.run_sync(compare_attempts, report, a, b, log_a, log_b)
     result = await anyio.to_thread.run_sync(report.result, _compared(a), _compared(b))
-    outputs = [await term.reads.read_in_thread(run, partial(read_outputs, run)) for run in (first, second)]
-    return replace(result, outputs=await anyio.to_thread.run_sync(compare_outputs, *outputs))
+    old, new = [await term.reads.read_in_thread(run, partial(read_outputs, run)) for run in (first, second)]
+    return replace(result, outputs=await anyio.to_thread.run_sync(compare_outputs, old, new))
 
 
 def _note_shared_checkpoints(report: Report, a: RunFacts, b: RunFacts) -> None:
