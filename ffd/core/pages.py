@@ -18,6 +18,8 @@ from ffd.core._pages.usage import ReservationPage as ReservationPage
 from ffd.core._pages.usage import RunUsage as RunUsage
 from ffd.core._pages.usage import UsagePage as UsagePage
 from ffd.core._pages.usage import UsageReport as UsageReport
+from ffd.core._pages.usage import UsePage as UsePage
+from ffd.core._pages.usage import UseValues as UseValues
 from ffd.core.model import Cause
 
 _MIN_IDLE_MS = 300_000  # by default, an `IdleReport` lists the GPUs that have been idle for this long
@@ -177,52 +179,6 @@ class TimePage(Page, frozen=True, kw_only=True):
     is_partial: bool = False
     repeated_ms: int = 0
     avoidable_ms: int = 0
-
-
-class UseValues(Page, frozen=True, kw_only=True):
-    """Measured use over some time. A value that was not measured is None.
-
-    Attributes:
-        gpu_percent: The mean utilization of the allocated GPUs.
-        gpu_memory_bytes: The most memory in use on one GPU.
-        cpu_millis: The mean CPU use of a replica, in thousandths of a core.
-        memory_bytes: The most RAM in use in one replica.
-    """
-
-    gpu_percent: float | None = None
-    gpu_memory_bytes: int | None = None
-    cpu_millis: int | None = None
-    memory_bytes: int | None = None
-
-
-class UsePage(Page, frozen=True, kw_only=True):
-    """What an attempt was measured to use, and what each of its replicas requested.
-
-    With gang roles, the request is that of the largest role, and each `GangRolePage` has its own use and request.
-
-    Attributes:
-        overall: The use during `measured_ms`.
-        now: The latest samples of the running replicas. None if no sample is recent, or if the attempt has ended.
-        measured_ms: For how long a replica was measured, on average. It starts again when the leader changes.
-        unmeasured_count: The number of running replicas without a recent sample.
-        replicas: The latest sample of each rank of a running gang. Set only if the history was requested.
-        gpu_total_memory_bytes: The memory size of one GPU, or 0 if that is unknown.
-        idlest_rank: The replica with the lowest mean GPU utilization, if `idlest_gpu_percent` is set.
-        idlest_gpu_percent: That utilization. None unless the GPUs of several replicas were measured.
-    """
-
-    overall: UseValues
-    now: UseValues | None = None
-    measured_ms: int = 0
-    unmeasured_count: int = 0
-    replicas: tuple[UseValues, ...] = ()
-    gpu_total_memory_bytes: int = 0
-    idlest_rank: int = 0
-    idlest_gpu_percent: float | None = None
-    requested_gpu_millis: int = 0
-    requested_mig_count: int = 0
-    requested_cpu_millis: int = 0
-    requested_memory_bytes: int = 0
 
 
 class GangRolePage(Page, frozen=True, kw_only=True):

@@ -1,8 +1,54 @@
-"""The API response types for idle and reserved GPUs, and for usage reports. Import them from `pages`."""
+"""The API response types for measured use, idle and reserved GPUs, and usage reports. Import them from `pages`."""
 
 from __future__ import annotations
 
 from ffd.core._pages.page import Page
+
+
+class UseValues(Page, frozen=True, kw_only=True):
+    """Measured use over some time. A value that was not measured is None.
+
+    Attributes:
+        gpu_percent: The mean utilization of the allocated GPUs.
+        gpu_memory_bytes: The most memory in use on one GPU.
+        cpu_millis: The mean CPU use of a replica, in thousandths of a core.
+        memory_bytes: The most RAM in use in one replica.
+    """
+
+    gpu_percent: float | None = None
+    gpu_memory_bytes: int | None = None
+    cpu_millis: int | None = None
+    memory_bytes: int | None = None
+
+
+class UsePage(Page, frozen=True, kw_only=True):
+    """What an attempt was measured to use, and what each of its replicas requested.
+
+    With gang roles, the request is that of the largest role, and each `GangRolePage` has its own use and request.
+
+    Attributes:
+        overall: The use during `measured_ms`.
+        now: The latest samples of the running replicas. None if no sample is recent, or if the attempt has ended.
+        measured_ms: For how long a replica was measured, on average. It starts again when the leader changes.
+        unmeasured_count: The number of running replicas without a recent sample.
+        replicas: The latest sample of each rank of a running gang. Set only if the history was requested.
+        gpu_total_memory_bytes: The memory size of one GPU, or 0 if that is unknown.
+        idlest_rank: The replica with the lowest mean GPU utilization, if `idlest_gpu_percent` is set.
+        idlest_gpu_percent: That utilization. None unless the GPUs of several replicas were measured.
+    """
+
+    overall: UseValues
+    now: UseValues | None = None
+    measured_ms: int = 0
+    unmeasured_count: int = 0
+    replicas: tuple[UseValues, ...] = ()
+    gpu_total_memory_bytes: int = 0
+    idlest_rank: int = 0
+    idlest_gpu_percent: float | None = None
+    requested_gpu_millis: int = 0
+    requested_mig_count: int = 0
+    requested_cpu_millis: int = 0
+    requested_memory_bytes: int = 0
 
 
 class IdleReplica(Page, frozen=True, kw_only=True):

@@ -187,8 +187,11 @@ class UsageLedger:
         stopped_at_ms: int,
         at_ms: int,
         waited_ms: int = 0,
-    ) -> None:
-        """Record an attempt that ended at `at_ms`, and the wait before it. `failure` is None unless it failed."""
+    ) -> int:
+        """Record an attempt that ended at `at_ms` and the wait before it, and return the GPU time that it used.
+
+        `failure` is None unless it failed.
+        """
         today = (at_ms - at_ms % DAY_MS, DAY_MS)
         is_new_day = today not in self.periods
         admitted_at_ms, started_at_ms = attempt.admitted_at_ms, all_running_at_ms(attempt, at_ms)
@@ -206,11 +209,14 @@ class UsageLedger:
                 spans.append((_UNCONFIRMED, unconfirmed_since_ms(attempt, lost_at_ms), lost_at_ms))
             column = FIRST_CAUSE + CAUSES.index(failure.kind if failure.kind in CAUSES else "other")
             _add(self._totals(today, (project, user, min(by_model)), at_ms % DAY_MS // HOUR_MS), column, 1)
+        used = 0
         for model, millis in by_model.items():
+            used += millis * (at_ms - admitted_at_ms)
             for column, from_ms, until_ms in spans:
                 self._add_span((project, user, model), column, millis, from_ms, until_ms)
         if is_new_day and today in self.periods:
             self._compact(today[0])
+        return max(0, used)
 
     def _add_span(self, account: Account, column: int, millis: int, from_ms: int, until_ms: int) -> None:
         is_reported = from_ms < until_ms and column < FIRST_CAUSE

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 
 from ffd.core import events as ev
-from ffd.core._quota.accounting import gpu_time_until
 from ffd.core._quota.goodput import after_attempt, totals_of
 from ffd.core._state import apply_restart
 from ffd.core._state.estimate_changes import invalidate_end_times, reorder_queue
@@ -43,9 +42,10 @@ def account_for_time(
     item.times = after_attempt(totals, spec, attempt, failure, stopped_at_ms, at_ms)
     if e.attempt in state.allocations.with_gpus:
         row = live.row
-        state.usage.charge(row.project, row.by, spec, attempt, failure, stopped_at_ms, at_ms, totals.last_wait_ms)
+        waited_ms = totals.last_wait_ms
+        used = state.usage.charge(row.project, row.by, spec, attempt, failure, stopped_at_ms, at_ms, waited_ms)
         if row.gpu_time is not None:
-            gpu_time = state.round_gpu_times.get(row.id, 0) + gpu_time_until(spec, attempt, at_ms)
+            gpu_time = state.round_gpu_times.get(row.id, 0) + used
             state.round_gpu_times[row.id] = gpu_time
             state._dirty_meta[f"gpu-time/{row.id}"] = msgspec.msgpack.encode(gpu_time)
 
