@@ -228,7 +228,7 @@ def test_images_are_shown_and_their_scripts_never_run(daemon, page):
         '<script>localStorage.ran = 1</script><path d="M0 0Q50 190 300 195" fill="none" stroke="teal"/></svg>'
     )
     script = (
-        'cd "$FFD_RUN_DIR"; mkdir plots; echo "$SVG" > loss.svg; cp loss.svg edited.svg; echo "$PAGE" > plots/page.png\n'
+        'cd "$FFD_RUN_DIR"; mkdir plots; echo "$SVG" | tee loss.svg edited.svg; echo "$PAGE" > plots/page.png\n'
         'echo "$PNG" | base64 -d > plots/dot.png; cat plots/dot.png /dev/zero | head -c 5000000 > plots/big.png || true'
     )
     paths = {"loss": "loss.svg", "edited": "edited.svg", "plots": "plots"}
@@ -242,7 +242,7 @@ def test_images_are_shown_and_their_scripts_never_run(daemon, page):
     for place in ("?tab=artifacts", "/tasks/draw?tab=artifacts"):
         page.goto(f"{daemon.url}/ui/#/runs/{run}{place}")
         page.reload()
-        page.wait_for_function("() => [...document.querySelectorAll('.gallery img')].filter((e) => e.naturalWidth).length > 3")
+        page.wait_for_function("() => [...document.images].filter((e) => e.alt && e.naturalWidth).length >= 4")
         captions = sorted(page.locator(".gallery figcaption").all_inner_texts())
         assert captions == ["draw/loss", "draw/plots/dot.png", "draw/stored_loss", "draw/stored_plots/dot.png"]
         assert all(image.get_attribute("src").startswith("data:image/") for image in page.locator(".gallery img").all())

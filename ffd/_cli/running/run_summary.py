@@ -21,9 +21,9 @@ from ffd._cli.source import PYTHON_SOURCE
 from ffd._view import formatting, refs, terminal
 from ffd._view.expiry import expiry_text
 from ffd._view.results import result_lines
+from ffd.core._final_tasks import final_task_names
 from ffd.core._workflow.one_line import has_no_file
 from ffd.core.spec import PYTHON_RESOLVER, Spec
-from ffd.core._final_tasks import final_task_names
 from ffd.errors import Refusal, Unavailable
 from ffd.protocol._gang_roles import lead_ranks
 from ffd.protocol.shapes import _FROM_LABEL
