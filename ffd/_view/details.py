@@ -40,6 +40,7 @@ def describe_workflow(page: WorkflowPage, now_ms: int) -> Facts:
             ("By", user_label(page.by, page.by_display_name)),
             ("Retried by", user_label(page.retried_by, page.retried_by_display_name)),
             ("Round", str(page.round) if page.round > 1 else ""),
+            ("Tags", ", ".join(page.tags)),
             ("Labels", ", ".join(f"{key}={value}" for key, value in page.labels.items())),
             ("Params", pairs(page.params)),
             ("Code", page.code),
