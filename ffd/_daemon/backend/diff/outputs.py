@@ -11,7 +11,7 @@ from ffd._daemon.backend.diff.report import DIFFERENCES_COUNT, DIGEST_CHARS
 from ffd._daemon.backend.diff.text_diff import clipped, excerpts
 from ffd.core._final_tasks import final_task_names
 from ffd.core._state.apply import State
-from ffd.core._views.results import run_results
+from ffd.core._trials.run_results import run_results
 from ffd.core._workflow.expr_context import output_values
 from ffd.protocol.diff_shapes import Difference
 
