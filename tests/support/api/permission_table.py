@@ -21,6 +21,7 @@ DAEMON = "daemon"  # concerns no project
 SOURCE = "tasks: {t: {run: echo}}"
 SECRET = {"id": "wandb", "key": "key", "name": "wandb/key"}
 SCHEDULE = {"id": "nightly", "name": "nightly"}
+FORCED_SCHEDULE = {**SCHEDULE, "force": True}  # It belongs to another user.
 
 
 class Case(NamedTuple):
@@ -88,13 +89,15 @@ CASES = {
     "port_forward": Case(WORKFLOW, {"port": 80}),
     "copy_files": Case(WORKFLOW, {"path": "out"}),
     "renew_session": Case(DAEMON, fails="not_found"),
-    "set_schedule": Case(PROJECT, {**SCHEDULE, "source": SOURCE, "cron": "@daily", "timetable": {"cron": "@daily"}}),
+    "set_schedule": Case(
+        PROJECT, {**FORCED_SCHEDULE, "source": SOURCE, "cron": "@daily", "timetable": {"cron": "@daily"}}
+    ),
     "schedules": Case(FILTER),
     "get_schedule": Case(PROJECT, SCHEDULE),
     "pause_schedule": Case(PROJECT, SCHEDULE),
     "resume_schedule": Case(PROJECT, SCHEDULE),
     "run_schedule": Case(PROJECT, SCHEDULE, action="submit"),
-    "remove_schedule": Case(PROJECT, SCHEDULE),
+    "remove_schedule": Case(PROJECT, FORCED_SCHEDULE),
     "secrets": Case(FILTER),
     "set_secret": Case(PROJECT, {**SECRET, "value": "a value"}),
     "remove_secret": Case(PROJECT, SECRET),
