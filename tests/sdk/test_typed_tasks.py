@@ -273,6 +273,8 @@ def test_a_task_gets_another_cache_key_only_if_an_argument_needs_conversion(load
     [
         ("(x) -> list[Config]", "t.step(1)", True),
         ("(x) -> Path", "t.step(1)", True),
+        ("(x) -> Sequence[int]", "t.step(1)", True),
+        ("(x) -> tuple[int, Color]", "t.step(1)", False),
         ("(x) -> list[tuple[int, Color]]", "t.step(1)", False),
         ("(x, out: Path = Path())", "t.step(1)", False),
         ("(x: tuple[int, int])", "t.map(x=[(1, 2)])", True),

@@ -23,7 +23,7 @@ from ffd.sdk._authoring.builder import (
 from ffd.sdk._authoring.file_names import ARGUMENT_SUFFIX, OUTPUT_SUFFIX, link_as, names_of
 from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, plain
-from ffd.sdk._authoring.result_forms import parts_of
+from ffd.sdk._authoring.result_forms import needs_adapter, parts_of
 from ffd.sdk._authoring.returned_files import hand_over
 
 
@@ -55,8 +55,13 @@ class TypedCall:
             hint = self._argument(name)[0]
             if conversion.is_supported(hint) and not conversion.arrives_as_annotated(hint, value):
                 return True
-        results = parts_of(self._hints.get("return")).values() if has_results else ()
-        return any(conversion.is_supported(hint) and not conversion.is_storable(hint) for hint in results)
+        if not has_results:
+            return False
+        returned = self._hints.get("return")
+        results = parts_of(returned) if needs_adapter(returned, is_typed=False) else self._results
+        hints = [*results.values(), *parts_of(returned).values()]
+        is_lost = any(conversion.is_supported(hint) and not conversion.is_storable(hint) for hint in hints)
+        return is_lost or any(conversion.is_supported(hint) and not may_be_json(hint) for hint in results.values())
 
     def prepare_argument(self, name: str, value: Any, is_typed: bool) -> Any:
         """Convert a typed task's argument to JSON, or warn if ffd cannot give it its annotated type."""
