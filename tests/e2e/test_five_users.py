@@ -186,7 +186,7 @@ class Team:
         own = self.own_newest("ft")
         if self.random.random() < 0.5:
             result = self.ffd("logs", ref)
-            found = re.findall(r"^log (\d+)$", result.stdout, re.MULTILINE)
+            found = re.findall(r"log (\d+)$", result.stdout, re.MULTILINE)
         else:
             result = self.ffd("get", ref, "-o", "json")
             found = [json.loads(result.stdout)["id"]] if result.returncode == 0 else []
@@ -263,7 +263,12 @@ def test_users_with_the_same_names_do_not_harm_each_other(tmp_path: Path, seed: 
     with team_daemon(tmp_path, 'daemon.pretend = "1x2:H100"', NAMES) as users:
         team = Team(users, tmp_path / "ledger", seed)
         try:
-            for action in (Team.set_shared_secret, Team.set_personal_secret, Team.run_and_check_secret):
+            for action in (
+                Team.set_shared_secret,
+                Team.set_personal_secret,
+                Team.set_schedule,
+                Team.run_and_check_secret,
+            ):
                 action(team)
             for action in team.random.choices(list(ACTIONS), list(ACTIONS.values()), k=steps_count):
                 team.name = team.random.choice(NAMES)
