@@ -95,9 +95,13 @@ _ffd_wait_for_all() {
     _ffd_unknown=127;
   } 2>/dev/null;
   command wait "$@" && _ffd_code=0 || _ffd_code=$?;
-  for _ffd_pid; do
-    if [ "$_ffd_code" -gt 128 ] && command kill -0 "$_ffd_pid"; then return "$_ffd_code"; fi;
-  done 2>/dev/null;
+  {
+    [ "$_ffd_code" -gt 128 ] || return 0;
+    for _ffd_pid; do ! command kill -0 "$_ffd_pid" || return "$_ffd_code"; done;
+    # All jobs have ended, so the code is either that of the last one or that of a signal that ended them too.
+    command wait "$_ffd_pid";
+    case $? in "$_ffd_code" | 127) ;; *) return "$_ffd_code" ;; esac;
+  } 2>/dev/null;
 };
 
 # A trap can call these functions during a `wait`, so the remaining jobs, the result and the current job's PID and line

@@ -161,3 +161,20 @@ def test_the_exit_code_is_that_of_the_first_job_that_failed_by_itself(shell, tmp
 )
 def test_a_script_without_a_bare_wait_or_with_unclear_syntax_is_unchanged(script):
     assert with_checked_waits(script) == script
+
+
+@pytest.mark.parametrize(
+    "trap", ["", "trap 'echo saved; exit' TERM;", "trap 'echo saved; exit 0' TERM;", "trap : TERM;"]
+)
+@pytest.mark.parametrize("job", ["sleep 30", "sh -c 'trap \"exit 0\" TERM; sleep 30 & wait'"])
+@pytest.mark.parametrize("name", ["bash", "bash -c"])
+def test_a_stop_has_the_same_effect_as_with_the_shells_own_wait(name, tmp_path, trap, job):
+    def stopped(checks_waits: bool) -> tuple[int, str]:
+        script = f"{trap} {job} & (sleep 0.2; command kill 0) & wait; echo published"
+        text = shell_script(launch_of(attempt_of("a"), script=script, checks_waits=checks_waits))
+        (tmp_path / "script").write_text(text)
+        command = [*SHELLS[name], text if name.endswith("-c") else "script"]
+        result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, process_group=0, check=False)
+        return result.returncode, result.stdout
+
+    assert stopped(True) == stopped(False)
