@@ -349,3 +349,27 @@ async def check_waiting_run(path):
         path.write_bytes(valid)
         assert await site.runner.fire_due()
         assert await site.outcomes() == ["started"]
+
+
+@run
+async def test_a_schedule_of_an_earlier_release_fires_with_a_mistake_and_says_so():
+    site = Site()
+    site.set_time(NEW_YEAR_MS + 30_000)
+    cut_off = replace(SHORT, source=b'tasks: {a: {run: "train\\n--amp"}, b: {run: b}}', filename="w.yaml")
+    async with site.serving():
+        with pytest.raises(Refusal, match="`--amp` starts a new command"):
+            await site.set("* * * * *", cut_off)
+        with pytest.MonkeyPatch.context() as earlier:
+            earlier.setattr("ffd._api.submit.review.Review.refuse_mistake", lambda *_: None)
+            earlier.setattr("ffd._api.operations.schedules.__version__", "")
+            await site.set("* * * * *", cut_off)
+        await anyio.sleep(60)
+        reader = replace(site.access(), verb="get_schedule")
+        page = await site.schedules.get(reader, "s", "")
+        [started] = page.history
+        assert started.outcome == "started"
+        assert started.detail.startswith("a new submission would be refused: w.yaml:1:")
+        assert page.warnings == (started.detail, "a failure no longer cancels the other tasks (`fail_fast: true` does)")
+
+        await site.set("* * * * *", replace(cut_off, source=b"tasks: {a: {run: a}, b: {run: b}}"))
+        assert (await site.schedules.get(reader, "s", "")).warnings == ()

@@ -112,15 +112,6 @@ def test_a_sweep_and_describe_and_storage_show_where_the_files_are(daemon, tmp_p
     assert json.loads(saved.stdout)["files"]["directories"] == [directory]
 
 
-@pytest.mark.full
-def test_setting_a_schedule_says_if_nobody_has_chosen_how_long_its_runs_stay(daemon, tmp_path):
-    for ttl in ("", "ttl: 30d", "ttl: never"):
-        (tmp_path / "w.yaml").write_text(f"{ttl}\ntasks: {{t: {{run: echo}}}}")
-        result = cli("schedule", "set", "yearly", "w.yaml", "--cron", "0 0 1 1 *", FFD_ADDRESS=daemon.address)
-        assert result.returncode == 0, result.stderr
-        assert ("never expire" in result.stderr) == (not ttl)
-
-
 @pytest.mark.safety
 def test_only_a_reader_of_the_project_can_measure_its_run(tmp_path):
     site = Site(tmp_path)

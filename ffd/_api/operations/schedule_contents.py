@@ -14,6 +14,9 @@ import anyio.to_thread
 import msgspec
 from msgspec.structs import asdict, replace
 
+from ffd import __version__
+from ffd._api.access import Access
+from ffd._api.operations.schedule_upgrade import changes_of_meaning
 from ffd._api.submit.submission import Submitter
 from ffd._source.used_documents import used_documents
 from ffd.errors import Refusal
@@ -49,6 +52,18 @@ async def with_contents(page: SchedulePage, submission: Submission, submitter: S
         params = await submitter.typed_params(submission, team)
     digest = page.digest or schedule_digest(submission)
     return replace(page, params=dict(sorted(params.items())), priority=submission.priority, digest=digest)
+
+
+async def with_upgrade_warnings(
+    page: SchedulePage, submission: Submission, submitter: Submitter, access: Access
+) -> SchedulePage:
+    """Add how this release treats the file differently from the release that stored it."""
+    if page.release == __version__:
+        return page
+    warnings = await submitter.stored_mistakes(access, submission)
+    if not page.release:
+        warnings += await anyio.to_thread.run_sync(changes_of_meaning, submission, page.params or {})
+    return replace(page, warnings=warnings)
 
 
 async def without_unused_documents(submission: Submission) -> Submission:

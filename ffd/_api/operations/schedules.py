@@ -24,6 +24,7 @@ import anyio
 import msgspec
 from msgspec.structs import replace
 
+from ffd import __version__
 from ffd._api.access import Access
 from ffd._api.auth import audit, inherited_env
 from ffd._api.auth.permissions import covers
@@ -31,7 +32,13 @@ from ffd._api.auth.user_names import display_names
 from ffd._api.engine import Engine
 from ffd._api.limits import ApiLimits, check_name, limit_exceeded
 from ffd._api.operations import timetables
-from ffd._api.operations.schedule_contents import schedule_digest, source_of, with_contents, without_unused_documents
+from ffd._api.operations.schedule_contents import (
+    schedule_digest,
+    source_of,
+    with_contents,
+    with_upgrade_warnings,
+    without_unused_documents,
+)
 from ffd._api.operations.schedule_owners import (
     AUTHORS,
     OWNERS,
@@ -43,6 +50,7 @@ from ffd._api.operations.schedule_owners import (
 )
 from ffd._api.operations.schedule_triggers import checked_trigger, is_own_success
 from ffd._api.submit.overrides import with_params
+from ffd._api.submit.review import WOULD_BE_REFUSED
 from ffd._api.submit.run_keys import refuse_keys
 from ffd._api.submit.shared_paths import shared_path_warnings
 from ffd._api.submit.submission import Submitter
@@ -54,16 +62,13 @@ from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins._interfaces.records import Changes, Records
 from ffd.plugins._support.trigger_records import SUCCESSES, TRIGGERS, Success, schedule_of
 from ffd.plugins.ports import Auth
-from ffd.protocol.schedule_shapes import _NEVER, DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, ScheduleRun, Timetable
+from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, ScheduleRun, Timetable
 from ffd.protocol.shapes import _SCHEDULE_LABEL, Submission, SubmitResult
 
 PAGES, SUBMISSIONS = "schedule/", "schedule-submission/"  # record prefixes, followed by "PROJECT NAME"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 LABEL = _SCHEDULE_LABEL
 SUBMISSION_BYTES = 4 << 20
-NEVER_EXPIRES_WARNING = (
-    "the runs of this schedule never expire; add `ttl: 30d` to the file to delete old ones, or `ttl: never` to confirm"
-)
 HISTORY_COUNT, UPCOMING_COUNT = 20, 3
 LIST_COUNT = 500  # schedules per page of a list
 DETAIL_CHARS = 500
@@ -194,15 +199,12 @@ class Schedules:
             paused = old.paused if old.is_paused_by_user else ""
             is_retimed = (old.timetable.cron, old.timetable.timezone) != (timetable.cron, timetable.timezone)
             page = replace(old, timetable=timetable, owner=access.principal.name, paused=paused)
-            page = replace(page, filename=submission.filename, code=submission.code, digest=digest)
+            page = replace(page, filename=submission.filename, code=submission.code, digest=digest, release=__version__)
             page = self._advanced(page) if (is_retimed or old.paused) and not paused else page
             changes = {**locked.changes(page), **owner_changes, SUBMISSIONS + locked.key: stored}
             changes[TRIGGERS + locked.key] = trigger
             changes[AUTHORS + locked.key] = None
             await locked.write(access, page, changes, detail, _news_for_owner(access, old, "replaced"))
-        is_recurring = timetable.cron != _NEVER
-        if is_recurring and not command.spec.ttl_success_ms and not self._engine.has_retention_policy():
-            warnings += (NEVER_EXPIRES_WARNING,)
         page = await with_contents(page, submission, self._submitter, access.team)
         return replace(await self._described(page), warnings=checked.warnings + warnings)
 
@@ -245,6 +247,7 @@ class Schedules:
         page = replace(page, digest=page.digest or schedule_digest(stored))
         submission = stored_in_utf8(stored)
         page = await with_contents(page, submission, self._submitter, access.team)
+        page = await with_upgrade_warnings(page, submission, self._submitter, access)
         if source:
             page = replace(page, source=await source_of(submission, self._submitter))
         return await self._described(self._with_waiting(page))
@@ -455,11 +458,13 @@ class Schedules:
             submission = replace(submission, after=success.handle)
             if not await is_own_success(self._engine, success.workflow, page.owner):
                 access = replace(access, withholds_personal_secrets=True)
-        _, command = await self._submitter.prepare(access, submission)
+        checked, command = await self._submitter.prepare(access, submission)
         assert command is not None
         if previous:
             await self._cancel_previous(access, locked, page, previous, obstacle)
-        return ScheduleRun(due_ms, "started", (await self._start(access, locked, page, command, due_ms)).handle)
+        mistake = next((each[:DETAIL_CHARS] for each in checked.warnings if each.startswith(WOULD_BE_REFUSED)), "")
+        accepted = await self._start(access, locked, page, command, due_ms, warning=mistake)
+        return ScheduleRun(due_ms, "started", accepted.handle, mistake)
 
     async def _unfinished_run(self, page: SchedulePage) -> str:
         """Return the handle of the schedule's last workflow if it has not finished, and "" otherwise."""
@@ -484,14 +489,22 @@ class Schedules:
                 raise
 
     async def _start(
-        self, access: Access, locked: Locked, page: SchedulePage, submit: Submit, due_ms: int, *, is_extra: bool = False
+        self,
+        access: Access,
+        locked: Locked,
+        page: SchedulePage,
+        submit: Submit,
+        due_ms: int,
+        *,
+        is_extra: bool = False,
+        warning: str = "",
     ) -> Accepted:
         """Submit the workflow, and store `page` with the new run in the same commit."""
 
         def with_run(answer: Answer | FfdError | None) -> Changes:
             if not isinstance(answer, Accepted) or answer.duplicate:
                 return {}
-            run = ScheduleRun(due_ms, "started", answer.handle)
+            run = ScheduleRun(due_ms, "started", answer.handle, warning)
             last_id = page.last_workflow_id if is_extra else answer.workflow
             return locked.changes(replace(_noted(page, run), last_workflow_id=last_id))
 

@@ -104,7 +104,7 @@ async def submit_shell(
     result, command = await submitter.prepare(access, submission)
     access.require("exec", result.project, owner=access.principal.name)
     if source is not None:  # The warnings about the task's own fields were shown when it was submitted.
-        result = replace(result, warnings=_warnings(source, withheld_keys))
+        result = replace(result, warnings=_warnings(source, withheld_keys, is_trial))
     if command is not None:
         result = await submitter.ask(access, _as_shell(command, settings, source), result)
     return result, shared
@@ -215,7 +215,7 @@ def shared_places(source: ShellSource, has_code: bool) -> SharedPlaces:
     return SharedPlaces(source.settings["source"], tuple(places), source.settings["checkpoint_path"])
 
 
-def _warnings(source: ShellSource, withheld_keys: set[str]) -> tuple[str, ...]:
+def _warnings(source: ShellSource, withheld_keys: set[str], is_trial: bool) -> tuple[str, ...]:
     ref, path = source.settings["source"], source.settings["checkpoint_path"]
     warnings = {
         f"{ref} is still running, so its checkpoint may change while it is copied; `ffd exec` enters the task itself": (
@@ -223,7 +223,7 @@ def _warnings(source: ShellSource, withheld_keys: set[str]) -> tuple[str, ...]:
         ),
         f"the checkpoint at {path} is not copied, and a program that uses this URI changes it": SCHEME.match(path),
         f"the shell has the resources of one of the {source.task.gang.replicas} replicas of {ref}": (
-            source.task.gang.replicas > 1 and not source.role
+            source.task.gang.replicas > 1 and not source.role and not is_trial
         ),
         f"the shell is one replica of the gang role {source.role} of {ref}, without the other roles": source.role,
         f"the shell lacks {', '.join(sorted(withheld_keys))}, which only the submitter of {ref} can use": withheld_keys,

@@ -278,6 +278,17 @@ class Submitter:
         compiled = await self._compiler.compile(submission, team)
         return _submitted_params(compiled.spec, submission)
 
+    async def stored_mistakes(self, access: Access, submission: Submission) -> tuple[str, ...]:
+        """Return why a schedule's stored submission would be refused if it were new."""
+        try:
+            compiled = await self._compiler.compile(submission, access.team)
+            review = Review(
+                access, self._capabilities, self._snapshots, submission, compiled.spec, submission.project, {}
+            )
+            return await review.find_mistakes(compiled)
+        except Refusal as refusal:
+            return (f"its runs are refused: {refusal.message}",)
+
     def runs_in_place(self, submission: Submission) -> bool:
         """Return whether the tasks of an accepted submission run in its `base_dir`."""
         return self._capabilities.has_files and bool(submission.base_dir) and not submission.code

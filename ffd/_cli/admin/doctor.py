@@ -23,6 +23,7 @@ import click
 from ffd._cli import exit_codes, output
 from ffd._cli.admin.doctor_blobs import check_blobs, check_references
 from ffd._cli.admin.doctor_nodes import check_nodes
+from ffd._cli.admin.doctor_schedules import check_schedules
 from ffd._cli.capacity.quota_checks import fetch_quota_warnings
 from ffd._cli.daemon_settings import settings_of, settings_to_start
 from ffd._cli.lifecycle import embedded, runtime_choice
@@ -94,6 +95,7 @@ def doctor(session: Session, config: str | None, form: str, runtime: str | None 
     findings.append(_check_daemon(session, daemon_config, has_settings=bool(config)))
     findings += check_nodes(session, daemon_config)
     findings += _check_quotas(session, daemon_config)
+    findings += check_schedules(session, daemon_config)
     columns = [
         Column("CHECK", lambda finding: finding.check),
         Column("VERDICT", lambda finding: finding.verdict, state=True),

@@ -199,6 +199,8 @@ def get(session: Session, name: str, form: str, is_source: bool = False) -> None
         print_source(page.source, form, page.name)
     else:
         _show(page, form)
+        for warning in page.warnings:
+            hints.warn(warning)
 
 
 @schedule.command(cls=ClientCommand)
@@ -324,7 +326,9 @@ def _next_time(page: SchedulePage) -> str:
 
 
 def _outcome(run: ScheduleRun) -> str:
-    return f"started {run.workflow}" if run.workflow else f"{run.outcome}: {run.detail}"
+    if not run.workflow:
+        return f"{run.outcome}: {run.detail}"
+    return f"started {run.workflow}, but {run.detail}" if run.detail else f"started {run.workflow}"
 
 
 def _time(page: SchedulePage, at_ms: int) -> str:

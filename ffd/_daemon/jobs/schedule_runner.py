@@ -107,6 +107,8 @@ class ScheduleRunner:
             run = await handle(key)
             if run is not None and run.outcome != "started":
                 log.warning("a scheduled run did not start", schedule=name, outcome=run.outcome, reason=run.detail)
+            elif run is not None and run.detail:
+                log.warning("a schedule's workflow has a mistake", schedule=name, mistake=run.detail)
 
         error = await capture_error(start)
         if error is not None and not isinstance(error, FfdError):
