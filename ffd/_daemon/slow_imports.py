@@ -40,6 +40,7 @@ DAEMON_MODULES = (
     "ffd.core._views.cluster",
     "ffd.core._views.gpu_map",
     "ffd.core._views.pending",
+    "ffd.core._views.quota_preview",
     "ffd.core._views.reserved_gpus",
     "ffd.core._views.unallocated_gpus",
     "ffd.core._views.why",

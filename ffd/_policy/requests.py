@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ffd._api.auth.permissions import ALL
@@ -17,10 +18,14 @@ from ffd.errors import FfdError, Refusal
 
 
 class Request(NamedTuple):
-    """One change. `action` names it in an error, and `send` makes it and returns the daemon's warnings."""
+    """One change. `action` names it in an error, and `send` makes it and returns the daemon's warnings.
+
+    `preview` changes nothing, and returns warnings about the running tasks that the change would stop.
+    """
 
     action: str
     send: Callable[[Client], Awaitable[Sequence[str]]]
+    preview: Callable[[Client], Awaitable[Sequence[str]]] | None = None
 
 
 async def send_all(client: Client, requests: Sequence[Request], warn: Callable[[str], None]) -> None:
@@ -56,11 +61,19 @@ def _set_tenant(tenant: str, values: dict[str, Any]) -> Request:
 
 
 def _set_quotas(tenant: str, values: dict[str, Any]) -> Request:
-    async def send(client: Client) -> Sequence[str]:
-        await client.set_quota(tenant, {resource: _all_fields(resource, value) for resource, value in values.items()})
+    changes = {resource: _all_fields(resource, value) for resource, value in values.items()}
+
+    async def preview(client: Client) -> Sequence[str]:
+        with suppress(FfdError):  # `diff` also works without the admin role, and `send` reports any other error.
+            return await client.preview_quota(tenant, changes)
         return ()
 
-    return Request(f"set the quotas of {tenant}", send)
+    async def send(client: Client) -> Sequence[str]:
+        warnings = await preview(client)
+        await client.set_quota(tenant, changes)
+        return warnings
+
+    return Request(f"set the quotas of {tenant}", send, preview)
 
 
 def _all_fields(resource: str, value: Any) -> dict[str, Any] | None:

@@ -124,3 +124,8 @@ class TenantCalls:
             tenant=tenant, key=key or new_key(), changes_json=encode_json(dict(changes)), replace=replace
         )
         return from_proto(TenantSet, await self._connection.call(ClusterStub, "SetQuota", request))
+
+    async def preview_quota(self, tenant: str, changes: Mapping[str, Any], *, replace: bool = False) -> tuple[str, ...]:
+        """Return warnings that name the running tasks that `set_quota` would stop. Requires the `admin` permission."""
+        request = pb.SetQuotaRequest(tenant=tenant, changes_json=encode_json(dict(changes)), replace=replace)
+        return tuple((await self._connection.call(ClusterStub, "PreviewQuota", request)).warnings)

@@ -57,7 +57,8 @@ def mix_of(seed: int) -> Mix:
     """Generate a random preemption scenario with two or three tenants and up to 24 gangs.
 
     Each replica uses a whole node or half a node, and each gang runs for hours. With every third seed, some gangs
-    give up one replica for two more gang roles: servers with one GPU each, and a service without GPUs.
+    give up one replica for two more gang roles: servers with one GPU each, and a service without GPUs. With every
+    fourth seed, two users take turns to submit.
     """
     rng = Random(seed)
     nodes_count = rng.choice((2, 3, 4, 8))
@@ -91,7 +92,9 @@ def mix_of(seed: int) -> Mix:
         if seed % 3 == 2 and replicas > 1 and rng.random() < 0.5:
             servers = rng.randint(1, gang_task.resources.gpu_count), gpus(1)
             gang_task = with_roles(gang_task, a=(1, gpus(0)), b=(replicas - 1, gang_task.resources), c=servers)
-        command = submit(spec(gang_task, name=f"g{number}"), project=tenant, priority=rng.choice((500, 500, 500, 800)))
+        priority = rng.choice((500, 500, 500, 800))
+        user = f"u{number % 2}" if seed % 4 == 3 else ""
+        command = submit(spec(gang_task, name=f"g{number}"), project=tenant, priority=priority, by=user)
         mix.fed.append((at_ms, command, length_ms))
     return mix
 

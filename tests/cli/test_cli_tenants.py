@@ -58,6 +58,14 @@ def test_each_command_sends_one_request_with_its_idempotency_key(ffd: Ffd, netwo
     assert (call["tenant"], list(call["changes"])) == ("/", ["pods"])
 
 
+def test_setting_a_quota_names_the_tasks_that_it_stops(ffd: Ffd, network: Network) -> None:
+    network.quota_preview = ("the new quota of lab preempts 1 task: a.1/t in other",)
+    assert ffd("quota", "set", "lab", "gpus=8", "--dry-run").stdout == f"{network.quota_preview[0]}\n"
+    assert not network.calls_to("set_quota")
+    assert f"warning: {network.quota_preview[0]}" in ffd("quota", "set", "lab", "gpus=8").stderr
+    assert len(network.calls_to("set_quota")) == 1
+
+
 def test_removing_a_tenant_warns_of_what_its_project_keeps(ffd: Ffd, network: Network) -> None:
     network.role_bindings = [RoleBinding("user:ana", project, "read", "ffd role grant") for project in ("*", "lab")]
     assert ffd("tenant", "rm", "lab/old").stderr == ""  # inherited roles do not belong to the project

@@ -455,7 +455,10 @@ def check_random_cluster(seed: int) -> tuple[int, int]:
         job = cluster.world.tags[event.attempt.workflow]
         assert guests[event.attempt].is_stoppable and may_be_stopped(cluster, job), f"seed {seed}: stopped {job}"
         # Equal gangs share their guests, so the gang that started after an earlier stop need not be the host.
-        stop = event.attempt.workflow, guests[event.attempt].hosts, sum(len(gang.starts) for gang in gangs)
+        hosts = guests[event.attempt].hosts
+        requests = {(each.gpus, each.replicas) for each in (cluster.world.tags[host.workflow] for host in hosts)}
+        starts_count = sum(len(each.starts) for each in cluster.jobs if (each.gpus, each.replicas) in requests)
+        stop = event.attempt.workflow, hosts, starts_count
         assert stop not in stops, f"seed {seed}: the same gang stopped {job} twice"
         stops.add(stop)
 
@@ -475,6 +478,6 @@ def check_random_cluster(seed: int) -> tuple[int, int]:
 @pytest.mark.safety
 @pytest.mark.scaled
 def test_guests_are_stopped_only_by_the_rule_cause_no_loop_and_starve_no_gang() -> None:
-    # In seed 1503414, each of two equal gangs stops the same guest.
-    counts = [check_random_cluster(seed) for seed in effort.seeds((*range(16), 1503414), fresh=150, quick=3)]
+    # In the last two seeds, each of two equal gangs stops the same guest.
+    counts = [check_random_cluster(seed) for seed in effort.seeds((*range(16), 1503414, 9079141), fresh=150, quick=3)]
     assert sum(guests for guests, _ in counts) and sum(stops for _, stops in counts)

@@ -6,6 +6,7 @@ S17). This module also checks that no preemption is futile (L7) and that every w
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import hypothesis.strategies as st
@@ -29,6 +30,7 @@ from ffd.core._policy import Policy
 from ffd.core._queue.groups import Lane
 from ffd.core._scheduler.queue_order import head_of, path_of
 from ffd.core._views.cluster import queue_pages
+from ffd.core._views.quota_preview import preemption_warnings
 from ffd.core.commands import (
     Accepted,
     Cancel,
@@ -44,6 +46,7 @@ from ffd.core.commands import (
 )
 from ffd.core.model import AttemptId, Node
 from ffd.core.spec import Spec
+from ffd.errors import Refusal
 from ffd.testing._builders import submit
 from ffd.testing._cluster import Cluster
 
@@ -145,11 +148,11 @@ class Scheduler(RuleBasedStateMachine):
 
     @rule(
         document=gang_specs(), project=st.sampled_from(PROJECTS), priority=st.sampled_from((300, 500, 500, 800)),
-        count=st.sampled_from((1, 1, 3)),
+        count=st.sampled_from((1, 1, 3)), user=st.sampled_from(("ann", "ann", "bob")),
     )  # fmt: skip
-    def submits(self, document: Spec, project: str, priority: int, count: int) -> None:
+    def submits(self, document: Spec, project: str, priority: int, count: int, user: str) -> None:
         if len(self.cluster.state.workflows) < 12:
-            command = submit(document, project=project, priority=priority)
+            command = submit(document, project=project, priority=priority, by=user)
             answers = self.cluster.send(*[command] * count)
             may_refuse = not self.is_open(project) or self.cluster.state.nodes != NODES  # Gang roles may not fit.
             assert may_refuse or all(isinstance(answer, Accepted) for answer in answers), answers
@@ -167,7 +170,13 @@ class Scheduler(RuleBasedStateMachine):
 
     @rule(command=quotas())
     def sets_quota(self, command: SetQuota) -> None:
+        with suppress(Refusal):
+            preemption_warnings(self.cluster.state, command, self.cluster.now_ms)  # This must leave no trace.
         self.send_change(command)
+
+    @rule(tenant=st.sampled_from(TENANTS), gpu_count=st.sampled_from((2, 4, 8)))
+    def limits_users(self, tenant: str, gpu_count: int) -> None:
+        self.send_change(SetQuota(tenant=tenant, changes={"gpus-per-user": {"nominal": 1_000 * gpu_count}}))
 
     @rule(command=tenants())
     def sets_tenant(self, command: SetTenant) -> None:
@@ -246,9 +255,8 @@ class Scheduler(RuleBasedStateMachine):
         unbound = {"borrow_max": None, "lend_max": None}
         for tenant in TENANTS:
             names = tenancy.tenant(tenant).row.quotas
-            self.send_change(
-                SetTenant(tenant=tenant, enabled=True), SetQuota(tenant=tenant, changes=dict.fromkeys(names, unbound))
-            )
+            changes = {**dict.fromkeys(names, unbound), "gpus-per-user": None}
+            self.send_change(SetTenant(tenant=tenant, enabled=True), SetQuota(tenant=tenant, changes=changes))
         self.send_change(*[Resume(workflow=workflow) for workflow in cluster.state.workflows])
         start = len(cluster.event_log)
         cluster.run()

@@ -285,6 +285,28 @@ def test_the_quota_form_warns_and_sends_only_the_edited_bound(daemon, page):
     }
 
 
+def test_the_quota_form_names_the_tasks_that_it_would_stop(daemon, page):
+    api(daemon, "tenants/lab", "PATCH", {})
+    api(daemon, "tenants/lab/quota", "PUT", {"quotas": {"gpus": {"nominal": 0}}})
+    for project in ("other", "lab"):
+        source = json.dumps({"name": project, "tasks": {"t": {**LONG, "gang": 2}}})
+        api(daemon, "workflows", "POST", {"source": source, "project": project})
+    page.goto(f"{daemon.url}/ui/#/cluster?tab=tenants")
+    click(page.locator(".quotas tr", has_text="lab").filter(has_text="gpus"), "Change")
+    page.get_by_label("Quota, such as").fill("16")
+    click(page, "Set quota")
+    page.get_by_text("preempts 1 task: other.1/t in other (no `checkpoint`)").wait_for()
+
+    def nominal():
+        return next(
+            each["nominal"] for each in api(daemon, "tenants/lab/quota")["quotas"] if each["resource"] == "gpus"
+        )
+
+    assert nominal() == 0
+    click(page, "Set quota")
+    eventually(lambda: nominal() == 16, what="the quota to be set")
+
+
 def test_a_one_line_job_is_repeated_with_another_command(daemon, page):
     source = "name: job\ntasks:\n  main:\n    command: [echo, --lr, '0.1']\n"
     run = api(daemon, "workflows", "POST", {"source": source, "filename": "<command>"})["workflow"]

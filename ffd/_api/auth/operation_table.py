@@ -113,6 +113,7 @@ OPERATIONS: Mapping[str, Operation] = {
     "usage": Operation("read", "project"),
     "set_tenant": Operation("admin", "cluster"),
     "set_quota": Operation("admin", "cluster"),
+    "preview_quota": Operation("admin", "cluster", audit="never"),  # The answer names tasks of any project.
     "remove_tenant": Operation("admin", "cluster"),
     "grant_role": Operation("project_admin", "project"),
     "revoke_role": Operation("project_admin", "project"),

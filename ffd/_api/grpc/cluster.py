@@ -159,6 +159,13 @@ class Cluster(cluster_grpc.ClusterBase):
         changes = decode_object(request.changes_json, "changes")
         return await tenants.set_quota(access, request.tenant, request.key, changes, replace=request.replace)
 
+    @unary("preview_quota")
+    async def PreviewQuota(self, access: Access, request: pb.SetQuotaRequest) -> pb.QuotaPreview:
+        changes = decode_object(request.changes_json, "changes")
+        return pb.QuotaPreview(
+            warnings=await tenants.preview_quota(access, request.tenant, changes, replace=request.replace)
+        )
+
     @unary("whoami")
     async def WhoAmI(self, access: Access, request: pb.WhoAmIRequest) -> Caller:
         return await self.serving.members.caller(access)

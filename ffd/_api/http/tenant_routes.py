@@ -36,6 +36,11 @@ async def remove_tenant(call: Call) -> TenantSet:
     return await tenants.remove_tenant(call.access, call.path["id"], call.key)
 
 
+async def preview_quota(call: Call) -> schemas.QuotaPreview:
+    warnings = await tenants.preview_quota(call.access, call.path["id"], call.body.quotas, replace=call.body.replace)
+    return schemas.QuotaPreview(warnings)
+
+
 async def set_quota(call: Call) -> schemas.QuotaList:
     await tenants.set_quota(call.access, call.path["id"], call.key, call.body.quotas, replace=call.body.replace)
     reply = await list_quotas(call)
@@ -59,6 +64,10 @@ TENANT_ROUTES: tuple[Route, ...] = (
     Route(
         "PUT", T + "/{id:.+}/quota", "set_quota", "Replace a tenant's quotas", set_quota, schemas.QuotaList,
         body=schemas.QuotaBody,
+    ),
+    Route(
+        "POST", T + "/{id:.+}/quota:preview", "preview_quota", "Name the tasks that new quotas would stop",
+        preview_quota, schemas.QuotaPreview, body=schemas.QuotaBody,
     ),
     Route("GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_quotas, schemas.QuotaList),
     Route("GET", PREFIX + "/shares", "shares", "List each tenant's cluster share", list_shares, schemas.ShareList),

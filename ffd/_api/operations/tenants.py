@@ -100,6 +100,14 @@ async def set_quota(
     return await _send_command(access, SetQuota, path_of(access, tenant), key, changes=fields, replace=replace)
 
 
+async def preview_quota(
+    access: Access, tenant: str, changes: dict[str, Any], *, replace: bool = False
+) -> tuple[str, ...]:
+    """Return warnings that name the running tasks that `set_quota` would stop. Change nothing."""
+    fields = {resource: _quota_fields(resource, change) for resource, change in changes.items()}
+    return await access.engine.preview_quota(SetQuota(tenant=path_of(access, tenant), changes=fields, replace=replace))
+
+
 async def quota_warnings(access: Access, tenant: str) -> tuple[str, ...]:
     """Return the warnings that `ffd quota set` prints after a change of `tenant`."""
     label = path_of(access, tenant) or "/"

@@ -207,4 +207,8 @@ async def _expected_warnings(client: Client, plan: Plan) -> list[str]:
     capacity |= {resource: page.capacity for (_, resource), page in plan.live.usage.items() if page.capacity}
     tenants, quotas = as_pages(plan.rows, capacity)
     unused = [page for page in quotas if page.resource.startswith("gpus/") and not page.capacity]
-    return quota_warnings(tenants, quotas) + unused_quota_warnings(unused, [model.model for model in models])
+    warnings = quota_warnings(tenants, quotas) + unused_quota_warnings(unused, [model.model for model in models])
+    for request in plan.requests:
+        if request.preview is not None:
+            warnings += await request.preview(client)
+    return warnings

@@ -259,12 +259,13 @@ def _quota_name(page: QuotaPage) -> str:
 @quota.command("set", cls=ClientCommand)
 @TENANT
 @click.argument("changes", nargs=-1, required=True, metavar="RESOURCE[.FIELD]=AMOUNT")
+@click.option("--dry-run", is_flag=True, help="Name the tasks that the change would stop, and change nothing.")
 @KEY
 @pass_session
-def quota_set(session: Session, name: str, changes: tuple[str, ...], key: str) -> None:
+def quota_set(session: Session, name: str, changes: tuple[str, ...], dry_run: bool, key: str) -> None:
     """Set or remove a tenant's quotas and budgets.
 
-    Changes apply immediately to tasks that have not started. Running tasks continue.
+    Changes apply immediately. A warning names the running tasks that a new nominal quota preempts.
 
     RESOURCE is gpus, gpus/MODEL, cpus, memory, storage, pods (replicas) or workflows (unfinished runs).
     FIELD is nominal, borrow or lend.
@@ -286,7 +287,20 @@ def quota_set(session: Session, name: str, changes: tuple[str, ...], key: str) -
       gpu-hours/month.preempt=true  when it is spent, also preempt tasks with `checkpoint`
     """
     parsed = read_changes(changes)
-    _update_tenant(session, lambda client: client.set_quota(name, parsed, key=key), "set")
+    if dry_run:
+        warnings = session.call(lambda client: client.preview_quota(name, parsed), is_read_only=True)
+        output.write(terminal.cell("; ".join(warnings) or "no task would be preempted now") + "\n")
+        return
+
+    async def preview_and_set(client: Client) -> TenantSet:
+        with suppress(FfdError):  # `set_quota` reports any error that matters.
+            preemptions[:] = await client.preview_quota(name, parsed)
+        return await client.set_quota(name, parsed, key=key)
+
+    preemptions: list[str] = []
+    _update_tenant(session, preview_and_set, "set")
+    for warning in preemptions:
+        terminal.say(f"warning: {warning}")
     for change in changes:
         field, _, value = change.partition("=")
         if re.fullmatch(r"[0-9]+\.[0-9]+", value):  # In many countries, 20.000 means twenty thousand.

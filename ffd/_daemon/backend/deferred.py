@@ -6,7 +6,18 @@ from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-__all__ = ["answers", "cluster", "explanations", "gpu_map", "pending", "run_diff", "submit", "used_documents", "why"]
+__all__ = [
+    "answers",
+    "cluster",
+    "explanations",
+    "gpu_map",
+    "pending",
+    "quota_preview",
+    "run_diff",
+    "submit",
+    "used_documents",
+    "why",
+]
 
 MODULES = {
     "answers": "ffd.core._explain.answers",
@@ -14,6 +25,7 @@ MODULES = {
     "explanations": "ffd._daemon.backend.explanations",
     "gpu_map": "ffd.core._views.gpu_map",
     "pending": "ffd.core._views.pending",
+    "quota_preview": "ffd.core._views.quota_preview",
     "run_diff": "ffd._daemon.backend.diff.run_diff",
     "submit": "ffd.core._handlers.submit",
     "used_documents": "ffd._source.used_documents",
@@ -26,7 +38,7 @@ if TYPE_CHECKING:
     from ffd._source import used_documents
     from ffd.core._explain import answers
     from ffd.core._handlers import submit
-    from ffd.core._views import cluster, gpu_map, pending, why
+    from ffd.core._views import cluster, gpu_map, pending, quota_preview, why
 else:
 
     def __getattr__(name: str) -> ModuleType:

@@ -106,6 +106,7 @@ declare namespace Api {
   interface QuotaPage { tenant: string; resource: string; used?: number; borrowed?: number; nominal?: number | null;
     borrow_max?: number | null; lend_max?: number | null; capacity?: number | null; period_end_at_ms?: number;
     preempts?: boolean; is_partial?: boolean; extra?: number; }
+  interface QuotaPreview { warnings: Array<string>; }
   interface RackList { racks: Array<RackPage>; }
   interface RackPage { key: string; rack?: string; block?: string; nodes?: Array<MapNode>; }
   interface Ranking { task: string; objective: string; is_maximized: boolean; trials: Array<number>;

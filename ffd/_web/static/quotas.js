@@ -19,6 +19,7 @@ export function editQuota(quota, done) {
   const inputs = BOUNDS.map(([name]) => h("input", { required: name === "nominal", value: String(initial[name] ?? ""), autocomplete: "off" }));
   /** @type {(label: string, input: HTMLElement) => HTMLElement} */
   const field = (label, input) => h("label", { class: "field" }, label, input);
+  let warnedKey = ""; // The key changes with each edit of the form.
   confirm({
     question: quota ? `Change the ${quota.resource} quota of ${quota.tenant}?` : "Add a quota?",
     verb: "Set quota",
@@ -35,8 +36,15 @@ export function editQuota(quota, done) {
       const edited = inputs.flatMap((input, index) =>
         (!quota || input.value !== input.defaultValue ? [[BOUNDS[index][0], input.value.trim() || null]] : []));
       if (!edited.length) return "Nothing was changed";
+      const change = { quotas: { [name]: Object.fromEntries(edited) }, replace: false };
+      if (warnedKey !== key) {
+        /** @type {Api.QuotaPreview} */
+        const preview = await post(`${path}:preview`, change, key);
+        warnedKey = key;
+        if (preview.warnings.length) throw new Error(`Nothing is changed yet, because ${preview.warnings.join("; ")}. To go ahead, click Set quota again.`);
+      }
       /** @type {Api.QuotaList} */
-      const { warnings } = await post(path, { quotas: { [name]: Object.fromEntries(edited) }, replace: false }, key, "PUT");
+      const { warnings } = await post(path, change, key, "PUT");
       return warn(`The ${name} quota of ${tenant.value} is set`, warnings);
     },
   }, done);

@@ -15,8 +15,6 @@ plans cover that work too. A plan lowers no quota, and keeps the borrowing and l
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from msgspec.structs import replace
 
@@ -26,13 +24,13 @@ from ffd.core._explain.what_if import amount_argument, next_proposal, rounded_up
 from ffd.core._policy import preempts_by_priority
 from ffd.core._queue.groups import ENTRY_WORKFLOW, Lane, Shape
 from ffd.core._quota.admission import possible_usages
-from ffd.core._quota.tenant_tree import Tenant, TenantTree
+from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import MODEL_PREFIX, Amounts, add_amounts
 from ffd.core._scheduler.pending_item import PendingItem
 from ffd.core._scheduler.victim_rules import quota_models
 from ffd.core._state.apply import State
 from ffd.core._text import counted
-from ffd.core.model import Quota
+from ffd.core.model import Quota, TenantRow
 
 MAX_PLANS = 6  # dry runs for one explanation
 CURABLE_REASONS = ("quota", "order", "space", "reservation")
@@ -55,7 +53,7 @@ def quota_advice(state: State, it: PendingItem, results: CheckResults, now_ms: i
         return ""  # Its project's pending work could stop the gang as soon as it had started.
 
     for plan in _plans(state, it)[:MAX_PLANS]:
-        with _assume_quotas(state.tenancy, plan):
+        with state.tenancy.assume(_rows_with(plan)):
             proposal = next_proposal(state, it, _lanes_below(state, list(plan)[-1]), now_ms)
         if proposal is None:
             continue
@@ -125,24 +123,15 @@ def _missing_quotas(tenant: Tenant, usage: Amounts, *, is_project: bool) -> Amou
     return {resource: rounded_up(resource, total) for resource, total in needed.items() if total > current[resource]}
 
 
-@contextmanager
-def _assume_quotas(tenancy: TenantTree, plan: Plan) -> Iterator[None]:
-    """Apply a plan until the block ends. Unlike `TenantTree.override_row`, this can add a tenant's first quota."""
-    old_rows = {tenant.path: tenant.row for tenant in plan}
-    undeclared = [tenant for tenant in plan if not tenant.declared]
-    rules_count = tenancy.rules_count
-    try:
-        for tenant, nominals in plan.items():
-            quotas = dict(tenant.row.quotas)
-            for resource, nominal in nominals.items():
-                quotas[resource] = replace(quotas.get(resource, Quota(0)), nominal=nominal)
-            tenancy.declare({tenant.path: replace(tenant.row, quotas=dict(sorted(quotas.items())))})
-        yield
-    finally:
-        tenancy.declare(old_rows)
-        tenancy.rules_count = rules_count  # The scheduler's cached searches are still valid.
-        for tenant in undeclared:
-            tenant.declared = False
+def _rows_with(plan: Plan) -> dict[str, TenantRow]:
+    """Return the settings that the plan's tenants would have, by path."""
+    rows: dict[str, TenantRow] = {}
+    for tenant, nominals in plan.items():
+        quotas = dict(tenant.row.quotas)
+        for resource, nominal in nominals.items():
+            quotas[resource] = replace(quotas.get(resource, Quota(0)), nominal=nominal)
+        rows[tenant.path] = replace(tenant.row, quotas=dict(sorted(quotas.items())))
+    return rows
 
 
 def _command(tenant: Tenant, nominals: Amounts) -> str:

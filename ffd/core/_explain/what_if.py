@@ -209,8 +209,7 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int, *, may_preempt
             if (attempt.workflow, attempt.task, attempt.item) == (subject.live.row.id, subject.name, subject.number):
                 return proposal
             for ended in proposal.ended_holds:
-                order = state.workflows[ended.workflow].dag.vertices[ended.task].order
-                del state.recovering[ended.workflow, order, ended.item]
+                dry_run.end_recovery_hold(ended)
             if proposal.reservation is not None:
                 register_preemption(state, proposal.reservation)
                 if may_preempt:

@@ -426,6 +426,21 @@ class TenantTree:
                     node.is_marked = False
                 del changed[count:]
 
+    @contextmanager
+    def assume(self, rows: dict[str, TenantRow]) -> Iterator[None]:
+        """Give existing tenants other settings until the block ends. Unlike `override_row`, this can add quotas."""
+        old_rows = {path: self.nodes[path].row for path in rows}
+        undeclared = [self.nodes[path] for path in rows if not self.nodes[path].declared]
+        rules_count = self.rules_count
+        try:
+            self.declare(rows)
+            yield
+        finally:
+            self.declare(old_rows)
+            self.rules_count = rules_count  # The scheduler's cached searches are still valid.
+            for tenant in undeclared:
+                tenant.declared = False
+
     def override_row(self, tenant: Tenant, row: TenantRow) -> None:
         """Replace a tenant's settings with `row` for the rest of the active dry run.
 

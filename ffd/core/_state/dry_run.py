@@ -23,6 +23,7 @@ from ffd.core._queue.groups import (
     Lane,
     item_key,
 )
+from ffd.core._state.allocations import Allocations
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import AttemptId, Node, Place
@@ -115,6 +116,46 @@ class DryRun:
         self._undo.append(undo_admission)
         item.times = copy(item.times)  # The admission adds to these totals in place.
         state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)
+
+    def copy_allocations(self) -> None:
+        """Work on a copy of the allocations, which `evict` needs because it cannot restore their order."""
+        state = self.state
+        real = state.allocations
+        copied = Allocations()
+        for attempt, running, live in state.active_attempts():
+            copied.add(attempt, live, running.guest)
+        copied.stopping = dict(real.stopping)
+        copied.version = real.version + 1  # Cached results of one must not seem valid for the other.
+
+        def restore_allocations() -> None:
+            real.version = copied.version + 1
+            state.allocations = real
+
+        self._undo.append(restore_allocations)
+        state.allocations = copied
+
+    def evict(self, attempt: AttemptId) -> None:
+        """End an active attempt at once, without queueing its item again. Call `copy_allocations` first."""
+        state = self.state
+        current = state.current(attempt)
+        assert current is not None
+        live, task, item, running = current
+        vertex = task.vertex_of(attempt.item)
+
+        def undo_eviction() -> None:
+            item.live = running
+            state.allocations.add(attempt, live, running.guest)
+
+        self._undo.append(undo_eviction)
+        item.live = None
+        state.allocations.remove(attempt)
+        state.capacity.release(running.places, vertex.ask)
+        state.tenancy.discharge(live.tenant, vertex.held(len(running.places), running.models))
+
+    def end_recovery_hold(self, attempt: AttemptId) -> None:
+        """End the recovery hold of the attempt's item until the dry run ends."""
+        order = self.state.workflows[attempt.workflow].dag.vertices[attempt.task].order
+        del self.state.recovering[attempt.workflow, order, attempt.item]
 
     def move(self, live: LiveWorkflow, task: Task, numbers: Sequence[int], is_small: bool) -> Lane:
         """Queue pending items as if their task had the definition `task`, such as one with fewer GPUs.

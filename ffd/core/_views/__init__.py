@@ -6,7 +6,7 @@ Start with `workflows`, for workflows, tasks and items, and `cluster`, for nodes
     lists of runs         `listed_outputs`, `listed_metrics`
     waiting work          `why`, `pending`, `queue_counts`
     dashboards and GPUs   `overview`, `gpu_map`, `gpu_phases`, `reserved_gpus`, `unallocated_gpus`
-    tenants and usage     `tenants`, `quota_warnings`, `usage`
+    tenants and usage     `tenants`, `quota_warnings`, `quota_preview`, `usage`
     a run's files         `attempt_directories`, `checkpoint_locations`, `kept_directories`
     events                `public_events`
 """

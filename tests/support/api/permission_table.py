@@ -118,6 +118,7 @@ CASES = {
     "idle_gpus": Case(PROJECT),
     "set_tenant": Case(DAEMON, {"id": "team", "weight": 9}),
     "set_quota": Case(DAEMON, {"id": "team", "quotas": {"gpus": 9}}),
+    "preview_quota": Case(DAEMON, {"id": "team", "quotas": {"gpus": 9}}),
     "remove_tenant": Case(DAEMON, {"id": "team"}),
     "grant_role": Case(PROJECT, {"subject": "user:new", "role": "read"}),
     "revoke_role": Case(PROJECT, {"subject": "user:old", "role": "read"}),

@@ -84,6 +84,10 @@ class ClusterBase(abc.ABC):
         pass
 
     @abc.abstractmethod
+    async def PreviewQuota(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.cluster_pb2.SetQuotaRequest, ffd.proto.ffd.v1.cluster_pb2.QuotaPreview]') -> None:
+        pass
+
+    @abc.abstractmethod
     async def WhoAmI(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.cluster_pb2.WhoAmIRequest, ffd.proto.ffd.v1.cluster_pb2.Caller]') -> None:
         pass
 
@@ -206,6 +210,12 @@ class ClusterBase(abc.ABC):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 ffd.proto.ffd.v1.cluster_pb2.SetQuotaRequest,
                 ffd.proto.ffd.v1.pages_pb2.TenantSet,
+            ),
+            '/ffd.v1.Cluster/PreviewQuota': grpclib.const.Handler(
+                self.PreviewQuota,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                ffd.proto.ffd.v1.cluster_pb2.SetQuotaRequest,
+                ffd.proto.ffd.v1.cluster_pb2.QuotaPreview,
             ),
             '/ffd.v1.Cluster/WhoAmI': grpclib.const.Handler(
                 self.WhoAmI,
@@ -344,6 +354,12 @@ class ClusterStub:
             '/ffd.v1.Cluster/SetQuota',
             ffd.proto.ffd.v1.cluster_pb2.SetQuotaRequest,
             ffd.proto.ffd.v1.pages_pb2.TenantSet,
+        )
+        self.PreviewQuota = grpclib.client.UnaryUnaryMethod(
+            channel,
+            '/ffd.v1.Cluster/PreviewQuota',
+            ffd.proto.ffd.v1.cluster_pb2.SetQuotaRequest,
+            ffd.proto.ffd.v1.cluster_pb2.QuotaPreview,
         )
         self.WhoAmI = grpclib.client.UnaryUnaryMethod(
             channel,

@@ -340,6 +340,12 @@ class SetQuotaRequest(_message.Message):
     replace: bool
     def __init__(self, tenant: _Optional[str] = ..., key: _Optional[str] = ..., changes_json: _Optional[bytes] = ..., replace: bool = ...) -> None: ...
 
+class QuotaPreview(_message.Message):
+    __slots__ = ("warnings",)
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class WhoAmIRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
