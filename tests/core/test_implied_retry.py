@@ -67,6 +67,7 @@ def test_a_crash_before_any_checkpoint_is_final() -> None:
     ("timeout", "checkpoint", "expected"),
     [
         ("timeout: 30m", "{path: out}", ("failed", 1)),
+        ("timeout: 30m", "{path: out, resume_after_timeout: true}", ("succeeded", 2)),
         ("timeout: {idle: 30m}", "{path: out}", ("succeeded", 2)),
         ("timeout: 30m, retry: {window: 6h}", "{path: out}", ("succeeded", 2)),
     ],

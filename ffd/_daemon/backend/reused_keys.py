@@ -20,6 +20,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from ffd._daemon.queries.reads import Reads
+from ffd.core._document.tasks import IMPLIED_RETRY
 from ffd.core._key_variables import is_key, submitter_reference
 from ffd.core._packed_env import declared_variables, metrics_fields, with_entries
 from ffd.core._repeats.source_files import without_source
@@ -158,6 +159,9 @@ def _typed_parts(spec: Spec) -> tuple[Any, ...]:
     for task in map(_with_keys_as_secrets, spec.tasks):
         kind = "run" if task.kind == "command" else task.kind
         rest = replace(task, kind=kind, script="", bindings={}, argv=(), line=0, optional_checkpoint=())
+        if task.checkpoint is not None and task.retry.window_ms:  # Both follow from `--checkpoint`.
+            checkpoint = replace(task.checkpoint, resume_after_timeout=False)
+            rest = replace(rest, retry=IMPLIED_RETRY, checkpoint=checkpoint)
         env = with_entries(task.env, {SPLIT_DATA_VARIABLE: ""})
         parts += [_command_words(task), replace(rest, env=env, outputs=_typed_outputs(task))]
     return tuple(parts)

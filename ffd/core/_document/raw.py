@@ -121,6 +121,7 @@ class RawKeep(Raw, frozen=True, gc=False):
 class RawCheckpoint(Raw, frozen=True, gc=False):
     path: str | UnsetType = UNSET
     grace: Duration | UnsetType = UNSET
+    resume_after_timeout: bool | UnsetType = UNSET
     each: str | UnsetType = UNSET
     keep: RawKeep | UnsetType = UNSET
 

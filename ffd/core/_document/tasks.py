@@ -523,6 +523,7 @@ class TaskReader:
         if value.each is not UNSET:
             each = read_pattern(value.each, (*path, "each"), self.faults)
         checkpoint = Checkpoint("", grace_ms, each=each, keep=read_keep(value, (*path, "keep"), self.faults))
+        checkpoint = replace(checkpoint, resume_after_timeout=value.resume_after_timeout is True)
         if value.path is UNSET:
             return checkpoint
 

@@ -26,6 +26,8 @@ def readable(value: Any) -> Any:
         return "".join(f"${{{{ {part} }}}}" if index % 2 else str(part) for index, part in enumerate(parts))
     if isinstance(value.get("env"), dict) and "kind" in value:
         value = _with_artifacts(_with_python(_with_metrics(value)))
+    if isinstance(value.get("retry"), dict) and value["retry"].get("is_implied") and "kind" in value:
+        value = {key: entry for key, entry in value.items() if key != "retry"}
     if value.get("scratch_dirs") and "kind" in value:
         value = _with_scratch_volumes(value)
     if value.get("role_programs") and "kind" in value:

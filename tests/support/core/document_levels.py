@@ -45,7 +45,7 @@ TASK: Samples = {
     "retry": (2, {"retry"}),
     "timeout": ("3s", {"timeouts"}),
     "outputs": ({"o": "int"}, {"outputs"}),
-    "checkpoint": (True, {"checkpoint"}),
+    "checkpoint": (True, {"checkpoint", "retry"}),
     "allow_failure": (True, {"allow_failure"}),
     "inputs": ({"data": "s3://bucket/data"}, {"env"}),
     "metrics": ({"tensorboard": "runs"}, {"env"}),

@@ -7,7 +7,9 @@ import click
 DEFAULT_SECTION = "Options"  # has the options that no other section lists
 SECTIONS = {
     DEFAULT_SECTION: "",
-    "Resources for COMMAND": "--gpus --gpu-type --cpus --memory --nodes --launcher --timeout --total-timeout --sbatch",
+    "Resources for COMMAND": (
+        "--gpus --gpu-type --cpus --memory --nodes --launcher --timeout --total-timeout --retry --sbatch"
+    ),
     "Sweeps and metrics for COMMAND": "--sweep --max-parallel --tensorboard --regex --minimize --maximize --mean-over",
     "Files and environment for COMMAND": "--checkpoint --input --data --exclude --no-code --image --env --secret",
     "Workflow": "--name --print --param --params-file --code --priority --after --notify --no-cache --accept-doubt",

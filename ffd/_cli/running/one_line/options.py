@@ -57,6 +57,13 @@ OPTIONS = (
         help="Stop the whole run, with all its trials and restarts, this long after its submission, or after the "
         "wait for --after. Time in the queue counts.",
     ),
+    click.option(
+        "--retry",
+        type=click.IntRange(0),
+        metavar="N",
+        help="Run COMMAND again up to N times if it fails or exceeds --timeout. This replaces the retries of "
+        "--checkpoint.",
+    ),
     click.option("--sbatch", is_flag=True, help="Submit a job script to Slurm. COMMAND is the arguments of sbatch."),
     click.option(
         "--env",
@@ -169,6 +176,7 @@ class Job(NamedTuple):
     mean_over: tuple[str, ...] = ()
     accept_doubt: tuple[str, ...] = ()
     max_parallel: int = 0
+    retry: int | None = None
     inputs: dict[str, str] = {}
 
 
