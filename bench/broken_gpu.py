@@ -30,7 +30,7 @@ CASES = [(True, "none"), (True, "5% at random"), *((False, name) for name in BAD
 
 
 def run_sweep(seed: int, is_broken: bool, pattern: str, failure_share: float) -> tuple[bool, int]:
-    """Return whether a GPU was quarantined, and how many good trials failed."""
+    """Return whether a GPU was quarantined, and how many good trials never succeeded."""
     rng = random.Random(seed)
     bad = BAD_TRIALS[pattern](rng)
     durations_ms = [TRIAL_MS * rng.uniform(0.8, 1.2) for _ in range(TRIALS_COUNT)]
@@ -44,8 +44,8 @@ def run_sweep(seed: int, is_broken: bool, pattern: str, failure_share: float) ->
     cluster = Cluster(nodes(1, gpu_count=rng.choice((4, 8))), behave, now_ms=1_000, is_checked=False)
     cluster.send(submit(from_yaml(SWEEP)))
     cluster.run()
-    failed_count = sum(event.outcome == "failed" for event in cluster.of(ev.AttemptEnded))
-    return bool(cluster.of(ev.NodeQuarantined)), failed_count - len(bad)
+    succeeded_count = sum(event.outcome == "succeeded" for event in cluster.of(ev.AttemptEnded))
+    return bool(cluster.of(ev.NodeQuarantined)), TRIALS_COUNT - len(bad) - succeeded_count
 
 
 def main(count: str = "50") -> None:

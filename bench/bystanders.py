@@ -36,7 +36,7 @@ from ffd.testing._builders import gpus, nodes, spec, submit, task
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 SAMPLE_MS = 10_000
-NO_RESTS = Policy(quarantine_ms=0)
+NO_RESTS = Policy(quarantine_ms=0, pace_outages=False)
 NAMINGS = {"one name": "job", "a name per batch": "job-{batch}", "a name per run": "job-{batch}-{run}"}
 BUGGY_COUNTS = (6, 20, 40)
 
@@ -258,7 +258,7 @@ def fault_rows(seeds: range, part: str) -> Iterator[Row]:
             text += f" (the first without rests: {measure(case, seeds[0], NO_RESTS):g})"
         yield case.name, text, verdict(max(results), case.target, less=True) if case.target else ""
     if part in (label := "storage, 4 nodes, first minute"):
-        counts = [lost_in_small_outage(seed, Policy(pace_outages=True)) for seed in seeds]
+        counts = [lost_in_small_outage(seed, Policy()) for seed in seeds]
         text = f"{', '.join(map(str, counts))} of 36 lost (without rests: {lost_in_small_outage(seeds[0], NO_RESTS)})"
         yield label, text, verdict(max(counts), 20, less=True)
 

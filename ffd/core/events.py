@@ -448,12 +448,13 @@ class ItemsAdded(Event, frozen=True, gc=False):
 
 
 class ItemsRequeued(Event, frozen=True, gc=False):
-    """A user retried failed items of a running workflow. The workflow's retry number (round) does not change.
+    """A user or a quarantine retried failed items of a running workflow. Its retry number (round) does not change.
 
     Attributes:
         items: The indices of the items that are ready again, by task.
         waiting: The downstream tasks that had ended without starting, and that wait for their dependencies again.
         cause: Why the workflow is still failing, such as a failed task that was not retried. None if it is not.
+        quarantined: The hardware on which the items failed, if its quarantine is the reason for the retry.
     """
 
     workflow: int
@@ -461,6 +462,7 @@ class ItemsRequeued(Event, frozen=True, gc=False):
     items: dict[str, tuple[int, ...]]
     waiting: tuple[str, ...] = ()
     cause: Cause | None = None
+    quarantined: str = ""
 
 
 class TaskRestarted(Event, frozen=True, gc=False):

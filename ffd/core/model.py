@@ -594,6 +594,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     first_attempt_at_ms: int = 0  # when a fan-out's first replica started; obsolete if before `opened_at_ms`
     skips_cache: bool = False  # a manual retry named it, so it runs, and its result replaces the cached one
     exited_at_ms: int = 0  # when its last attempt ended; kept only once the leader has learned of an exit late
+    has_rerun_victims: bool = False  # items ran again because the hardware on which they failed was quarantined
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -28,7 +28,7 @@ def guide_example(language: str) -> str:
 
 
 @pytest.mark.full
-def test_the_summary_of_a_sweep_names_its_broken_gpu(user: PageRunner) -> None:
+def test_a_sweep_survives_a_broken_gpu(user: PageRunner) -> None:
     # The healthy trials run until the broken GPU has failed three, and a moment longer.
     script = f"""case $CUDA_VISIBLE_DEVICES in *2) sleep 1; echo >> {user.home}/failed; exit 1;; esac
 until [ "$(cat {user.home}/failed | wc -l)" -ge 3 ]; do sleep 0.2; done; sleep 3"""
@@ -36,7 +36,7 @@ until [ "$(cat {user.home}/failed | wc -l)" -ge 3 ]; do sleep 0.2; done; sleep 3
     sweep = ("--sweep", "seed=1,2,3,4,5,6,7,8,9")
     output = user._ffd("run", "--pretend", "1x4:H100", "--gpus", "1", *sweep, "--", "sh", "fit.sh", "{seed}").stdout
     assert (user.home / "failed").read_text().count("\n") == 3, output
-    assert re.search(r"warning: .*failed on GPU 2 of .*ffd retry \S+/main --pretend 1x4:H100`", output), output
+    assert "9 succeeded" in output and "warning" not in output, output
 
 
 def fake_tools(directory: Path, **scripts: str) -> Path:

@@ -206,15 +206,25 @@ def run_trials(count: int, fails: Callable[[int, Place], bool], seed: int = 0) -
 
 
 @pytest.mark.parametrize("bad_trials", [(), (30, 55), (1,)])
-def test_sweep_without_retry_loses_few_trials_to_a_broken_gpu_and_names_it(bad_trials: tuple[int, ...]) -> None:
+def test_sweep_without_retry_reruns_the_victims_of_a_broken_gpu(bad_trials: tuple[int, ...]) -> None:
     world = run_trials(100, lambda trial, place: is_gpu_3(place) or trial in bad_trials)
     failed = [event.attempt.item for event in world.of(ev.AttemptEnded) if event.outcome == "failed"]
     assert len(set(failed) - set(bad_trials)) <= 12 + len(bad_trials)
-    assert len(world.of(ev.AttemptEnded)) == 100, "no trial runs twice"
+    succeeded = {event.attempt.item for event in world.of(ev.AttemptEnded) if event.outcome == "succeeded"}
+    assert succeeded == set(range(100)) - set(bad_trials)
     assert quarantines(world) == {("n1", (3,))}
+    assert world.of(ev.ItemsRequeued)[0].quarantined == "GPU 3 of n1"
+    assert not world.of(ev.DoubtRaised)
+
+
+def test_victims_that_may_not_run_again_get_a_doubt() -> None:
+    world = cluster(nodes(1, gpu_count=4), is_gpu_3, Behaviour(exit_code=1))
+    task = "foreach: range(12), resources: {gpus: 1}, retry: {max: 0, causes: [oom]}, run: x"
+    world.send(submit(from_yaml(f"tasks: {{t: {{{task}}}}}")))
+    world.run()
+    assert len(world.of(ev.AttemptEnded)) == 12
     doubt = world.of(ev.DoubtRaised)[0].doubt
-    assert doubt.text.startswith("failed on GPU 3 of n1 while")
-    assert doubt.text.endswith(".1/t`")
+    assert doubt.text.startswith("failed on GPU 3 of n1 while") and doubt.text.endswith(".1/t`")
 
 
 @effort.each_seed(range(6), fresh=100)
@@ -226,6 +236,7 @@ def test_bad_parameters_keep_at_most_one_gpu_out_of_service_and_not_for_long(see
     assert {event.attempt.item for event in world.of(ev.AttemptEnded) if event.outcome == "failed"} == set(bad)
     assert len(quarantines(world)) <= 1
     assert len(world.of(ev.NodeQuarantined)) <= 5
+    assert max(event.attempt.attempt for event in world.of(ev.AttemptEnded)) <= 3
 
 
 def run_late_failures(fails: Callable[[int, Place], bool], failure_ms: int) -> Cluster:
@@ -247,7 +258,7 @@ def test_gpu_is_named_after_at_most_four_failures_however_late_they_come(failure
     world = run_late_failures(lambda trial, place: is_gpu_3(place), failure_ms)
     assert [event.outcome for event in world.of(ev.AttemptEnded)].count("failed") <= 4
     assert quarantines(world) == {("n1", (3,))}
-    assert world.of(ev.DoubtRaised)[0].doubt.text.startswith("failed on GPU 3 of n1 while")
+    assert world.states()[""] == "succeeded"
 
 
 def test_late_failures_in_a_row_blame_no_gpu_if_the_sweep_has_failed_elsewhere() -> None:

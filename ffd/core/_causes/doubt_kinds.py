@@ -32,7 +32,7 @@ DoubtKind = Literal[
     "stale_copy",  # A task changed its copy of a snapshot's file that a later task reads.
     "unsaved_file",  # A function of a Python workflow saved a file only in its copy of the code.
     "discarded_output",  # Only stored. A task that accepts it succeeds although an output could not be stored.
-    "broken_gpu",  # Items without a retry failed on one GPU, while the other items of their task ran well.
+    "broken_gpu",  # Items that stay failed did so on one GPU, while the other items of their task ran well.
     "removed_files",  # Only stored. A task that accepts it may run after the deletion of upstream files.
 ]
 KINDS: Final[frozenset[str]] = frozenset(get_args(DoubtKind))

@@ -172,6 +172,9 @@ class FailureHistory:
     def nodes_of(self, item: ItemKey) -> list[str]:
         return list(dict.fromkeys(node for node, _ in self.devices_of(item)))
 
+    def nodes_of_task(self, workflow: int, task: str) -> list[str]:
+        return sorted({node for node, _ in self._by_task.get((workflow, task), ())})
+
     def count_for_task(self, node: str, failure: Failure) -> tuple[int, int]:
         """Count the recorded failures of the same task as `failure`: (on its GPUs of `node`, on other hardware)."""
         counts = self._by_task[failure.item[:2]]

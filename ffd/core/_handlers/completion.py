@@ -27,6 +27,7 @@ from ffd.core._handlers.attention import check_ended_attempt
 from ffd.core._handlers.cache_lookup import store_result
 from ffd.core._handlers.checkpoints.readers import open_early, skip_unavailable
 from ffd.core._handlers.checkpoints.trouble import check_choice, reader_item_ended
+from ffd.core._handlers.cluster.victims import rerun_victims
 from ffd.core._handlers.item_requests import prepare_items
 from ffd.core._handlers.lost_results import empty_ranking_cause
 from ffd.core._handlers.progress import assess_attempt
@@ -278,11 +279,13 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
         return
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
+        rerun_victims(work, live, attempt.task)
         return
     if live.is_aborted(attempt.task):
         work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
         return
     _retry_or_fail(work, live, attempt, item, cause)
+    rerun_victims(work, live, attempt.task)
 
 
 def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:

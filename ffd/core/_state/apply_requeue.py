@@ -1,4 +1,4 @@
-"""Apply a manual retry in a running workflow, for `_state.apply`."""
+"""Apply a retry of failed items in a running workflow, for `_state.apply`."""
 
 from __future__ import annotations
 
@@ -33,6 +33,8 @@ def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> N
 
     for name, numbers in e.items.items():
         _requeue_items(state, live, name, numbers, at_ms)
+        if e.quarantined:
+            live.tasks[name].row.has_rerun_victims = True
 
 
 def _requeue_items(state: PersistentState, live: LiveWorkflow, name: str, numbers: Sequence[int], at_ms: int) -> None:

@@ -197,7 +197,7 @@ FORMS: Mapping[type, Form | None] = {
         "tasks", subworkflows=lambda event: list(event.expansions),
     ),
     ev.ItemsRequeued: _form(
-        "workflow.requeued", "A user retried failed `items` of the running workflow. Downstream `tasks` wait again.",
+        "workflow.requeued", "A user or a quarantine retried failed `items` of the run. Downstream `tasks` wait again.",
         "by", tasks="waiting",
         items=lambda event: [{"task": task, "item": item} for task, items in event.items.items() for item in items],
     ),

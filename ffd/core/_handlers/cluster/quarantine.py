@@ -10,7 +10,7 @@ for each GPU that is in quarantine or on probation. An empty tuple of GPU indice
 A sweep without `retry` never shows that a failed trial works elsewhere, so its running trials are the evidence:
 
     trials 0 to 2 run on GPUs 0 to 2
-    trials 3 to 5 fail on GPU 3          The failures are *isolated*. GPU 3 is quarantined, and the run gets a doubt.
+    trials 3 to 5 fail on GPU 3          The failures are *isolated*. GPU 3 is quarantined, and the trials run again.
     trial 6 fails there, on probation    GPU 3 is quarantined again.
 
 A program that first loads its data fails so late that no trial runs through all three failures. Trials that have
@@ -29,6 +29,7 @@ from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core._cluster.failure_history import HARDWARE_CAUSES, Culprit, Failure, culprit, item_key
 from ffd.core._cluster.node_health import drain_timer, gpus_text, length_ms, longest_ms, node_timer, quarantine_ms
+from ffd.core._handlers.cluster.victims import is_last_failure, may_run_again
 from ffd.core._handlers.doubts import raise_doubt
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._scheduler.retry_placement import is_whole_node
@@ -86,15 +87,18 @@ def review_node(work: StepContext, node: str) -> None:
     if blamed is None or _is_working_again(state, node, blamed):
         return
     lost_items = [failure for failure in blamed.failures if failure in isolated]
-    for failure in lost_items:
-        _tell_owner(work, node, failure)
 
     gpus = blamed.gpus
     if gpus and is_whole_node(state, node, (*gpus, *mark.quarantined_gpus)):
         gpus = _WHOLE_NODE  # No usable GPU would be left, or ffd cannot choose among this node's GPUs.
 
     duration_ms = _next_quarantine_ms(state, node, gpus, work.now_ms)
-    if duration_ms is None or not _is_within_gpu_limit(state, node, gpus):
+    if not _is_within_gpu_limit(state, node, gpus):
+        duration_ms = None
+    for failure in lost_items:
+        if is_last_failure(state, failure) and (duration_ms is None or not may_run_again(state, failure)):
+            _tell_owner(work, node, failure)
+    if duration_ms is None:
         return  # Too much of the cluster would be in quarantine.
 
     if lost_items:
@@ -135,8 +139,8 @@ def _may_be_isolated(state: State, node: str, failure: Failure) -> bool:
     here_count, elsewhere_count = state.failures.count_for_task(node, failure)
     # Failures elsewhere suggest bad parameters. By default, it takes 6 failures here to outweigh one, and 9 for two.
     stands_out = here_count >= enough_count * (elsewhere_count + 1)
-    has_blamed_a_gpu = any(doubt.kind == "broken_gpu" for doubt in concerning(live.row.doubts, name))
-    if not has_blamed_a_gpu:
+    has_doubt = any(doubt.kind == "broken_gpu" for doubt in concerning(live.row.doubts, name))
+    if not (has_doubt or live.tasks[name].row.has_rerun_victims):
         return stands_out or elsewhere_count == 0
 
     # Only hardware on probation can be blamed again. A stray bad trial elsewhere does not clear it.
@@ -182,7 +186,7 @@ def _last_success_ms(state: State, node: str, failure: Failure) -> int:
 
 
 def _tell_owner(work: StepContext, node: str, failure: Failure) -> None:
-    """Raise a doubt that names the hardware of an isolated failure, and the command that runs its item again."""
+    """Raise a doubt that names the hardware of an isolated failure whose item does not run again by itself."""
     workflow, name, item = failure.item
     live = work.state.workflows[workflow]
     hardware = f"{gpus_text(failure.gpus)} of {node}"
