@@ -18,6 +18,7 @@ from ffd.protocol.shapes import Submission
         ("fail_fast: true\ntasks: {a: {use: {tasks: {b: {run: x, checkpoint: true}}}}}", {}, "retried"),
         ("tasks: {a: {run: x, checkpoint: true, retry: 2}}", {}, ""),
         ("tasks: {a: {run: x, outputs: {loss: float}}}", {}, "`outputs`"),
+        ("fail_fast: true\ntasks: {a: {sbatch: [j.sh]}, b: {run: x, needs: [a]}}", {}, "job script"),
         ("after: lm\ntasks: {a: {run: x}}", {}, "`after`"),
         ("after: [lm.3]\ntasks: {a: {run: x}}", {}, ""),
         ("tasks: {a: {run: 'x & wait'}}", {}, "bare `wait`"),

@@ -40,6 +40,8 @@ def changes_of_meaning(submission: Submission, params: Mapping[str, Any]) -> tup
         changes.append("a task with `checkpoint` is now retried while it makes progress (`retry: 0` prevents that)")
     if any("outputs" in task for task in tasks):
         changes.append("a task now fails if one of its `outputs` cannot be stored")
+    if any("sbatch" in task for task in tasks) and any("needs" in task for task in tasks):
+        changes.append("a job script now fails if it leaves another job running, and a task needs it")
     after = submission.after.split(",") if submission.after else main.get("after", [])
     if any(_BARE_NAME.fullmatch(str(run)) for run in (after if isinstance(after, list) else [after])):
         changes.append("a bare name in `after` is now refused if a colleague's run is newer (write `NAME@latest`)")
