@@ -203,7 +203,8 @@ def test_a_schedule_is_paused_resumed_and_run(daemon, page):
     answer(page, "Pause nightly (lab)?")
     assert api(daemon, "schedules/nightly?project=lab")["paused"]
     click(page, "Resume")
-    answer(page, "You become its owner")
+    page.locator("dialog", has_text="You become its owner").get_by_role("button", name="Resume").click()
+    page.locator("dialog", has_text="none of your personal secrets").get_by_role("button", name="Close").click()
     assert api(daemon, "schedules/nightly?project=lab")["owner"] == api(daemon, "whoami")["name"]
     click(page, "Run")
     page.get_by_label("lr").fill("0.25")
