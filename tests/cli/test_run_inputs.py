@@ -193,6 +193,17 @@ def test_a_schedule_resolves_its_inputs_for_each_run(machine):
     assert "there is no run 'next'" in machine.ffd("schedule", "run", "early", code=6).stderr
 
 
+def test_a_tagged_run_keeps_its_artifacts(machine):
+    machine.ffd("set", "lm.1", "tag=prod")
+    (machine.work / "new.yaml").write_text(TRAIN.replace("> m;", "> m; true;"))
+    for retry in (("lm.1/train",), ("lm.1/sweep[0]",), ("lm.1", "--with", "new.yaml")):
+        refused = run_ffd("retry", *retry, "--yes", env=machine.env)
+        assert refused.returncode and machine.json("get", "lm.1")["round"] == 1, refused.stderr
+    assert "would replace the artifact model of train" in refused.stderr
+    machine.ffd("set", "lm.1", "untag=prod")
+    machine.ffd("retry", "lm.1/train", "--yes", "--wait")
+
+
 @pytest.mark.parametrize("model", ["run:lm/train/model", "run:${{ run.after }}/train/model"])
 def test_a_triggered_schedule_is_checked_against_the_newest_success(machine, model):
     task = {"inputs": {"m": model}, "run": "cat m"}

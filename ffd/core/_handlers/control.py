@@ -22,6 +22,7 @@ from ffd.core._handlers.preconditions import (
     key_scope,
     refuse_by_tenant,
     refuse_if_full,
+    refuse_if_tagged,
     refuse_other_round,
     refuse_reuse,
 )
@@ -223,6 +224,7 @@ def _check_retry_allowed(state: State, live: LiveWorkflow, command: Retry, revie
     if has_new_file:
         check_retry_fits(state, review.diff.dag.spec, plan.names())
     check_weakened_gates(live, review.weakened_gates, command)  # Only an approver may remove or relax an `approve`.
+    _check_tagged_artifacts(live, (*plan.waiting, *review.diff.gone, *review.diff.continued))
 
     if command.may_lose:
         return  # The user has accepted both of the consequences below.
@@ -231,6 +233,19 @@ def _check_retry_allowed(state: State, live: LiveWorkflow, command: Retry, revie
         raise discarded_results_error(live.row, plan.lost, plan.lost_checkpoints, resumable)
     if review.unconfirmed:
         raise older_code_error(live.row, review.unconfirmed)
+
+
+def _check_tagged_artifacts(live: LiveWorkflow, discarded: tuple[str, ...]) -> None:
+    """Raise `Refusal` if the run has a tag, and one of the `discarded` tasks has a stored artifact."""
+    refusal = refuse_if_tagged(live.handle, live.row.tags)
+    if refusal is None:
+        return
+    for task in [live.tasks[name] for name in discarded if name in live.tasks]:
+        spec = task.vertex.spec
+        stored = [name for name in spec.outputs if spec.is_stored_artifact(name)]
+        if stored and not spec.resolves_python and any(item.state == "succeeded" for item in task.items):
+            message = f"{refusal.message}, and the retry would replace the artifact {stored[0]} of {spec.name}"
+            raise Refusal(message, code="conflict", field="ref", hint=refusal.hint)
 
 
 def _retry_running(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
