@@ -10,18 +10,17 @@ import pytest
 from support.e2e.harness import RealDaemon
 
 pytestmark = [pytest.mark.full, pytest.mark.anyio]
-# The first attempt saves until the test has seen its progress, and the next four fail at once.
+# The first attempt saves until the test has seen its progress, and the next three fail at once.
 PROGRAM = """
 until [ -e "$MARKS/down" ]; do date > "$FFD_CHECKPOINT_DIR/last.pt"; sleep 0.1; done
-[ "$FFD_ATTEMPT" -gt 5 ]
+[ "$FFD_ATTEMPT" -gt 4 ]
 """
 
 
 async def test_a_checkpoint_file_opens_the_window_across_a_daemon_crash(tmp_path: Path) -> None:
     (tmp_path / "ffd.toml").write_text("[scheduling]\nprogress_ms = 200\n")
     daemon = RealDaemon(tmp_path / "d", "--config", str(tmp_path / "ffd.toml"))
-    retry = {"window": "1h", "backoff": "10ms"}
-    train = {"run": PROGRAM, "gang": 2, "checkpoint": True, "retry": retry, "env": {"MARKS": str(tmp_path)}}
+    train = {"run": PROGRAM, "gang": 2, "checkpoint": True, "env": {"MARKS": str(tmp_path)}}
     await daemon.start()
     try:
         async with daemon.client() as client:

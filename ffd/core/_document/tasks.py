@@ -127,9 +127,7 @@ class TaskReader:
 
         # How it is retried, cached and scheduled.
         checkpoint = None if raw.checkpoint is UNSET else self._checkpoint(name, raw.checkpoint, (*path, "checkpoint"))
-        retry = _DEFAULT_RETRY if checkpoint is None else IMPLIED_RETRY
-        if raw.retry is not UNSET:
-            retry = self._retry(name, raw.retry, checkpoint, (*path, "retry"))
+        retry = self._retry(name, raw.retry, checkpoint, path)
         cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
         if foreach is not None or matrix:
             self._check_item_count(foreach, matrix, path)
@@ -497,8 +495,11 @@ class TaskReader:
         parsed = {key: self.texts.text(name, key, (*path, key)) for key in files if "${{" in key}
         return {key: text for key, text in parsed.items() if isinstance(text, Template)}
 
-    def _retry(self, name: str, value: int | RawRetry, checkpoint: Checkpoint | None, path: Path) -> Retry:
-        """Compile `retry`. Report a `retry.window` on a task without `checkpoint`, which cannot resume."""
+    def _retry(self, name: str, value: int | RawRetry | UnsetType, checkpoint: Checkpoint | None, path: Path) -> Retry:
+        """Compile the `retry` of the task at `path`. Report a window without `checkpoint`, which cannot resume."""
+        if value is UNSET:
+            return _DEFAULT_RETRY if checkpoint is None else IMPLIED_RETRY
+        path = (*path, "retry")
         retry = self._resources.retry(value, path)
         if retry.window_ms and checkpoint is None:
             message = f"`retry.window` limits the time without a new checkpoint, but task `{name}` has no `checkpoint`"

@@ -279,7 +279,8 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
         return
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
-        rerun_victims(work, live, attempt.task)
+        if task.failed:  # A success elsewhere can be the evidence for a quarantine.
+            rerun_victims(work, live, attempt.task)
         return
     if live.is_aborted(attempt.task):
         work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
@@ -512,7 +513,8 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
         elif not child.unmet:  # All dependencies are met, so start the child.
             _evaluate_task(work, live, child_name, needs_to_check=())
 
-    _abandon_approvals(work, live)
+    if live.dag.has_approvals:
+        _abandon_approvals(work, live)
     _end_if_complete(work, live)
 
 
