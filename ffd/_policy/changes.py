@@ -10,7 +10,7 @@ from ffd._policy.limits import NO_QUOTA, SETTINGS, Rows, chain, changed_fields, 
 from ffd._policy.order import GATE
 from ffd._policy.syntax import amount_value, from_units
 from ffd.core._quota.budgets import BUDGETS
-from ffd.core._resources import in_units
+from ffd.core._resources import GPUS_PER_USER, in_units
 from ffd.core._row_parts.budget import Budget
 from ffd.core._text import duration_text, some
 from ffd.core.model import Quota, TenantRow
@@ -148,7 +148,7 @@ def _quota_change(
     if after is None or is_unbounded or (old.lend_max is not None and new.lend_max is None):
         effects.append(REMOVES_LIMIT)
     # Work above the nominal quota can be preempted, and work within it can preempt borrowers.
-    if resource != "workflows" and old.nominal != new.nominal:
+    if resource not in ("workflows", GPUS_PER_USER) and old.nominal != new.nominal:
         effects.append(PREEMPTS)
     change = _entry_change(tenant, f"quota {resource}", text(before), text(after), effects)
     if after is not None and page is not None and page.used > in_units(resource, after.nominal):
