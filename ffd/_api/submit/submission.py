@@ -46,6 +46,7 @@ from ffd.core._key_variables import submitter_keys
 from ffd.core._repeats.source_files import with_source
 from ffd.core._roles import all_role_tasks
 from ffd.core._views.workflows import input_pages
+from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.files.written_paths import snapshot_checkpoints
 from ffd.core._workflow.prebuilt import PrebuiltWorkflow
 from ffd.core.commands import Accepted, Answer, Submit
@@ -154,6 +155,9 @@ class Submitter:
             # Reject gang roles that can never fit the cluster, and an unknown run in `after`. The engine would too,
             # but it never sees a dry run or a new schedule.
             await access.engine.check_fit(command)
+        if submission.dry_run or access.verb == "set_schedule":  # A real submission gets these from the engine.
+            dag = await anyio.to_thread.run_sync(Dag, command.spec)
+            review.warnings += await access.engine.fit_warnings(dag, project)
 
         result = SubmitResult(
             workflow=0,

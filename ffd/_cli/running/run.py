@@ -165,7 +165,7 @@ async def _review_submission(client: Client, result: SubmitResult, workflow: Wor
 
     Return False if the run can never fit, and was cancelled.
     """
-    from ffd._cli.running.one_line.gpu_note import note_unused_gpus
+    from ffd._cli.running.one_line.gpu_note import print_note
     from ffd._cli.running.one_line.queue_note import warn_of_deadline
 
     for warning in result.warnings:
@@ -175,7 +175,7 @@ async def _review_submission(client: Client, result: SubmitResult, workflow: Wor
     if workflow:
         await warn_of_deadline(client, workflow, result)
     if workflow and progress != "quiet":
-        await note_unused_gpus(client, workflow.job)
+        await print_note(client, workflow)
     return True
 
 

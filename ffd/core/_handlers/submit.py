@@ -164,7 +164,7 @@ def preview_fit(spec: Spec, project: str, again: Container[str], state: State) -
 
 
 def cluster_warnings(state: State, dag: Dag, project: str, finished: Container[str]) -> tuple[str, ...]:
-    """Return a submission's warnings about limits and nodes for an updated file. The `finished` tasks need not fit."""
+    """Return a submission's warnings about limits and nodes, in advance. The `finished` tasks need not fit."""
     fit_warnings, _ = _fit_warnings(state, dag, project, finished)
     return (*rule_warnings(nearest(state.tenancy, project), dag, priority=0), *fit_warnings)
 
@@ -177,7 +177,7 @@ def _fit_warnings(state: State, dag: Dag, project: str, finished: Container[str]
     Tasks with the same resource request share one warning. At most `WARNINGS_COUNT` distinct resource requests are
     checked.
     """
-    tenant = state.tenancy.tenant(project)
+    tenant = nearest(state.tenancy, project)  # A dry run must not create the project.
     warnings = []
     unfit = ""
     for resources, gang, tasks in islice(dag.requests(), WARNINGS_COUNT):
