@@ -13,12 +13,12 @@ from ffd._view import terminal
 from ffd.core.pages import UsagePage
 
 
-@pytest.mark.parametrize("user", ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "\t=1", "\r=1", 'a",=1', "a\n=1"])
+@pytest.mark.parametrize("user", ["=1+1", "+A1", "-1+A1", "@SUM(A1)", " =1", "\t=1", "\r=1", 'a",=1', "a\n=1"])
 def test_names_stay_text_in_csv(user: str) -> None:
-    _, row = csv.reader(to_csv([UsagePage(user=user, gpu_hours=1.5)], ["user"]).splitlines())
+    _, row = csv.reader(to_csv([UsagePage(user=user, gpu_hours=1.5)], ["user"]).splitlines(keepends=True))
     assert row[1:] == ["1.5", *["0.0"] * 6, "", "1.5", *[""] * 8]
     assert row[0].lstrip()[0] not in "=+-@" and row[0][0] not in "\t\r"
-    assert row[0].endswith(user[-2:])
+    assert row[0].removeprefix("'") == user
 
 
 def test_time_is_a_duration_or_a_date(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -116,7 +116,7 @@ class RandomProgram:
     def fail_evaluation(self) -> None:
         fails = self.random.random() < 0.5
         for _ in range(4):
-            self.run.evaluate(fails=fails, prefix="accuracy: ")
+            self.run.evaluate(fails=fails, is_nan=True)
 
 
 @pytest.mark.parametrize("seed", [*range(25), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(25, 400))])
@@ -370,7 +370,7 @@ def test_an_evaluator_that_succeeds_without_a_score_is_reported_and_costs_no_che
     for number in (2, 3):
         run.save(number, 9)
         run.watch()
-        run.evaluate(prefix="accuracy: ")
+        run.evaluate(is_nan=True)
     assert "eval gave no valid `score` for checkpoint-2" in workflows.workflow_page(run.cluster.state, 1).warning
     train(run, [2, 3, 4, 5], 4)
     assert run.warnings() == ["failed_reader"]

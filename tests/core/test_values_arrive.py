@@ -143,6 +143,8 @@ def test_a_csv_reader_gets_the_values_back_and_no_formula(seed):
         ({"run": "sh -c 'train \"@\"'"}, "*", True),
         ({"run": "train --eps @ --config c.yaml", "files": {"c.json": '{"eps": @}'}}, 1e-8, True),
         ({"run": "train", "files": {"c.yaml": "eps: @"}}, 0.1, True),
+        ({"run": "train @"}, "[0.1,0.2]", True),
+        ({"run": "train @"}, "part[12].csv", False),
         ({"run": "train @"}, "a b", False),
         ({"run": "train \\\n x=@"}, "*", False),
         ({"run": "train @"}, "", False),

@@ -22,7 +22,8 @@ from ffd.core._expr.text import CONTEXT_CHARS, YAML_FILE, is_yaml_value
 
 YAML_VARIABLE = f"{VARIABLE}YAML_"
 _PLAIN_WORD = re.compile(r"[\w./:=@%+,-]+")
-_SPLIT_OR_EXPANDED = re.compile(r"[ \t\n*?\[]|\A\Z")
+# The brackets of a JSON list or map do not count, because they match hardly any file name.
+_SPLIT_OR_EXPANDED = re.compile(r"[ \t\n*?]|\A\Z|\A[^\[{]++\[")
 
 
 class _Reference(NamedTuple):

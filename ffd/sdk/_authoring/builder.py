@@ -279,10 +279,9 @@ class TaskFunction(Generic[P, R]):
 
         The lists may be parameters, and one may be an output. `fixed` has the arguments that all calls share.
         """
-        arguments = list((fixed or {}).items())
-        for name, values in lists.items():
-            arguments += [(name, each) for each in (values if isinstance(values, (list, tuple)) else [values])]
-        task = self._for_arguments(arguments)
+        from ffd.sdk._authoring.typed_calls import mapped_arguments
+
+        task = self._for_arguments(mapped_arguments(fixed, lists))
         prepare = functools.partial(task._typed_call().prepare_argument, is_typed=task._is_typed)
         fan_out, per_item = map_fields(fixed, lists, prepare, keeps_names=task._is_typed)
         return task._add((), per_item, fan_out)

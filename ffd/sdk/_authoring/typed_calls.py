@@ -153,6 +153,15 @@ class TypedCall:
         return [File(link_as(path, names[index])) for index, path in enumerate(files)]
 
 
+def mapped_arguments(fixed: Mapping[str, Any] | None, lists: Mapping[str, Any]) -> list[tuple[str, Any]]:
+    """Return each (name, value) that a call of `map` passes. A placeholder stands for all elements of its list."""
+    arguments = list((fixed or {}).items())
+    for name, values in lists.items():
+        elements = values if isinstance(values, (list, tuple)) else [values]
+        arguments += [(name, each) for each in elements]
+    return arguments
+
+
 def _convert(hint: Any, value: Any, where: str, to_json: bool) -> Any:
     return conversion.convert(hint, value, where, to_json) if conversion.is_supported(hint) else value
 

@@ -146,8 +146,8 @@ class KeptTraining:
             self._report()
         self.send(ReplicaExited(self.active("train")[0], 0, 1), 5_000)
 
-    def evaluate(self, *, fails: bool = False, prefix: str = "") -> None:
-        """End the first running evaluation, if there is one. It prints `prefix` before its score."""
+    def evaluate(self, *, fails: bool = False, is_nan: bool = False) -> None:
+        """End the first running evaluation, if there is one. With `is_nan`, it has no score."""
         for attempt in self.active("eval")[:1]:
             staging = self.cluster.launch_requests[attempt].staging
             assert staging is not None and staging.read_checkpoint is not None
@@ -155,7 +155,7 @@ class KeptTraining:
             if fails or not weights.exists():
                 self.send(ReplicaExited(attempt, 0, 1), 60_000)
             else:
-                score = prefix + weights.read_text().strip()
+                score = "nan" if is_nan else weights.read_text().strip()
                 self.send(ReplicaExited(attempt, 0, 0, outputs=(("score", score),)))
 
     def finish(self, last: Any = None) -> list[int]:
