@@ -1,4 +1,4 @@
-"""Write the generated file of a one-line job, and read or replace the command in it.
+"""Write the generated file of a one-line job, read its options, and read or replace its command.
 
 The task `main` has the command in one of three forms. Here it is `train.py --lr {lr}`:
 
@@ -11,6 +11,7 @@ Outside the file, a command is one line with a shell's quoting, in which a sweep
 
 from __future__ import annotations
 
+import json
 import posixpath
 import re
 import shlex
@@ -21,11 +22,14 @@ import yaml
 
 from ffd._portable import job_quoting
 from ffd._source import parse_source
-from ffd.core._workflow.one_line import COMMAND_FILENAME, ONE_LINE_TASK
+from ffd.core._repetitions import MEAN_OVER_LABEL
+from ffd.core._workflow.one_line import COMMAND_FILENAME, ONE_LINE_TASK, SPLIT_DATA_VARIABLE
+from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL
 from ffd.errors import Refusal
 
 DESCRIPTION_CHARS = 800
 _QUOTED = re.compile(r"""'[^']*'|"(?:[^"\\]|\\.)*"|\\.""", re.DOTALL)
+_SETUP_SEPARATOR = re.compile(r"\n| && (?=ln |\{ )")
 _SHELL_SYNTAX = re.compile(r"[|&;<>$`]")
 
 
@@ -40,7 +44,9 @@ def read_job(source: bytes, filename: str) -> JobFile | None:
     if filename != COMMAND_FILENAME:
         return None
     try:
-        return JobFile(parse_source(source, filename).mapping)
+        job = JobFile(parse_source(source, filename).mapping)
+        job.options()
+        return job
     except (AttributeError, LookupError, TypeError, ValueError):  # A client can give this name to any file.
         return None
 
@@ -57,6 +63,11 @@ def split_command(line: str) -> list[str]:
         hint = "put it in single quotes, or write `bash -eo pipefail -c '...'`"
         raise Refusal(f"no shell reads the command, so {syntax[0]} would have no effect", field="command", hint=hint)
     return words
+
+
+def _masked(script: str) -> str:
+    """Replace the quoted parts of a script with letters, and keep all positions."""
+    return _QUOTED.sub(lambda match: "x" * len(match[0]), script)
 
 
 class JobFile:
@@ -76,9 +87,73 @@ class JobFile:
             self._span = self._find_command(words)
             words = shlex.split(words[slice(*self._span)])
         self.words = [job_quoting.as_typed(word) for word in words]
+        self.secrets: dict[str, str] = task.get("secrets", {})
+        self.code: str | dict[str, Any] = document.get("code", "")
+        self.workdir = job_quoting.as_typed(task.get("workdir", "."))
+        self.python = "".join(f"{kind}: {path}" for kind, path in task.get("python", {}).items())
+        self._env = {name: job_quoting.as_typed(text) for name, text in task.get("env", {}).items()}
+        self.split_data: dict[str, str] = json.loads(self._env.pop(SPLIT_DATA_VARIABLE, "{}"))
+
+    def options(self) -> dict[str, Any]:
+        """Return the options that give this file, under the names and with the values that click would parse."""
+        task = self._task
+        typed = job_quoting.as_typed
+        labels = self._document.get("labels", {})
+        resources = task.get("resources", {})
+        gang = task.get("gang") if isinstance(task.get("gang"), dict) else {"replicas": task.get("gang")}
+        escaped = {name: [value.replace(",", "\\,") for value in values] for name, values in self.sweep.items()}
+        links = self.links()
+        options = {
+            **resources,
+            "gpus": float(resources.get("gpus", 0)),
+            **{name: task.get(name) for name in ("image", "timeout", "max_parallel")},
+            "name": self._document.get("name"),
+            "total_timeout": self._document.get("timeout"),
+            "nodes": gang.get("replicas"),
+            "launcher": gang.get("launcher"),
+            "sbatch": self._field == "sbatch",
+            "sweep": tuple(f"{name}={','.join(values)}" for name, values in escaped.items()),
+            "env": tuple(f"{name}={value}" for name, value in self._env.items()),
+            "secret": tuple(f"{name}={reference}" for name, reference in self.secrets.items()),
+            "input": tuple(f"{path}={typed(uri)}" for path, uri in task.get("inputs", {}).items()),
+            "tensorboard": typed(task.get("metrics", {}).get("tensorboard", "")),
+            "regex": task.get("metrics", {}).get("regex"),
+            "minimize": labels.get(_MINIMIZE_LABEL, "").removeprefix(f"{ONE_LINE_TASK}."),
+            "maximize": labels.get(_MAXIMIZE_LABEL, "").removeprefix(f"{ONE_LINE_TASK}."),
+            "mean_over": tuple(filter(None, labels.get(MEAN_OVER_LABEL, "").split(","))),
+            "checkpoint": typed(task.get("checkpoint", {}).get("path", "")),
+            "accept_doubt": tuple(task.get("accept_doubts", ())),
+            "data": tuple(path for path in links if not path.startswith(tuple(f"{each}/" for each in self.split_data))),
+            "exclude": tuple(self.code["exclude"][len(links) :]) if isinstance(self.code, dict) else (),
+        }
+        options = {name: value for name, value in options.items() if value}
+        if isinstance(task.get("retry"), int):  # A map comes from the --checkpoint of an older release.
+            options["retry"] = task["retry"]
+        return options
+
+    def literal_variables(self) -> list[str]:
+        """Return the variables from `--env NAME` that contain a sweep's `{name}`, which stays as it is there."""
+        stored = self._task.get("env", {})
+        return [name for name, value in self._env.items() if job_quoting.unexpanded(value, self.sweep) != stored[name]]
+
+    def setup(self) -> list[str]:
+        """Return the shell commands that prepare the private directory."""
+        if self._field != "run":
+            return []
+        start, end = self._span
+        script = self._task["run"]
+        script = script[end + len(" $(") : -len(")\n")] if self._is_torchrun else script[: start - len("\nexec ")]
+        gaps = list(_SETUP_SEPARATOR.finditer(_masked(script)))
+        starts = [0, *(gap.end() for gap in gaps)]
+        ends = [*(gap.start() for gap in gaps), len(script)]
+        return [script[first:last] for first, last in zip(starts, ends, strict=True)]
+
+    def links(self) -> list[str]:
+        """Return the paths in the private directory that are links to the user's data."""
+        return [job_quoting.as_typed(shlex.split(line)[-1]) for line in self.setup() if line.startswith("ln ")]
 
     def _find_command(self, script: str) -> tuple[int, int]:
-        unquoted = _QUOTED.sub(lambda match: "x" * len(match[0]), script)
+        unquoted = _masked(script)
         if self._is_torchrun:
             return 0, unquoted.index(" $(")
         return unquoted.index("\nexec ") + len("\nexec "), len(script) - 1

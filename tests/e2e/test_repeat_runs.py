@@ -284,8 +284,8 @@ def test_a_one_line_sweep_is_repeated_or_printed(team) -> None:
     team.ana("run", "--name", "sweep", *sweep, "--", "sh", "loss.sh", "{x}")
     result = team.bo("run", "--from", "sweep")
     assert "best trial: 1 (x=1)" in result.stdout + result.stderr
-    for change in (("--gpus", "1"), ("--gpus", "1", "--", "sh", "loss.sh", "{x}")):
-        assert "--from sweep --print" in team.bo("run", "--from", "sweep", *change, code=2).stderr
+    result = team.bo("run", "--from", "sweep", "--sweep", "x=3,4")
+    assert "best trial: 0 (x=3)" in result.stdout + result.stderr
     team.bo.write({"job.yaml": team.bo("run", "--from", "sweep", "--print").stdout.replace("loss.sh", "new.sh")})
     team.bo("code", "get", "sweep", "copy")
     team.bo.write({"copy/new.sh": "echo loss 5"})

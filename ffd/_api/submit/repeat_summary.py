@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from ffd._api.submit.pinned_locks import resolvers
-from ffd._api.submit.repeats import Repeat
+from ffd._api.submit.repeats import Repeat, changes_job
 from ffd._portable.word_diff import changed_arguments
 from ffd._source.used_documents import Files, used_documents
 from ffd.core._packed_env import inherits_env
@@ -38,8 +38,8 @@ def summarize(repeat: Repeat, command: Submit) -> RepeatSummary:
 
 def _file(repeat: Repeat, command: Submit) -> Iterator[Part]:
     request = repeat.request
-    if request.command:
-        yield from _command(repeat)
+    if parts := _job(repeat):
+        yield from parts
         return
     if not request.source:
         yield KEPT, "the stored graph of its Python function" if command.spec.is_python else "the workflow file"
@@ -53,18 +53,25 @@ def _file(repeat: Repeat, command: Submit) -> Iterator[Part]:
         yield CHANGED, "the workflow file"
 
 
-def _command(repeat: Repeat) -> Iterator[Part]:
+def _job(repeat: Repeat) -> list[Part]:
+    """Compare the options and commands of two one-line jobs. Return nothing if the request changes no such job."""
+    if not (repeat.request.command or changes_job(repeat.request)):
+        return []
     from ffd._source.job_file import read_job  # slow import
 
     files = source_of(repeat.original.spec)
     old = read_job(files.source, files.filename) if files else None
     new = read_job(repeat.submission.source, repeat.submission.filename)
-    assert old is not None and new is not None
-    yield KEPT, "the job's options"
-    if changes := changed_arguments(old.words, new.words):
-        yield CHANGED, f"the command ({changes})"
-    else:
-        yield KEPT, "the command"
+    if old is None or new is None:
+        return []
+    before, after = old.options(), new.options()
+    flags = ["--" + name.replace("_", "-") for name in before | after if before.get(name) != after.get(name)]
+    changes = changed_arguments(old.words, new.words)
+    return [
+        (KEPT, "the job's other options" if flags else "the job's options"),
+        *((CHANGED, flag) for flag in flags),
+        (CHANGED, f"the command ({changes})") if changes else (KEPT, "the command"),
+    ]
 
 
 def _contents(files: Files) -> tuple[bytes, list[bytes]]:

@@ -3,6 +3,7 @@
     ffd run --from train.3 -p lr=0.01     the file, code and packages of train.3, and its other parameters
     ffd run train.yaml --from train.3     the caller's file and code, with the parameters of train.3
     ffd run --from job.1 -- COMMAND       the stored file of a one-line job, with only its command replaced
+    ffd run --from job.1 --gpus 2         a new file for that job, which the client builds, and the code of job.1
 
 `Submitter.prepare` checks the result like any submission of the caller, so a repeat grants nothing. The stages are:
 
@@ -31,7 +32,7 @@ from ffd.core._packed_env import inherits_env
 from ffd.core._repeats.source_files import source_of
 from ffd.core._repeats.stored_run import StoredRun, pinned_lock
 from ffd.core._workflow.files.written_paths import Collision, snapshot_checkpoints
-from ffd.core._workflow.one_line import STDIN_WARNING
+from ffd.core._workflow.one_line import COMMAND_FILENAME, STDIN_WARNING
 from ffd.core.commands import Submit
 from ffd.core.spec import STORED_SCHEME, RunInput, Spec
 from ffd.errors import Refusal
@@ -69,6 +70,8 @@ async def find_repeat(access: Access, capabilities: Capabilities, request: Submi
     stored = replace(stored, from_run="", here=False, keep_checkpoints=False, command="")
     if not request.source:
         stored = await _with_stored_file(stored, original)
+    elif changes_job(request) and row.code and not (request.code or request.here):
+        stored = replace(stored, doubt=_with_doubts_of(original, request.doubt))
     if request.command:
         stored = await anyio.to_thread.run_sync(_with_command, stored, request, original)
     submission = with_params(stored, request.params, request.params_text)
@@ -93,15 +96,29 @@ async def _with_stored_file(submission: Submission, original: StoredRun) -> Subm
         if row.code:
             hint += f"; `ffd code get {row.handle} DIR` restores it"
         raise _conflict(f"{row.handle} has no stored workflow file, because it is from before ffd 0.10.0", hint)
-    doubts = [doubt.text for doubt in row.doubts if doubt.kind == "submission"]  # They are about this file.
     return replace(
         submission,
         source=files.source,
         filename=files.filename,
         format=files.format,
         documents=files.documents,
-        doubt="; ".join(dict.fromkeys(filter(None, (*doubts, submission.doubt)))),
+        doubt=_with_doubts_of(original, submission.doubt),
     )
+
+
+def _with_doubts_of(original: StoredRun, doubt: str) -> str:
+    """Join a request's `doubt` with those about the original's file."""
+    doubts = [each.text for each in original.row.doubts if each.kind == "submission"]
+    return "; ".join(dict.fromkeys(filter(None, (*doubts, doubt))))
+
+
+def changes_job(request: Submission) -> bool:
+    """Return whether a repeat brings the file of a one-line job with other options. That file brings no code."""
+    return bool(request.source) and request.filename == COMMAND_FILENAME
+
+
+def _brings_directory(request: Submission) -> bool:
+    return bool(request.source) and not changes_job(request)
 
 
 def _with_command(submission: Submission, request: Submission, original: StoredRun) -> Submission:
@@ -132,6 +149,8 @@ def _with_directory(
     """Decide where the tasks get the user's files. A request with its own file also brings its own directory."""
     row = original.row
     is_directory_visible = bool(request.base_dir) and capabilities.has_files
+    if changes_job(request) and request.here and row.code and not request.code:  # It was given --no-code.
+        return submission
     if request.here and (request.code or row.code):
         raise _conflict(
             f"--here applies only to a run without a code snapshot, and the repeat of {row.handle} has one",
@@ -140,10 +159,10 @@ def _with_directory(
     if request.code:
         return submission
     if row.code:  # `Repeat.complete` gives it the snapshot, unless the caller's file asks for a new one.
-        return submission if request.source else replace(submission, base_dir=row.submit_dir)
+        return submission if _brings_directory(request) else replace(submission, base_dir=row.submit_dir)
     if request.here and not is_directory_visible:
         raise _conflict("--here needs a daemon that sees your files", "send the directory with `--code .` instead")
-    return submission if request.here or request.source else replace(submission, base_dir="")
+    return submission if request.here or _brings_directory(request) else replace(submission, base_dir="")
 
 
 class Repeat:
@@ -172,8 +191,8 @@ class Repeat:
         secrets = await own_keys(access, row.id, row.by, keys - request.secrets.keys()) | request.secrets
         submission = replace(submission, params=params, labels=labels, secrets=secrets)
 
-        sends_code = bool(request.code) or (bool(request.source) and spec.code is not None)
-        if row.code and not sends_code:
+        sends_code = bool(request.code) or (_brings_directory(request) and spec.code is not None)
+        if row.code and not sends_code and not request.here:
             await _require_blob(access, row.project, row.code, f"the code snapshot of {row.handle}", "--code DIR")
             submission = replace(submission, code=row.code, code_commit=row.code_commit)
         elif row.base_dir and not sends_code and not (submission.base_dir and capabilities.has_files):

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from ffd._cli import output, refs
+from ffd._cli.running.keys import take_keys
+from ffd._cli.running.one_line.options import AFTER_DASHES, parse_job
 from ffd._cli.running.restored_files import editable_source
 from ffd._cli.source import Source
 from ffd._cli.task_options import given_options
@@ -22,6 +24,7 @@ from ffd.errors import Refusal
 
 if TYPE_CHECKING:
     from ffd._cli.running.one_line.options import Job
+    from ffd._cli.running.one_line.workflow import Workflow
     from ffd._cli.session import Session
     from ffd.client._client import Client
     from ffd.protocol.shapes import RepeatSummary, RunSource, Submission
@@ -34,8 +37,8 @@ OPTIONS = (
         default=None,
         shell_complete=refs.WORKFLOW.shell_complete,
         help="Repeat this run, with its file, code, parameters and packages, except for what you change. FILE is then "
-        "optional, and replaces the run's file and, if it has `code`, the run's code. A command after `--` replaces "
-        "only that of a one-line job.",
+        "optional, and replaces the run's file and, if it has `code`, the run's code. A command after `--`, and "
+        "options such as --gpus, replace those of a one-line job.",
     ),
     click.option("--here", is_flag=True, help="With --from, run in the current directory, with its files as they are."),
     click.option(
@@ -61,7 +64,7 @@ def repeat_options(command: Any) -> Any:
     return command
 
 
-def parse_repeat(options: dict[str, Any], argument: str, has_file: bool) -> RepeatOptions:
+def _parse_repeat(options: dict[str, Any], argument: str, has_file: bool) -> RepeatOptions:
     """Take the values of `OPTIONS` out of `options`. `argument` names the command's argument for a FILE."""
     from_run = options.pop("from_run", None)
     repeat = RepeatOptions(from_run or "", options.pop("here", False), options.pop("keep_checkpoints", False))
@@ -71,29 +74,47 @@ def parse_repeat(options: dict[str, Any], argument: str, has_file: bool) -> Repe
         raise click.MissingParameter(param_type="argument", param_hint=f"'{argument}'")
     if from_run is None and (repeat.here or repeat.keep_checkpoints):
         raise click.UsageError(f"{'--here' if repeat.here else '--keep-checkpoints'} applies only with --from RUN")
-    if not has_file and (flags := [name for name in given_options(options) if name != "print"]):
-        raise _job_change_error(f"--{flags[0].replace('_', '-')}", repeat)
     return repeat
 
 
-def with_command(repeat: RepeatOptions, job: Job, options: Mapping[str, Any]) -> RepeatOptions:
-    """Return the repeat with the command of `job`. Refuse the job's `options`, because the original's all stay."""
-    if flags := list(given_options(options)):
-        raise _job_change_error(f"--{flags[0].replace('_', '-')}", repeat)
+class Arguments(NamedTuple):
+    """What a command submits: a one-line job's `workflow`, some `files`, or else a run's stored file."""
+
+    workflow: Workflow | None
+    files: tuple[str, ...]
+    repeat: RepeatOptions
+    code_dir: str
+    keys: dict[str, str]
+
+
+def parse_arguments(
+    session: Session, words: tuple[str, ...], options: dict[str, Any], code_dir: str, has_params: bool, metavar: str
+) -> Arguments:
+    """Interpret `words`, which are workflow files or a command, with the options of a one-line job and of a repeat."""
+    keys = take_keys(options)
+    repeat = _parse_repeat(options, metavar, has_file=bool(words))
+    given = given_options(options)
+    is_command = words == click.get_current_context().meta.get(AFTER_DASHES)
+    only_prints = not words and not keys and given.keys() == {"print"}
+    if repeat.from_run and is_command and (given or keys) and not only_prints:
+        from ffd._cli.running.one_line.changed_job import change_job  # slow import
+
+        if changed := change_job(session, repeat, words, given, code_dir, keys):
+            return changed
+    job = parse_job(words, options, code_dir, has_params, keys) if words else None
+    if job is None:
+        return Arguments(None, words, repeat, code_dir, keys)
+    if repeat.from_run:
+        return Arguments(None, (), _with_command(repeat, job), code_dir, keys)
+    from ffd._cli.running.one_line.workflow import build_workflow, find_destination  # slow import
+
+    return Arguments(build_workflow(job, find_destination(session)), (), repeat, code_dir, keys)
+
+
+def _with_command(repeat: RepeatOptions, job: Job) -> RepeatOptions:
     line = command_line(job.command)
     line.encode()  # An argument that is not UTF-8 raises an error that the CLI reports.
     return repeat._replace(command=line)
-
-
-def _job_change_error(given: str, repeat: RepeatOptions) -> click.UsageError:
-    run = repeat.from_run
-    if given == "--print":
-        return click.UsageError(f"--print cannot show a repeat's new command; use `ffd submit --from {run} --dry-run`")
-    return click.UsageError(
-        f"{given} cannot be combined with --from, which keeps the options of {run} and can replace only its command; "
-        f"to change an option, edit the file that `ffd code get {run} DIR` restores, or for a run without a code "
-        f"snapshot, save `ffd run --from {run} --print` as job.yaml, edit that, and use `ffd run job.yaml --from {run}`"
-    )
 
 
 def stored_source(repeat: RepeatOptions) -> Source:
@@ -101,8 +122,11 @@ def stored_source(repeat: RepeatOptions) -> Source:
     return Source(b"", f"the file of {repeat.from_run}", is_stored=True)
 
 
-def print_file(session: Session, repeat: RepeatOptions) -> None:
-    """Print a run's workflow file for editing."""
+def print_file(session: Session, repeat: RepeatOptions, workflow: Workflow | None) -> None:
+    """Print for editing the file of a one-line job's `workflow`, or else the stored file of the run to repeat."""
+    if workflow:
+        output.write(workflow.source.data.decode())
+        return
     files = session.read(lambda client: client.source(repeat.from_run))
     output.write_file(editable_source(files))
     if re.search(rb"^code:", files.source, re.MULTILINE):

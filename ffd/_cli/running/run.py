@@ -15,17 +15,15 @@ from ffd._cli import exit_codes, output
 from ffd._cli.hints import complete
 from ffd._cli.lifecycle import runtime_choice
 from ffd._cli.lifecycle.runner import CONTAINERS, PRETEND, Run
-from ffd._cli.running.keys import take_keys
 from ffd._cli.running.never_runs import cancel_if_too_large
-from ffd._cli.running.one_line.options import Job, OneLineCommand, job_options, parse_job
+from ffd._cli.running.one_line.options import Job, OneLineCommand, job_options
 from ffd._cli.running.progress import Follower, make_view, progress_option
 from ffd._cli.running.repeat import (
-    RepeatOptions,
-    parse_repeat,
+    Arguments,
+    parse_arguments,
     print_file,
     repeat_options,
     stored_source,
-    with_command,
 )
 from ffd._cli.running.run_summary import hints_for
 from ffd._cli.running.submit import AFTER, NOTIFY, WorkflowSubmission, params_options
@@ -98,7 +96,7 @@ def run(
       ffd run --sbatch -- job.sh
 
     To start an earlier run again with another parameter, use `ffd run --from train.3 -p lr=0.01`. For a one-line job,
-    give the new command: `ffd run --from train.3 -- python train.py --lr 0.01`.
+    give a new command or new options: `ffd run --from train.3 --sweep lr=0.01,0.02`.
 
     Pressing ctrl+c asks whether to cancel the run or let it continue. Without a terminal, it cancels the
     run. A second ctrl+c exits immediately.
@@ -112,17 +110,13 @@ def run(
     """
     session.flags["state"] = state
     _check_options(session, state, logs, progress, form)
-    keys = take_keys(options)
-    repeat = parse_repeat(options, "FILE", has_file=file is not None)
-    job = None if file is None else parse_job((file, *arguments), options, code_dir, bool(pairs or params_file), keys)
-    if job and repeat.from_run:
-        repeat, job, file = with_command(repeat, job, options), None, None
-    source, workflow = _workflow_source(session, file, arguments, code_dir, job, repeat)
+    words = () if file is None else (file, *arguments)
+    parsed = parse_arguments(session, words, options, code_dir, bool(pairs or params_file), "FILE")
+    workflow, files, repeat, code_dir, keys = parsed
+    job = workflow.job if workflow else None
+    source = _workflow_source(parsed)
     if options["print"]:
-        if source.is_stored:
-            print_file(session, repeat)
-        else:
-            output.write(source.data.decode())
+        print_file(session, repeat, workflow)
         return exit_codes.OK
     params, params_text = collect_params(pairs, params_file)
     key = secrets.token_hex(16)
@@ -146,7 +140,7 @@ def run(
             return exit_codes.OK
         if progress != "quiet":
             terminal.say(f"{result.handle} submitted to project {result.project}")
-        hints = hints_for(session, "" if workflow else file or "", code_dir)
+        hints = hints_for(session, files[0] if files else "", code_dir)
         hints = hints._replace(has_trial_table=bool(job and job.sweep))
         return Follower(result.workflow, result.handle, make_view(progress), hints, wants_logs)
 
@@ -203,28 +197,17 @@ def _implied_runtime(job: Job | None) -> str:
     return "slurm" if job and job.sbatch else ""
 
 
-def _workflow_source(
-    session: Session,
-    file: str | None,
-    extra_arguments: tuple[str, ...],
-    code_dir: str,
-    job: Job | None,
-    repeat: RepeatOptions,
-) -> tuple[Source, Workflow | None]:
-    """Return the file to submit and, for a one-line job, the workflow that was generated."""
-    if file is None:
-        return stored_source(repeat), None
-    if job:
-        from ffd._cli.running.one_line.workflow import build_workflow, find_destination
-
-        workflow = build_workflow(job, find_destination(session))
-        return workflow.source, workflow
-    if extra_arguments:
+def _workflow_source(parsed: Arguments) -> Source:
+    if parsed.workflow:
+        return parsed.workflow.source
+    if not parsed.files:
+        return stored_source(parsed.repeat)
+    if len(parsed.files) > 1:
         raise click.UsageError(
-            f"unexpected extra argument {extra_arguments[0]}; name one workflow file, or a command as in "
+            f"unexpected extra argument {parsed.files[1]}; name one workflow file, or a command as in "
             "`ffd run -- python train.py`"
         )
-    return read_source(file, code_dir), None
+    return read_source(parsed.files[0], parsed.code_dir)
 
 
 def _check_options(session: Session, state: str, logs: bool | None, progress: str, form: str) -> None:

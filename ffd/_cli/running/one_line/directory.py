@@ -16,17 +16,19 @@ from __future__ import annotations
 import glob
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
 import click
 
+from ffd._cli.authoring.init import python_field
 from ffd._cli.running.one_line.data_code import CODE_SUFFIXES, find_code, paths_around
 from ffd._cli.running.one_line.env_files import copy_command, env_files
 from ffd._cli.running.one_line.options import Job
 from ffd._portable.job_quoting import PLACEHOLDER, shell_word
 from ffd._portable.program_files import program_files, read_file
+from ffd._source.job_file import JobFile
 from ffd.core._text import some
 from ffd.errors import Refusal
 from ffd.sdk._code.tree import Tree, home_directory, is_inside, repository_of
@@ -42,6 +44,7 @@ class Directory(NamedTuple):
     """A private directory.
 
     Attributes:
+        python: For a remote daemon, the project's requirements as `python_field` gives them.
         code: The workflow's `code` field.
         workdir: The current directory's place in the snapshot.
         program: The command's first word. It is made absolute if the copy lacks it, as with `.venv/bin/python`.
@@ -51,7 +54,7 @@ class Directory(NamedTuple):
         split_data: The original of each data directory whose entries are linked one by one, by its relative path.
     """
 
-    tree: Tree
+    python: str
     code: str | dict[str, Any]
     workdir: str
     program: str
@@ -120,7 +123,18 @@ def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
     split_data = {os.path.relpath(path, start): path for path in data if path not in shared}
     for name in split_data if job.sweep else ():
         notes.append(f"{name} has code, so new files there stay in a copy until all trials have run; see --data")
-    return Directory(tree, code, os.path.relpath(start, root), program, setup, notes, doubt, split_data)
+    python = "" if shares_files else python_field(tree)
+    return Directory(python, code, os.path.relpath(start, root), program, setup, notes, doubt, split_data)
+
+
+def stored_directory(job: Job, stored: JobFile) -> Directory:
+    """Return the private directory of a `stored` job, for `job`, which repeats it with the same code."""
+    _check_not_shared(job, "/", [f"/{path}" for path in stored.links()])
+    program = job.command[0]
+    if "/" in program and stored.words[0].endswith("/" + os.path.normpath(program).removeprefix("../")):
+        program = stored.words[0]  # The copy lacks a program such as .venv/bin/python.
+    notes = new_output_warnings(stored.words if job.sweep == stored.sweep else (), job.command, job.sweep)
+    return Directory(stored.python, stored.code, stored.workdir, program, stored.setup(), notes, "", stored.split_data)
 
 
 def _shared_paths(job: Job, root: str, start: str) -> list[str]:
@@ -136,12 +150,16 @@ def _shared_paths(job: Job, root: str, start: str) -> list[str]:
         is_narrowed = any(is_inside(os.path.abspath(each), path) for each in (start, *job.data))
         if os.path.isdir(path) and not os.path.exists(f"{path}/__init__.py") and not is_narrowed:
             paths.add(path)
+    _check_not_shared(job, start, paths)
+    return sorted(path for path in paths if not any(is_inside(path, other) for other in paths - {path}))
+
+
+def _check_not_shared(job: Job, start: str, paths: Collection[str]) -> None:
     for written in filter(None, (job.checkpoint, job.tensorboard)):
         if path := next((path for path in paths if is_inside(os.path.abspath(os.path.join(start, written)), path)), ""):
             raise click.UsageError(
                 f"{written} is in {path}, which all trials share; write elsewhere, or name only the inputs with --data"
             )
-    return sorted(path for path in paths if not any(is_inside(path, other) for other in paths - {path}))
 
 
 def _may_split(job: Job, directory: str, start: str) -> bool:

@@ -178,6 +178,7 @@ class Job(NamedTuple):
     max_parallel: int = 0
     retry: int | None = None
     inputs: dict[str, str] = {}
+    activation: dict[str, str] | None = None  # the variables that select its Python, if not this terminal's
 
 
 class OneLineCommand(ClientCommand):
@@ -255,6 +256,11 @@ def parse_job(
         return None
     if has_params:
         raise click.UsageError("-p and --params-file need a workflow file; for a command, use --sweep NAME=VALUE")
+    return job_of(arguments, flags, code_dir, keys)
+
+
+def job_of(arguments: tuple[str, ...], flags: Mapping[str, Any], code_dir: str, keys: Mapping[str, str]) -> Job:
+    """Parse and check the options `flags` of the command `arguments`."""
     given = given_options({**flags, "code_dir": code_dir or None})
     sweep, (env, passed_env) = _parse_sweep(given.pop("sweep", ())), _parse_env(given.pop("env", ()))
     plain = {name: value for name, value in given.items() if name in Job._fields}
