@@ -59,7 +59,7 @@ def test_commented_examples_are_valid(ffd: Ffd) -> None:
     ffd("init")
     text = re.sub(r"(?m)^( *)# (?= *[a-z_.]+:( |$))", r"\1", Path("workflow.yaml").read_text())
     assert set(yaml.safe_load(text)["tasks"]) == {"main", "evaluate", "sweep"}
-    assert yaml.safe_load(text)["tasks"]["main"].keys() >= {"retry", "timeout", "metrics"}
+    assert yaml.safe_load(text)["tasks"]["main"].keys() >= {"checkpoint", "timeout", "metrics"}
     assert ffd("lint", "-", input=text).output == "<stdin>: valid\n"
 
 

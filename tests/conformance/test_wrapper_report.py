@@ -44,7 +44,9 @@ def test_every_kind_has_a_line_and_every_code_has_a_message() -> None:
     assert sorted(code for table in errors for code in table) == sorted(get_args(report.ErrorCode))
 
 
-@pytest.mark.parametrize(("code", "category"), [("missing", "error"), ("lost", "input"), ("overwritten", "output")])
+@pytest.mark.parametrize(
+    ("code", "category"), [("unset", "error"), ("missing", "output"), ("lost", "input"), ("overwritten", "output")]
+)
 def test_the_category_of_an_error_does_not_depend_on_its_message(
     code: report.ErrorCode, category: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.safety
 
 def failed_run(is_durable=True, **fields):
     """Return a run in which item 0 did value 0 and failed on value 1, and item 1 did the rest."""
-    run = Run(is_durable=is_durable, retry=None, **fields)
+    run = Run(is_durable=is_durable, retry=0, **fields)
     assert [run.take(0), run.take(0)] == [0, 1]
     run.exit(0, 1)
     assert [run.finish(1), run.finish(2)] == [[2, 3, 4, 5], []]
@@ -65,7 +65,7 @@ def test_repeated_and_late_requests_change_nothing():
     ],
 )
 def test_ignored_refusal_fails_the_attempt(index, fields, text):
-    run = Run(retry=None)
+    run = Run(retry=0)
     list(iter(lambda: run.take(0), -1))
     assert text in run.request(index, **fields).message
     run.exit(index)
@@ -98,7 +98,7 @@ def test_plain_retry_continues_the_queue(is_durable, again):
     assert run.states()[""] == "succeeded" and not run.page().warning
 
 
-CHANGES = [{"mended": workflow(retry=None), "code": NEW}, {"edited_scripts": {"infer": ("infer.py",)}}]
+CHANGES = [{"mended": workflow(retry=0), "code": NEW}, {"edited_scripts": {"infer": ("infer.py",)}}]
 
 
 @pytest.mark.parametrize("change", CHANGES)

@@ -229,6 +229,16 @@ def previous_attempt(cause: Cause | None) -> list[str]:
 # -------------------------------------------------------------------------------------------------------------- ended
 
 
+def _is_behind_failure(live: LiveWorkflow, cause: Cause | None) -> bool:
+    """Return whether a task that was skipped with `cause` needs a task that has failed, directly or through others."""
+    while cause is not None and cause.kind == "need" and cause.task in live.tasks:
+        row = live.tasks[cause.task].row
+        if row.state != "skipped":
+            return row.state in ("failed", "cancelled")
+        cause = row.cause
+    return False
+
+
 def ended_answer(
     live: LiveWorkflow, task: str, item: int, now_ms: int, note: str = "", hints: Iterable[str] = ()
 ) -> AnswerPage:
@@ -248,7 +258,7 @@ def ended_answer(
     same_code = ", with the submitted code" if live.row.code else ""
     if state == "failed" and task and can_requeue(live, task):
         actions.append(f"rerun what has failed{same_code}: ffd retry {live.handle}/{task}")
-    elif state in ("failed", "cancelled"):
+    elif state in ("failed", "cancelled") or (state == "skipped" and _is_behind_failure(live, cause)):
         prefix = "" if live.row.state in TERMINAL else "when the run has ended, "
         actions.append(f"{prefix}run the unfinished tasks again{same_code}: ffd retry {live.row.handle}")
     if cause is not None and state != "succeeded":

@@ -35,7 +35,7 @@ expected:
     | cannot open data.bin
 
   $ ffd why one.1/b
-  one.1/b was cancelled: a failed: exit code 3.
+  one.1/b was skipped: a failed, but the required outcome is success.
   It ended 3s ago.
 
   What you can do:

@@ -26,6 +26,7 @@ from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_link, checkpoint_storage
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import checkpoint_path
+from ffd.plugins._support.tenant_policy import with_unwatched_checkpoints
 from ffd.plugins.ports import Capabilities
 from ffd.testing._builders import from_yaml, nodes, submit
 
@@ -51,6 +52,7 @@ PROJECT = {
 def refusal(task: dict[str, Any], capabilities: Capabilities, has_code: bool = False, out: str = "out") -> str:
     program = {} if task.keys() & {"run", "command", "roles"} else {"run": "train"}
     spec = from_yaml(json.dumps({"params": {"out": out}, "tasks": {"t": program | task}}))
+    spec = with_unwatched_checkpoints(spec, capabilities)
     try:
         check_checkpoints(spec.tasks, capabilities, {"out": out}, has_code)
         check_checkpoint_programs(tasks_without_directory(spec.tasks, capabilities), (PROJECT if has_code else {}).get)
@@ -184,7 +186,8 @@ def test_a_task_is_accepted_exactly_if_its_pod_keeps_the_path(has_claim: bool, h
         task = {**program, "checkpoint": {"path": path}, "volumes": volumes}
         if workdir:
             task["workdir"] = workdir
-        submission = submit(from_yaml(json.dumps({"tasks": {"t": task}})), code="0" * 64 if has_code else "")
+        spec = with_unwatched_checkpoints(from_yaml(json.dumps({"tasks": {"t": task}})), capabilities_of(settings))
+        submission = submit(spec, code="0" * 64 if has_code else "")
         effects = step(State(), [rp.InventoryReported(nodes(1)), submission], 1).effects
         (launch,) = [effect for effect in effects if isinstance(effect, ef.Launch)]
         if checkpoint_path(settings, launch):
