@@ -47,7 +47,9 @@ def by_sdk(path: str) -> Any:
         return {"workflow": 1, "handle": "a.1"}
 
     asyncio.run(
-        run_calls.submit(SimpleNamespace(project="", address="", ask=ask, _config=None), path, {}, "", None, None)
+        run_calls.submit(
+            SimpleNamespace(project="", address="", ask=ask, variables=dict, _config=None), path, {}, "", None, None
+        )
     )
     documents = {name: text.encode() for name, text in requests[0].get("documents", {}).items()}
     return compile_source(requests[0]["source"].encode(), path, documents=documents)
