@@ -105,11 +105,11 @@ async def test_refusals_are_recorded_and_counted(shared: Shared) -> None:
     await shared.owner.submit(WAITS, project="robotics")
     async with await Client.connect(shared.address, token="wrong") as stranger:
         for call in (
-            ana.cancel("llm"),
-            ana.cancel("llm"),
+            ana.cancel("llm.1"),
+            ana.cancel("llm.1"),
             stranger.list(),
             ana.cordon(["n0"]),
-            ana.approve("llm", "t"),
+            ana.approve("llm.1", "t"),
         ):
             with pytest.raises(Refusal):
                 await call
