@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ffd._daemon.backend import deferred
-from ffd._daemon.slow_imports import DAEMON_MODULES, PACKAGES
+from ffd._daemon.slow_imports import DAEMON_MODULES, PACKAGES, RARE_MODULES
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 
@@ -18,7 +18,7 @@ NOT_IN_DAEMON = {
     "aiohttp", "aiokafka", "asyncpg", "botocore", "cel_expr_python", "clickhouse_connect", "kubernetes_asyncio", "nats",
     "obstore", "redis", "textual",
 }  # fmt: skip
-NOT_IN_SHORT_COMMAND = NOT_IN_DAEMON | {"cryptography", "jwt", "pygments", "rich", "structlog"}
+NOT_IN_SHORT_COMMAND = NOT_IN_DAEMON | {"cryptography", "jwt", "pygments", "rich", "structlog", *RARE_MODULES}
 NOT_IN_CLIENT = NOT_IN_SHORT_COMMAND | {"ffd._api", "ffd._daemon", "numpy", "prometheus_client", "sqlite3"}
 NOT_IN_QUERY = {"anyio._backends._asyncio", "ffd.core._document"}
 NOT_IN_READER = NOT_IN_SHORT_COMMAND | {
@@ -68,7 +68,7 @@ def test_commands_without_a_daemon(tmp_path: Path) -> None:
 
 
 def test_temporary_daemon_that_stays_loads_the_slow_packages(tmp_path: Path) -> None:
-    assert modules_of(tmp_path, start(tmp_path, "run one.yaml", DELAY.format(0))) >= set(PACKAGES)
+    assert modules_of(tmp_path, start(tmp_path, "run one.yaml", DELAY.format(0))) >= {*PACKAGES, *RARE_MODULES}
 
 
 @pytest.mark.parametrize("own", ["", "3"])
@@ -97,5 +97,5 @@ def test_daemon_and_its_clients(tmp_path: Path) -> None:
         daemon.terminate()
         modules = modules_of(tmp_path, daemon)
     assert not modules & NOT_IN_DAEMON
-    assert modules >= {*PACKAGES, *DAEMON_MODULES}
-    assert set(DAEMON_MODULES) >= set(deferred.MODULES.values())
+    assert modules >= {*PACKAGES, *RARE_MODULES, *DAEMON_MODULES}
+    assert {*DAEMON_MODULES, *RARE_MODULES} >= set(deferred.MODULES.values())

@@ -16,7 +16,6 @@ from msgspec.structs import asdict, replace
 
 from ffd import __version__
 from ffd._api.access import Access
-from ffd._api.operations.schedule_upgrade import changes_of_meaning
 from ffd._api.submit.submission import Submitter
 from ffd._source.used_documents import used_documents
 from ffd.errors import Refusal
@@ -62,6 +61,8 @@ async def with_upgrade_warnings(
         return page
     warnings = await submitter.stored_mistakes(access, submission)
     if not page.release:
+        from ffd._api.operations.schedule_upgrade import changes_of_meaning  # see ffd._daemon.slow_imports
+
         warnings += await anyio.to_thread.run_sync(changes_of_meaning, submission, page.params or {})
     return replace(page, warnings=warnings)
 

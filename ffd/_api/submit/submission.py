@@ -392,7 +392,7 @@ async def _resolve_run_inputs(
     review: Review, compiled: CompiledFile, kept: dict[str, RunInput], trigger: str = ""
 ) -> None:
     if compiled.staging.may_name_runs(review.params):
-        from ffd._api.submit.run_inputs import resolve_run_inputs  # Few commands need these modules.
+        from ffd._api.submit.run_inputs import resolve_run_inputs  # see ffd._daemon.slow_imports
 
         await resolve_run_inputs(review, kept, trigger)
 

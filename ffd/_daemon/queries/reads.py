@@ -190,7 +190,7 @@ class Reads:
 
     async def run_input(self, workflow: int, reference: RunReference) -> RunInput:
         """Return the workflow's stored artifact that another run's input names."""
-        from ffd.core._views.run_artifacts import find_run_input  # Few commands need this module.
+        from ffd.core._views.run_artifacts import find_run_input  # see slow_imports
 
         return await self.read(workflow, lambda state: find_run_input(state.workflows[workflow], reference))
 
