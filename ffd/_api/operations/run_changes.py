@@ -8,7 +8,7 @@ from ffd._api.access import Access
 from ffd._api.auth import inherited_env
 from ffd._api.limits import check_after
 from ffd._api.submit import run_keys
-from ffd.core._handlers.tags import check_tag
+from ffd.core._tag_names import check_tag
 from ffd.core.commands import Done, SetAfter, SetDescription, SetTag, Tagged
 from ffd.core.spec import Spec
 from ffd.errors import Refusal

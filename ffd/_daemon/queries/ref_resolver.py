@@ -23,8 +23,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ffd._daemon.write_path.run_numbers import RunNumbers
-from ffd.core._handlers.tags import TAG
 from ffd.core._state.apply import State
+from ffd.core._tag_names import TAG
 from ffd.core._text import did_you_mean
 from ffd.core.model import REMOVED, Listing
 from ffd.errors import Refusal

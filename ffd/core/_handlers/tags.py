@@ -5,9 +5,6 @@ A run's row has its tags, which keep it from expiring. `_daemon.backend.tags` fi
 
 from __future__ import annotations
 
-import re
-from typing import get_args
-
 from ffd.core._handlers.control import remember_key
 from ffd.core._handlers.expiry import load_run, load_target, refuse, unload_if_ended
 from ffd.core._handlers.step_context import StepContext
@@ -15,23 +12,10 @@ from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.retention_periods import after_last_tag
 from ffd.core.commands import SetTag, Tagged
 from ffd.core.events import TagAdded, TagRemoved, TtlChanged, WorkflowForgotten
-from ffd.core.model import TERMINAL, Workflow, WorkflowState
+from ffd.core.model import TERMINAL, Workflow
 from ffd.errors import Refusal
 
 MAX_TAGS = 20  # of one run
-MAX_TAG_CHARS = 63
-TAG = re.compile(rf"[a-z0-9][a-z0-9._-]{{0,{MAX_TAG_CHARS - 1}}}")
-RESERVED = ("latest", *get_args(WorkflowState))  # `NAME@failed` would look like a selection by state
-
-
-def check_tag(tag: str) -> str:
-    """Return `tag`, or raise `Refusal` if a run cannot have it."""
-    if not TAG.fullmatch(tag):
-        hint = f"use up to {MAX_TAG_CHARS} lower-case letters, digits, `.`, `_` and `-`, as in prod or v1.2"
-        raise Refusal(f"{tag[:80]!r} is not a valid tag", field="tag", hint=hint)
-    if tag in RESERVED:
-        raise Refusal(f"{tag!r} is a reserved word", field="tag", hint="choose another tag, such as prod")
-    return tag
 
 
 def set_tag(work: StepContext, command: SetTag) -> None:
