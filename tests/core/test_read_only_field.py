@@ -25,7 +25,11 @@ def test_read_only_changes_nothing_else_in_the_task(fields):
 
 @pytest.mark.parametrize(
     ("value", "text"),
-    [({"read_only": True}, "uri"), ({"uri": "model"}, "expected a run:, ffd://"), ({"uri": URI, "readonly": 1}, "readonly")],
+    [
+        ({"read_only": True}, "uri"),
+        ({"uri": "model"}, "expected a run:, ffd://"),
+        ({"uri": URI, "readonly": 1}, "readonly"),
+    ],
 )
 def test_a_mistake_is_reported(value, text):
     [fault] = compiled({"a": value}).faults
