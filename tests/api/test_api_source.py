@@ -202,15 +202,16 @@ def test_numbers_keep_their_spelling_in_both_formats() -> None:
     assert task.resources.node_labels == (("cuda", "12.10"),)
 
 
-def test_ambiguous_number_produces_a_warning() -> None:
+def test_a_leading_zero_is_refused_and_a_trailing_one_gets_a_warning() -> None:
     """YAML parses 3.10 and 0755 as numbers, but the author may have meant strings."""
     text = """
 params: {cuda: 12.10, mode: 0755, rate: {type: float, default: 0.10}, lr: 1e-3, share: 1.0}
 tasks:
   a: {matrix: {python: [3.9, 3.10]}, foreach: [01, 2], call: "m:f", with: {zone: {id: 007}}}
 """
-    compiled = compile_source(text.encode(), "a.yaml")
-    assert compiled.spec is not None
+    refused = [fault.path for fault in compile_source(text.encode(), "a.yaml").faults]
+    assert refused == ["params.mode", "tasks.a.foreach[0]", "tasks.a.with.zone.id"]
+    compiled = compile_source(text.encode(), "a.yaml", allows_mistakes=True)
     assert [(warning.path, warning.message.rpartition(" ")[2]) for warning in compiled.warnings] == [
         ("params.cuda", "12.1"), ("params.mode", "755"), ("tasks.a.matrix.python[1]", "3.1"),
         ("tasks.a.foreach[0]", "1"), ("tasks.a.with.zone.id", "7"),

@@ -267,3 +267,12 @@ async def test_a_stalled_file_does_not_hold_up_a_submission(tmp_path, project, m
         result = await client.submit(document("python trian.py"), base_dir=str(project), dry_run=True)
         released.set()
     assert result.warnings == ()
+
+
+@pytest.mark.anyio
+async def test_a_parameter_with_text_is_refused_in_arithmetic(tmp_path):
+    request = Submission(source=b"params: {n: '2*8'}\ntasks:\n  t: {run: 'echo $(( ${{ params.n }} ))'}", dry_run=True)
+    async with daemon(tmp_path) as client:
+        assert (await client.submit_one(request)).warnings == ()
+        with pytest.raises(Refusal, match="task t: the script uses 'many' in Bash arithmetic"):
+            await client.submit_one(replace(request, params={"n": "many"}))
