@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from ffd._daemon.backend.reused_keys import _typed_parts
 from ffd.core import events as ev
 from ffd.core._workflow.run_defaults import with_defaults_of
 from ffd.core.model import AttemptId
@@ -149,3 +150,10 @@ def test_the_file_of_an_earlier_release_still_matches_its_run() -> None:
     stored = replace(spec, tasks=(replace(spec.tasks[0], retry=Retry()),), fail_fast=True, is_fail_fast_unset=False)
     assert with_defaults_of(stored, spec) == stored
     assert with_defaults_of(training("retry: 0"), spec) == spec
+
+
+def test_a_one_line_job_of_an_earlier_release_keeps_its_idempotency_key() -> None:
+    written = from_yaml("fail_fast: false\ntasks: {t: {run: x, checkpoint: {path: out}, retry: {window: 1h}}}")
+    for checkpoint in ("{path: out}", "{path: out, resume_after_timeout: true}"):
+        assert _typed_parts(with_defaults_of(written, training("", checkpoint))) == _typed_parts(written)
+    assert _typed_parts(with_defaults_of(written, training("retry: 3"))) != _typed_parts(written)
