@@ -214,12 +214,17 @@ def test_python_sends_its_variables_and_other_requests_get_the_daemons(user):
     assert saw("w.1", browser + "ffd.run('w.1').retry()") == "daemon"
     assert "the retry ran without LR" in ffd(user, "get", "w.1", "-o", "json")
     assert saw("w.2", browser + "ffd.run('w.1').repeat(here=True)") == "daemon"
+    assert "missing_variable" not in ffd(user, "get", "w.2", "-o", "json")  # The last round had the same values.
     assert saw("w.3", browser + "ffd.submit('w.yaml')") == "nothing"
     ffd(user, "retry", "w.3", TAG="terminal")  # A run keeps the default with which it was submitted.
     assert saw("w.3") == "nothing"
     ffd(user, "schedule", "set", "nightly", "w.yaml", "--cron", "@yearly", TAG="terminal")
     ffd(user, "schedule", "run", "nightly", TAG="terminal")
     assert saw("w.4") == "nothing"
+    ffd(user, "run", "w.yaml", TAG="terminal")
+    assert saw("w.6", browser + "ffd.run('w.5').repeat(here=True)") == "daemon"
+    (doubt,) = json.loads(ffd(user, "get", "w.6", "-o", "json"))["doubts"]
+    assert "the repeat gets the daemon's variables" in doubt["text"] and "changed: TAG" in doubt["text"]
 
 
 def test_a_run_stays_closed_to_others_after_its_daemon_gets_tokens(user):

@@ -31,6 +31,7 @@ from ffd._api.submit.run_keys import own_keys
 from ffd.core._packed_env import inherits_env
 from ffd.core._repeats.source_files import source_of
 from ffd.core._repeats.stored_run import StoredRun, pinned_lock
+from ffd.core._workflow.doubts import MAX_TEXT_CHARS, Doubts, new_doubt, unaccepted
 from ffd.core._workflow.files.written_paths import Collision, snapshot_checkpoints
 from ffd.core._workflow.one_line import COMMAND_FILENAME, STDIN_WARNING
 from ffd.core.commands import Submit
@@ -172,6 +173,7 @@ class Repeat:
         self.request = request
         self.original = original
         self.submission = submission
+        self.doubts: Doubts = ()  # from `check`
 
     async def complete(self, access: Access, capabilities: Capabilities, spec: Spec, keys: Set[str]) -> Submission:
         """Complete and return `submission`, once its file is compiled to `spec`, which needs the submitter's `keys`."""
@@ -255,6 +257,9 @@ class Repeat:
         self._check_checkpoints(findings.collisions, has_leftovers)
 
         warnings = findings.warnings
+        if warnings and command.inherits_terminal and not access.submitter_env:  # Its user did not choose these values.
+            doubt = new_doubt("missing_variable", "; ".join(warnings)[:MAX_TEXT_CHARS])
+            self.doubts = unaccepted((doubt,), command.spec)
         if row.mended:
             warnings += (
                 f"a retry or restart changed {row.handle}, so older versions of its file, code or parameters made "

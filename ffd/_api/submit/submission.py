@@ -149,6 +149,7 @@ class Submitter:
                 payload_digest=_repeat_digest(repeat.request, project),
             )
             review.warnings += await repeat.check(review, command)
+            command = msgspec.structs.replace(command, doubts=command.doubts + repeat.doubts)
             summary = await anyio.to_thread.run_sync(summarize, repeat, command)
         check_after(command.after, self._limits)
         if compiled.staging.has_roles or (command.after and submission.dry_run):
