@@ -50,14 +50,13 @@ from typing import Any, NamedTuple
 from bench.table import show, verdict
 from ffd._simulate.engine import UNBOUNDED
 from ffd.core import effects
-from ffd.core._document.tasks import IMPLIED_RETRY
 from ffd.core._policy import Policy
 from ffd.core._state.apply import State
 from ffd.core._step import step
 from ffd.core.commands import Cordon, Drain, Restart, SetQuota, Uncordon
 from ffd.core.model import AttemptId, Node, Timer
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited, ReplicaStarted, TimerFired, _CheckpointFound
-from ffd.core.spec import Checkpoint, Gang, Timeouts
+from ffd.core.spec import IMPLIED_RETRY, Checkpoint, Gang, Timeouts
 from ffd.testing._builders import gpus, spec, submit, task
 
 MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000

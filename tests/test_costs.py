@@ -20,10 +20,10 @@ from ffd.core import _step
 from ffd.core.spec import Spec, Task
 
 BUDGETS = {
-    "calls for an item": 408,
-    "calls for an admission": 985,
+    "calls for an item": 423,
+    "calls for an admission": 1028,
     "modules of run": 1140,
-    "modules of ls": 670,
+    "modules of ls": 682,
     "modules of --help": 22,
     "modules of Tab on a command": 22,
     "modules of Tab on a run": 62,

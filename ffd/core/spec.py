@@ -546,6 +546,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return self.rules >= 3
 
 
+IMPLIED_RETRY: Final = Retry(window_ms=6 * 3_600_000, is_implied=True)  # of a task with `checkpoint` but no `retry`
 SEMANTICS_VERSION: Final = 3
 WHOLE_SNAPSHOT: Final = "."  # the entry of `Workflow.file_digests` that covers all files of a code snapshot
 SUBWORKFLOW_SEPARATOR: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit

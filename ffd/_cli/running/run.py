@@ -183,13 +183,13 @@ def _print_detached(result: SubmitResult, workflow: Workflow | None, form: str, 
 
 async def _print_job_results(client: Client, workflow: Workflow | None, page: WorkflowPage, ffd: str) -> None:
     """Print the results of a one-line job. Without its `workflow`, the run is a repeat."""
-    from ffd._cli.running.one_line.results import print_results
-
     if workflow is None:
         from ffd._cli.running.one_line.stored import stored_job  # slow import
 
         workflow = await stored_job(client, page, "")
-    if workflow:
+    if workflow and (workflow.job.sweep or workflow.is_private):  # Any other job has left its files in place.
+        from ffd._cli.running.one_line.results import print_results
+
         await print_results(client, workflow, str(page.id), page.handle, ffd)
 
 

@@ -20,7 +20,6 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from ffd._daemon.queries.reads import Reads
-from ffd.core._document.tasks import IMPLIED_RETRY
 from ffd.core._key_variables import is_key, submitter_reference
 from ffd.core._packed_env import declared_variables, metrics_fields, with_entries
 from ffd.core._repeats.source_files import without_source
@@ -31,7 +30,7 @@ from ffd.core._workflow.one_line import SPLIT_DATA_VARIABLE, regex_outputs
 from ffd.core._workflow.run_defaults import with_defaults_of
 from ffd.core.commands import Accepted, Submit
 from ffd.core.model import Workflow
-from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL, WHOLE_SNAPSHOT, Spec, Task, Template
+from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL, IMPLIED_RETRY, WHOLE_SNAPSHOT, Spec, Task, Template
 from ffd.errors import Refusal
 
 DELETED = "a run that has finished and has been deleted by the retention policy"

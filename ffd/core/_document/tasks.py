@@ -41,6 +41,7 @@ from ffd.core._key_variables import KEY_SUFFIXES, SUBMITTER, can_hold_key, submi
 from ffd.core._packed_env import pack_inherit_env, pack_not_confidential
 from ffd.core.spec import (
     _RUN_DIR_PREFIX,
+    IMPLIED_RETRY,
     Cache,
     Checkpoint,
     Gang,
@@ -57,7 +58,6 @@ from ffd.core.spec import (
 )
 
 _EMPTY: dict[str, Any] = {}
-IMPLIED_RETRY = Retry(window_ms=6 * 3_600_000, is_implied=True)  # of a task with `checkpoint` but no `retry`
 _ACTIONS = ("run", "command", "call", "sbatch", "use")
 _SECRET_HINT = (
     "a secret's name has only lowercase letters, digits, dots and dashes, and no underscores; "

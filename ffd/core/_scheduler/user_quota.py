@@ -24,15 +24,6 @@ def user_limits(tenant: Tenant) -> list[tuple[Tenant, int]]:
     return [(level, level.row.quotas[GPUS_PER_USER].nominal) for level in limiting]
 
 
-def gpus_of_user(state: State, user: str, level: Tenant) -> int:
-    """Return the GPUs, in thousandths, that a user's attempts hold in `level` and the tenants below it."""
-    total = 0
-    for project, account in state.allocations.users.accounts.get(user, {}).items():
-        if account.usage and level in state.tenancy.nodes[project].chain():
-            total += account.usage.get("gpus", 0)
-    return total
-
-
 def user_quota_block(
     state: State, lane: Lane, entry: Entry, size: int, *, will_preempt: bool = False, has_preempted: bool = False
 ) -> QuotaBlock | None:
@@ -49,7 +40,7 @@ def user_quota_block(
     asked = amounts(shape.ask, size)["gpus"]
     goes_first = has_preempted or shape.owner is not None
     for level, limit in user_limits(live.tenant):
-        used = gpus_of_user(state, live.row.by, level)
+        used = state.allocations.users.gpus_below(live.row.by, level, state.tenancy)
         kept = 0
         if not goes_first and used + asked <= limit:
             kept = _promised_gpus(state, live, level, None if will_preempt else lane) + _gpus_ahead(state, lane, entry)
@@ -111,7 +102,8 @@ class UserTally:
         user = live.row.by
         allowed_count = gangs_count
         for level, limit in limits:
-            left = limit - gpus_of_user(self._state, user, level) - self._counted.get((level, user), 0)
+            held = self._state.allocations.users.gpus_below(user, level, self._state.tenancy)
+            left = limit - held - self._counted.get((level, user), 0)
             allowed_count = min(allowed_count, max(0, left // gpus))
         counted_count = min(gangs_count, allowed_count + 1)  # Later gangs leave room for the first that must wait.
         for level, _limit in limits:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
+from ffd.core._quota.tenant_tree import Tenant, TenantTree
 from ffd.core._resources import Amounts, add_amounts
 from ffd.core.model import AttemptId
 
@@ -76,3 +77,11 @@ class UserUsage:
     def clear(self) -> None:
         self.accounts.clear()
         self._charges.clear()
+
+    def gpus_below(self, user: str, level: Tenant, tree: TenantTree) -> int:
+        """Return the GPUs, in thousandths, that a user's attempts hold in `level` and the tenants below it."""
+        total = 0
+        for project, account in self.accounts.get(user, {}).items():
+            if account.usage and level in tree.nodes[project].chain():
+                total += account.usage.get("gpus", 0)
+        return total

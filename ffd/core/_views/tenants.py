@@ -10,7 +10,6 @@ from ffd.core._quota.fair_share import BILLION, dominant_resource, share_billion
 from ffd.core._quota.tenant_rules import TENANT_RULES
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import GPUS_PER_USER, in_units
-from ffd.core._scheduler.user_quota import gpus_of_user
 from ffd.core._state.apply import State
 from ffd.core._state.gpu_time import BudgetUse, budget_uses
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
@@ -63,7 +62,8 @@ def _quota_page(state: State, node: Tenant, resource: str) -> QuotaPage:
     quota, capacity = node.row.quotas.get(resource), state.tenancy.capacity.get(resource)
     used = node.usage.get(resource, 0)
     if resource == GPUS_PER_USER:
-        used = max((gpus_of_user(state, user, node) for user in state.allocations.users.accounts), default=0)
+        users = state.allocations.users
+        used = max((users.gpus_below(user, node, state.tenancy) for user in users.accounts), default=0)
     return QuotaPage(
         tenant=node.label,
         resource=resource,
