@@ -86,9 +86,16 @@ def peek(state: State, kind: Kind, order: int) -> Candidate | None:
     `order` is the group's index among all groups, which serves as the last tie-breaker. Queue entries that are no
     longer valid are removed along the way.
     """
-    if _is_single_project(state):  # There are no tenants to compare.
-        return _first_in_lanes(state, kind.lanes.values(), path=(), kind_index=order)
-    return _first_in_subtree(state, kind.root, path=(), kind_index=order)
+    if not _is_single_project(state):
+        return _first_in_subtree(state, kind.root, path=(), kind_index=order)
+    for lane in kind.lanes.values():
+        if len(state.ready_queue.projects[lane.project]) > 1:  # Several users compete.
+            return _first_in_lanes(state, kind.lanes.values(), path=(), kind_index=order)
+        head = _first_in_lane(state, lane)
+        if head is not None:
+            rank, entry = head
+            return Candidate(path=(), rank=rank, entry=entry, order=order, lane=lane)
+    return None
 
 
 def head_of(state: State, lane: Lane) -> Candidate | None:

@@ -44,10 +44,10 @@ class UserUsage:
         return by_project.get(project) if by_project is not None else None
 
     def charge(self, attempt: AttemptId, user: str, project: str, usage: Amounts, sequence: int) -> None:
-        account = self.find(user, project)
+        by_project = self.accounts.setdefault(user, {})
+        account = by_project.get(project)
         if account is None:
-            account = Account()
-            self.accounts.setdefault(user, {})[project] = account
+            account = by_project[project] = Account()
         add_amounts(account.usage, usage, 1)
         account.last_sequence = sequence
         self._charges[attempt] = account, usage
