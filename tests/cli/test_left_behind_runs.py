@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 import sys
 
 import pytest
@@ -26,8 +27,8 @@ def machine(home):
         yield started
 
 
-def leave_runs(machine, *options, header=None, gpus="3", **task):
-    """Stop a daemon while a.1 runs and a.2 is queued."""
+def leave_runs(machine, *options, header=None, gpus="3", has_terminal=True, **task):
+    """Stop a daemon while a.1 runs and a.2 is queued. Without `has_terminal`, they get the daemon's variables."""
     script = "echo got $FFD_GPU_UUIDS $TZ; until [ -e $HOME/go ]; do sleep 0.1; done"
     task |= {"run": script, "resources": {"gpus": 1 if gpus else 4}}
     (machine.work / "a.json").write_text(json.dumps({"name": "a", "tasks": {"t": task}, **(header or {})}))
@@ -35,7 +36,11 @@ def leave_runs(machine, *options, header=None, gpus="3", **task):
     machine.env = plain | {"TZ": "Asia/Tokyo"} | ({GPUS: gpus} if gpus else {})
     machine.ffd("daemon", "start", *options)
     machine.env = plain
-    machine.ffd("submit", "a.json", "a.json")
+    if has_terminal:
+        machine.ffd("submit", "a.json", "a.json")
+    else:
+        program = "import ffd, ffd.sdk.calls; ffd.sdk.calls.Calls.variables = lambda self: {}"
+        subprocess.run([sys.executable, "-c", program + "; ffd.submit('a.json')" * 2], env=plain, check=True)
     eventually(lambda: "got" in machine.ffd("logs", "a.1").stdout)
     machine.ffd("daemon", "stop")
 
@@ -50,7 +55,7 @@ def finish(machine):
 
 @pytest.mark.safety
 def test_the_queue_keeps_its_gpus_until_it_is_empty(machine):
-    leave_runs(machine)
+    leave_runs(machine, has_terminal=False)
     said = machine.ffd("submit", *JOB).stderr
     assert f"left a.1, a.2 unfinished, so all runs get its {GPUS}=3" in said and "warning" not in said
     assert "got GPU-3 Asia/Tokyo" in finish(machine)
@@ -167,7 +172,7 @@ def test_the_settings_apply_without_listeners_or_deletion(machine):
 def test_an_old_task_names_its_changed_variables_and_a_new_run_gets_no_lower_limit(machine):
     (machine.work / "ffd.toml").write_text("limits.live_workflows_count = 2")
     machine.env |= {"DATASET": "a-private-value", "OWN": "1", "SSH_TTY": "1"}
-    leave_runs(machine, "--config", "ffd.toml", inherit_env=True, env={"OWN": "2"})
+    leave_runs(machine, "--config", "ffd.toml", has_terminal=False, inherit_env=True, env={"OWN": "2"})
     assert "a-private-value" not in (machine.state / "lasting.json").read_text()
     for name in ("DATASET", "OWN", "SSH_TTY"):
         del machine.env[name]
