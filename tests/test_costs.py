@@ -20,7 +20,7 @@ from ffd.core import _step
 from ffd.core.spec import Spec, Task
 
 BUDGETS = {
-    "calls for an item": 423,
+    "calls for an item": 415,
     "calls for an admission": 1028,
     "modules of run": 1140,
     "modules of ls": 682,

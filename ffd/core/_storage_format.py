@@ -93,6 +93,16 @@ The rules for changing the format follow the list of versions:
     * A user's outbox in a sink's receipts can have an `unconfirmed` message.
     * The record `retention/policy` has no `source`, and a period of runs that it omits means forever.
     * Secrets from `@submitter`, and their values in the records `run-secrets/…`.
+19. Rows in format 18 need no migration. It adds:
+    * New defaults: `Spec.rules` is 3, and specs have `is_fail_fast_unset`, an implied `Retry` and
+      `Checkpoint.resume_after_timeout`. Workflows have `inherits_terminal`, and items `Progress.short_since_ms`.
+    * `OutputsSet.rank` and `unset`, `Attempt.output_ranks`, `ItemsRequeued.quarantined` and `AttemptEnded.lost_ms`.
+    * Personal secrets: the records `secret/… USER` and `schedule-author/…`, `PersonalSecretsAdded`, and their fields in
+      workflows. Tenants can have the quota `gpus-per-user`.
+    * Tags: `TagAdded` and `TagRemoved`, which can follow a workflow's end, `Workflow.tags` and the records `tag/…`.
+    * `Spec.run_inputs`, `AwaitedRun.outputs`, `Workflow.gpu_time` and the meta rows `gpu-time/ID`.
+    * Triggers: `Timetable.on`, and the records `schedule-trigger/…` and `schedule-success/…`. Schedules record their
+      `release`, and have the events `ScheduledRunOmitted` and `ScheduleTaken`.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -109,4 +119,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 18
+FORMAT = 19

@@ -44,11 +44,13 @@ from ffd.core.events import AttemptEnded, NodeAwaited, OutputsSet, PriorityChang
 from ffd.core.model import Rows
 from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CommitsLost
 from ffd.plugins._secrets import run_secrets
+from ffd.plugins._secrets import stored as stored_secrets
 from ffd.plugins._secrets.keys import KeyFile, Keyring, Sealed
 from ffd.plugins._store.lease import Claim
 from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
 from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins._store.sqlite.writer import Writer
+from ffd.plugins._support.trigger_records import TRIGGERS, triggers_on
 from ffd.plugins.ports import Batch, Lease, ListQuery, Principal, Store
 from ffd.protocol.shapes import Submission
 
@@ -677,5 +679,30 @@ def test_format_18_stores_a_submitters_key_and_one_retention_period(tmp_path: Pa
             assert await run_secrets.read(records, key_file, 1) == {"HF_TOKEN": "hf_madeup0123456789"}
             policy = msgspec.json.decode(await records.get(POLICY), type=Policy)
             assert policy.periods_ms == {"failure_ms": 7 * 86_400_000}
+
+    asyncio.run(job())
+
+
+def test_format_19_stores_tags_triggers_inputs_and_personal_secrets(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 19)) as store:
+            assert await check(store) == []
+            (waiting,) = State.load((await store.load(None)).rows).workflows.values()
+            inputs = {reference: each.handle for reference, each in waiting.dag.spec.run_inputs.items()}
+            assert inputs == {"run:lm/train/model": "lm.2", "run:lm@prod/train/model": "lm.1"}
+            assert msgspec.json.decode(waiting.row.after.outputs)["train"]["loss"] == 0.5
+            tagged = State.load(await store.read_workflow(2)).workflows[2]
+            assert (tagged.row.tags, tagged.row.personal_secrets) == (("prod",), ("hub/key",))
+            assert tagged.dag.tasks["train"].retry.is_implied and tagged.tasks["train"].items[0].number == 2
+            assert tagged.dag.spec.is_fail_fast_unset and tagged.row.gpu_time
+
+            records = StoredRecords(store, None)
+            assert await records.get("tag/lab:lm:prod") == b"2"
+            assert triggers_on(await records.cached(TRIGGERS), "lab", "lm") == {"lab ev": "ev"}
+            schedule = decode_page(await records.get("schedule/lab ev"))
+            assert (schedule.timetable.on, [run.outcome for run in schedule.history]) == ("lm", ["skipped", "started"])
+            keys = Keyring((STORED / "format-19-secret.keys").read_bytes().split())
+            key = stored_secrets.record_key("lab", "hub/key", "ana")
+            assert stored_secrets.decrypt(keys, key, await records.get(key)) == "value-of-ana"
 
     asyncio.run(job())
