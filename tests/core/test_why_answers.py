@@ -138,6 +138,15 @@ def test_every_cause_of_failure_has_the_form_and_keeps_its_message(message: str)
         assert answer.actions[0] == "read the full log: ffd logs 'llm.1/train#2:1'"
 
 
+def test_a_cancellation_by_ffd_is_not_attributed_to_a_user() -> None:
+    world = World(LIFE.replace("TASK", "train").replace("FLOW", "llm"))
+    (live,) = world.cluster.state.workflows.values()
+    message = "cancelled by ffd: the schedule nightly replaced it with a newer run, because it can never start"
+    live.row.state, live.row.cause = "cancelled", Cause("cancelled", message, reason="user")
+    answer = ended_answer(live, "", -1, world.cluster.now_ms)
+    assert answer.summary == "llm.1 was cancelled: ffd ended it automatically." and message in answer.details
+
+
 def test_a_long_name_is_shortened_before_the_cause() -> None:
     assert sentence(f"{'w' * 70}.1/train", "is queued: a cause", "is queued") == ("train is queued: a cause.", ())
     ref = f"w.1/{'t' * 70}"

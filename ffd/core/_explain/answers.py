@@ -92,7 +92,7 @@ def _with_cause(
         whole = f"{verb} {purpose}"
     else:
         whole = f"{verb}: {source}{message}"
-    short = "a user restarted it" if cause._is_restart else CAUSE_TEXTS[cause.kind]
+    short = _short_text(cause)
     errors = [f"{verb}: {source}{error}" for error in _error_texts(cause)]
     verdicts = [f"{verb}: {source}{text}" for text in _verdict_texts(cause)]
     predicates = (*verdicts, whole, *errors, f"{verb}: {source}{short}", f"{verb}: {short}")
@@ -104,6 +104,15 @@ def _with_cause(
     packages = _packages_hint(live, cause.task or task, cause)
     details = (*_hang_details(cause), *omitted, *_cause_details(cause), *packages, *kind)
     return replace(with_details(answer, *details), tail=cause.tail)
+
+
+def _short_text(cause: Cause) -> str:
+    """Return a few words for a cause whose message is too long. Only ffd's own cancellations give a reason."""
+    if cause._is_restart:
+        return "a user restarted it"
+    if cause.kind == "cancelled" and cause.reason == "user" and ": " in cause.message:
+        return "ffd ended it automatically"
+    return CAUSE_TEXTS[cause.kind]
 
 
 def _packages_hint(live: LiveWorkflow, name: str, cause: Cause) -> list[str]:
