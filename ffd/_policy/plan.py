@@ -194,7 +194,7 @@ class _Planner:
     ) -> list[Change]:
         """List a schedule's changes. If there are any, let the daemon check it, and plan to set it."""
         caller = self._live.caller
-        trial = replace(schedule.submission, dry_run=True)
+        trial = replace(schedule.submission, dry_run=True)._for_schedule(name)
         code = ""
         if schedule.spec.code is not None:
             wanted = schedule.spec.code

@@ -72,6 +72,10 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     command: str = ""
     secrets: dict[str, str] = {}
 
+    def _for_schedule(self, name: str) -> Submission:
+        """Add a schedule's label. A dry run then accepts inputs that name runs which do not exist yet."""
+        return msgspec.structs.replace(self, labels={**self.labels, _SCHEDULE_LABEL: name})
+
 
 class RunSource(msgspec.Struct, frozen=True, kw_only=True):
     """The files and parameters of a run. After a retry or restart with another file, they are the latest ones.

@@ -6,9 +6,12 @@ import json
 import re
 import sys
 
+import anyio
 import pytest
 from support.cli.workstation import workstation
 from support.forked_cli import run_ffd
+
+from ffd.client import Client
 
 pytestmark = [
     pytest.mark.process,
@@ -220,3 +223,49 @@ def test_a_simulation_needs_no_other_run(home):
     (home / "work/ev.yaml").write_text(EVAL)
     result = run_ffd("simulate", "--submit", "ev.yaml", "--nodes", "1x1:H100")
     assert "simulated 1h00m" in result.stdout, result.stderr
+
+
+@pytest.mark.parametrize("when", [("--on", "next"), ("--on", "lm"), ("--cron", "never")])
+def test_a_schedule_with_code_can_be_set_before_its_input_exists(machine, when):
+    machine.ffd("run", "--name", "lm", "--", "false", code=1)
+    model = "run:next/train/model" if "next" in when else "run:lm/train/model"
+    said = machine.ffd("schedule", "set", "file", "ev.yaml", "-p", f"model={model}", *when).stderr
+    assert ("has no run named next yet" in said) == ("next" in when)
+    machine.ffd("schedule", "set", "job", *when, "--input", f"m={model}", "--", "cat", "m")
+    assert "the input" in run_ffd("submit", "ev.yaml", "--dry-run", env=machine.env).stderr
+
+
+def test_a_repeated_key_returns_the_first_run_whatever_its_input_means_now(machine):
+    requests = (("ev.yaml", "-p", "model=run:lm@prod/best"), ("--input", "m=run:lm@prod/best", "--", "cat", "m"))
+
+    def submit_both():
+        return [machine.ffd("submit", "--idempotency-key", each[0], *each).stdout for each in requests]
+
+    machine.ffd("set", "lm.1", "tag=prod")
+    assert submit_both() == ["ev.1\n", "cat.1\n"]
+    machine.ffd("set", "lm.1", "untag=prod")
+    assert submit_both() == ["ev.1\n", "cat.1\n"]
+    other = machine.ffd("submit", "--idempotency-key", "ev.yaml", "ev.yaml", "-p", "model=run:no/best", code=7)
+    assert "differs in the value of model\n" in other.stderr
+
+
+def test_an_input_reads_a_sub_workflow_without_a_warning_about_directories(machine):
+    (machine.work / "one.yaml").write_text(TRAIN.replace("labels: {ffd-minimize: sweep.loss}", ""))
+    (machine.work / "outer.yaml").write_text("{name: outer, code: ., tasks: {sub: {use: ./one.yaml}}}")
+    machine.ffd("run", "outer.yaml")
+    said = run(machine, {"inputs": {"m": "run:outer/sub/best"}, "run": "cat m"}, "--after", "outer").stderr
+    assert machine.ffd("logs", "w").stdout == "one\n" and "warning" not in said
+    assert "run:lm.1/train/ARTIFACT" in run(machine, {"inputs": {"m": "run:lm/train"}, "run": "ls"}, code=6).stderr
+
+
+async def client_of(machine, work):
+    async with await Client.connect(f"unix:{machine.home}/state/ffd/ffd.sock") as client:
+        return await work(client)
+
+
+def test_an_input_in_a_batch_means_the_entry_that_it_comes_after(machine):
+    reader = b"{name: w, after: lm, tasks: {t: {inputs: {m: 'run:lm/train/model'}, run: cat m}}}"
+    batch = [b"{name: lm, tasks: {train: {run: sleep 60}}}", reader]
+    _, refusal = anyio.run(client_of, machine, lambda client: client.submit_many(batch))
+    machine.ffd("cancel", "lm.2")
+    assert "lm.2/train has not succeeded" in refusal.message and "even with `after`" in refusal.hint

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import permutations
 from random import Random
+from unittest.mock import AsyncMock, patch
 
 import anyio
 import pytest
@@ -12,13 +13,18 @@ from support.daemon.notice_site import run_threads_inline
 from support.daemon.schedule_site import SHORT, Site
 from support.daemon.world import FaultyStore, run
 
+from ffd._api.operations.run_changes import set_tag
+from ffd._api.submit import run_inputs
+from ffd._api.submit.submission import Submitter
+from ffd._config.limits import Limits
 from ffd._daemon.offline.fsck import check as fsck
 from ffd.core import events as ev
 from ffd.core.commands import Remove, Retry
+from ffd.core.spec import RunInput
 from ffd.errors import Refusal
 from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins._support.trigger_records import SUCCESSES
-from ffd.plugins.ports import Principal
+from ffd.plugins.ports import Capabilities, Principal
 from ffd.protocol.schedule_shapes import Timetable
 
 LM = b"{name: lm, tasks: {t: {run: a}}}"
@@ -221,3 +227,38 @@ async def test_options_that_a_trigger_would_ignore_are_refused():
         ):
             with pytest.raises(Refusal, match=message):
                 await site.set(**options)
+
+
+@run
+async def test_a_repeated_extra_run_returns_the_first_after_a_newer_success():
+    site = Site()
+    async with site.serving(runs=False):
+        await site.set(on="lm")
+        answers = []
+        for key in ("k", "k", "other"):
+            await site.submit(LM)
+            await anyio.sleep(10)
+            answers.append(await site.schedules.run(site.access(), "s", "lab", key))
+        assert [(each.handle, each.duplicate) for each in answers] == [("w.1", False), ("w.1", True), ("w.2", False)]
+        assert await triggers(site) == ["lm.1", "lm.3"]
+
+
+@run
+async def test_a_tag_in_after_and_in_an_input_is_one_run_although_it_moves():
+    site = Site()
+    async with site.serving(runs=False):
+        first, second = await site.submit(LM), await site.submit(LM)
+        await anyio.sleep(10)
+        await set_tag(site.access(), str(first), "", "", "prod", False)
+
+        async def move_the_tag(workflow, reference):
+            await set_tag(site.access(), str(second), "", "", "prod", False)
+            return RunInput("ffd://lab/" + "0" * 64, workflow, "lm.1", "first")
+
+        site.engine.run_input = move_the_tag
+        site.submitter = Submitter(Limits(), Capabilities(stages_tasks=True))
+        source = b"{name: w, after: lm@prod, tasks: {t: {inputs: {m: 'run:lm@prod/t/m'}, run: a}}}"
+        with patch.object(run_inputs._Resolver, "require_content", AsyncMock()):
+            reader = await site.submit(source)
+        (found,) = (await site.engine.stored_run(reader)).spec.run_inputs.values()
+        assert found.workflow == first and await triggers(site) == ["lm.1"]

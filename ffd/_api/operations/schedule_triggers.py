@@ -7,11 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
+from ffd._api.access import Access
 from ffd._api.engine import Engine
 from ffd.core._text import some
 from ffd.core.commands import Submit
 from ffd.errors import Refusal
 from ffd.plugins._support.trigger_records import trigger_record, triggers_on
+from ffd.plugins.ports import ListQuery
+from ffd.protocol.schedule_shapes import SchedulePage
 
 
 def checked_trigger(triggers: Mapping[str, bytes], key: str, on: str, command: Submit) -> bytes:
@@ -39,6 +44,22 @@ def checked_trigger(triggers: Mapping[str, bytes], key: str, on: str, command: S
         hint = f"change or delete a schedule in that cycle: {some(through[on])}"
         raise Refusal(message, code="conflict", field="on", hint=hint)
     return trigger_record(project, on, started)
+
+
+async def unknown_name_warnings(access: Access, page: SchedulePage) -> tuple[str, ...]:
+    """Warn if the project has no run with the name in `on`. A misspelled name would never start a run."""
+    on = page.timetable.on
+    if not on or await access.engine.workflows(ListQuery(project=page.project, name=on, limit=1)):
+        return ()
+    return (f"{page.project} has no run named {on} yet; only a run with exactly this name starts the schedule",)
+
+
+async def after_newest_success(access: Access, page: SchedulePage) -> tuple[Access, str]:
+    """Return the access and the `after` of an extra run of a schedule that has `on`."""
+    newest = await access.engine.workflow(await access.locate(f"{page.timetable.on}@succeeded", page.project))
+    if not await is_own_success(access.engine, newest.id, access.principal.name):
+        access = replace(access, withholds_personal_secrets=True)
+    return access, newest.handle
 
 
 async def is_own_success(engine: Engine, workflow: int, owner: str) -> bool:

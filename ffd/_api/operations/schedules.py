@@ -48,12 +48,17 @@ from ffd._api.operations.schedule_owners import (
     keep_author,
     take_ownership,
 )
-from ffd._api.operations.schedule_triggers import checked_trigger, is_own_success
+from ffd._api.operations.schedule_triggers import (
+    after_newest_success,
+    checked_trigger,
+    is_own_success,
+    unknown_name_warnings,
+)
 from ffd._api.submit.overrides import with_params
 from ffd._api.submit.review import WOULD_BE_REFUSED
 from ffd._api.submit.run_keys import refuse_keys
 from ffd._api.submit.shared_paths import shared_path_warnings
-from ffd._api.submit.submission import Submitter
+from ffd._api.submit.submission import Submitter, request_digest
 from ffd.core._repeats.source_files import stored_in_utf8
 from ffd.core._text import some
 from ffd.core.commands import Accepted, Answer, Cancel, ReportSchedule, ScheduleReported, Submit
@@ -63,11 +68,10 @@ from ffd.plugins._interfaces.records import Changes, Records
 from ffd.plugins._support.trigger_records import SUCCESSES, TRIGGERS, Success, schedule_of
 from ffd.plugins.ports import Auth
 from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, ScheduleList, SchedulePage, ScheduleRun, Timetable
-from ffd.protocol.shapes import _SCHEDULE_LABEL, Submission, SubmitResult
+from ffd.protocol.shapes import Submission, SubmitResult
 
 PAGES, SUBMISSIONS = "schedule/", "schedule-submission/"  # record prefixes, followed by "PROJECT NAME"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-LABEL = _SCHEDULE_LABEL
 SUBMISSION_BYTES = 4 << 20
 HISTORY_COUNT, UPCOMING_COUNT = 20, 3
 LIST_COUNT = 500  # schedules per page of a list
@@ -175,7 +179,7 @@ class Schedules:
             raise Refusal(f"invalid schedule name {name[:80]!r}", field="name", hint=hint)
         timetables.check(timetable, self._now_ms())
         refuse_keys(submission)
-        submission = replace(submission, key="", dry_run=False, labels={**submission.labels, LABEL: name})
+        submission = replace(submission, key="", dry_run=False)._for_schedule(name)
         checked, command = await self._submitter.prepare(access, submission, timetable.on)
         assert command is not None
         project = checked.project
@@ -206,6 +210,7 @@ class Schedules:
             changes[AUTHORS + locked.key] = None
             await locked.write(access, page, changes, detail, _news_for_owner(access, old, "replaced"))
         page = await with_contents(page, submission, self._submitter, access.team)
+        warnings += await unknown_name_warnings(access, page)
         return replace(await self._described(page), warnings=checked.warnings + warnings)
 
     def _refuse_unless_own(self, access: Access, page: SchedulePage, verb: str, alternative: str) -> None:
@@ -319,15 +324,13 @@ class Schedules:
             due_ms = timetables.parse_time(page.timetable, at) if at else self._now_ms()
             submission = with_params(await locked.submission(), params or {}, params_text or {})
             access = await for_run_of(access, locked.key, page)
-            if page.timetable.on:
-                newest = await access.engine.workflow(
-                    await access.locate(f"{page.timetable.on}@succeeded", page.project)
-                )
-                submission = replace(submission, after=newest.handle)
-                if not await is_own_success(self._engine, newest.id, access.principal.name):
-                    access = replace(access, withholds_personal_secrets=True)
-            result, command = await self._submitter.prepare(access, replace(submission, key=key))
+            after = submission.after
+            if page.timetable.on and not await self._engine.has_submitted(page.project, key):
+                access, after = await after_newest_success(access, page)
+            result, command = await self._submitter.prepare(access, replace(submission, key=key, after=after))
             assert command is not None
+            if page.timetable.on:  # A newer success must not make a repeated request differ.
+                command = replace(command, payload_digest=request_digest(submission, page.project))
             if at:  # A repeated idempotency key must not return the run for another time.
                 command = replace(command, payload_digest=f"{command.payload_digest}@{due_ms}")
             warnings = result.warnings

@@ -83,6 +83,7 @@ class Review(msgspec.Struct):
 
     warnings: tuple[str, ...] = ()
     doubts: Doubts = ()
+    awaited_ids: str = ""  # the runs in `after`, if the inputs have already resolved them
     digests: dict[str, str] = {}  # the hashes of the tasks' `cache.files`
     missing_secrets: dict[str, str] = {}  # as in `Change`
     python_modules: tuple[str, ...] = ()  # modules that may exist only on the client, which checks them

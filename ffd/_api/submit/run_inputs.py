@@ -15,15 +15,21 @@ import anyio.to_thread
 from msgspec.structs import replace
 
 from ffd._api.access import Access
+from ffd._api.limits import check_after
 from ffd._api.submit.review import Review
 from ffd.core._document.staging import STORED_URI, RunReference
 from ffd.core._workflow.files.run_references import find_references
 from ffd.core.pages import WorkflowPage
 from ffd.core.spec import RunInput
 from ffd.errors import Refusal
+from ffd.protocol.shapes import _SCHEDULE_LABEL
 
 NEWEST_SELECTORS = ("", "latest", "succeeded")
 NO_RUN_YET = ".0"  # No run has this number.
+AWAITED_HINT = (
+    "an input is resolved at submission, even with `after`; submit this once that task has succeeded,"
+    " or use `ffd schedule set --on`"
+)
 
 
 async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput], trigger: str) -> None:
@@ -32,8 +38,10 @@ async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput], trigg
     `kept` has the references that an earlier version of the run has resolved. A schedule may name a run that does not
     exist yet, so setting one only warns. The newest success of its `trigger` stands in for the future ones.
     """
+    if await _needs_no_inputs(review):
+        return
     resolver = _Resolver(review.access, review.project)
-    awaited = [await _stand_in(trigger, resolver)] if trigger else await _awaited_handles(review, resolver)
+    awaited = [await _stand_in(trigger, resolver)] if trigger else await _resolve_after(review, resolver)
     after = awaited[-1] if awaited else ""
     references = await anyio.to_thread.run_sync(find_references, review.spec, review.params, review.project, after)
     run_inputs = {}
@@ -50,12 +58,26 @@ async def resolve_run_inputs(review: Review, kept: Mapping[str, RunInput], trigg
         except Refusal as refusal:
             message = f"the input {text}: {refusal.message}"
             if review.access.verb != "set_schedule" or refusal.code not in ("not_found", "conflict"):
-                raise Refusal(message, code=refusal.code, field="inputs", hint=refusal.hint) from None
+                hint = AWAITED_HINT if handle and refusal.field == "state" else refusal.hint
+                raise Refusal(message, code=refusal.code, field="inputs", hint=hint) from None
             review.warnings += (f"{message}; until that changes, the schedule starts no run",)
         else:
             run_inputs[text] = found
     if run_inputs:
         review.spec = replace(review.spec, run_inputs=run_inputs)
+
+
+async def _needs_no_inputs(review: Review) -> bool:
+    """Return whether a submission starts no run, and must not fail for what its references mean today.
+
+    A repeated idempotency key returns the first run. A dry run with a schedule's label asks for the code to upload.
+    """
+    submission = review.submission
+    if review.run is not None:
+        return False
+    if submission.dry_run and _SCHEDULE_LABEL in submission.labels:
+        return True
+    return bool(submission.key) and await review.access.engine.has_submitted(review.project, submission.key)
 
 
 async def _stand_in(trigger: str, resolver: _Resolver) -> str:
@@ -65,11 +87,16 @@ async def _stand_in(trigger: str, resolver: _Resolver) -> str:
         return f"{trigger}{NO_RUN_YET}"
 
 
-async def _awaited_handles(review: Review, resolver: _Resolver) -> list[str]:
+async def _resolve_after(review: Review, resolver: _Resolver) -> list[str]:
+    """Return the handles of the runs in `after`, and make a new run wait for exactly these."""
     if review.run is not None:
         return list(review.run.after_runs)
     after = review.submission.after or review.spec.after
-    return [(await resolver.locate(ref.strip())).handle for ref in after.split(",") if ref]
+    if not check_after(after, review.access.limits):
+        return []
+    runs = [await resolver.locate_awaited(ref.strip()) for ref in after.split(",")]
+    review.awaited_ids = ",".join(str(run.id) for run in runs)
+    return [run.handle for run in runs]
 
 
 def _awaited_handle(reference: RunReference, awaited: list[str]) -> str:
@@ -90,6 +117,12 @@ class _Resolver:
     async def locate(self, ref: str) -> WorkflowPage:
         if ref not in self._runs:
             self._runs[ref] = await self._access.engine.workflow(await self._access.locate(ref, self._project))
+        return self._runs[ref]
+
+    async def locate_awaited(self, ref: str) -> WorkflowPage:
+        if ref not in self._runs:
+            workflow = await self._access.engine.resolve_awaited(ref, self._project, self._access.principal.name)
+            self._runs[ref] = await self._access.engine.workflow(workflow)
         return self._runs[ref]
 
     async def find(self, reference: RunReference) -> RunInput:

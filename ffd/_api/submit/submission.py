@@ -152,6 +152,8 @@ class Submitter:
             command = msgspec.structs.replace(command, doubts=command.doubts + repeat.doubts)
             summary = await anyio.to_thread.run_sync(summarize, repeat, command)
         check_after(command.after, self._limits)
+        if review.awaited_ids:
+            command = msgspec.structs.replace(command, after=review.awaited_ids)
         if compiled.staging.has_roles or (command.after and submission.dry_run):
             # Reject gang roles that can never fit the cluster, and an unknown run in `after`. The engine would too,
             # but it never sees a dry run or a new schedule.
@@ -348,16 +350,17 @@ class Submitter:
                 "submits_count", "the number of workflows in the batch exceeds", self._limits.submits_count
             )
 
-        # Each entry counts as one request in the team's rate limit: half for compiling it, and half for starting it.
-        wait_for_turn = partial(self._rates.wait_for_turn, access.team, cost=0.5, max_wait_s=math.inf)
         results: list[SubmitResult | FfdError] = []
         commands_by_index: dict[int, Submit] = {}
         for index, submission in enumerate(submissions):
-            await wait_for_turn()
+            await self._wait_for_turn(access)
             if isinstance(submission, FfdError):
                 results.append(submission)
                 continue
             try:
+                if commands_by_index and await self._resolves_after_early(access, submission):
+                    await self._send_all(access, commands_by_index, results)  # It may name one of these.
+                    commands_by_index = {}
                 result, command = await self._prepare_new_run(access, submission)
             except FfdError as error:
                 results.append(error)
@@ -366,15 +369,36 @@ class Submitter:
             if command is not None:  # A dry run has no command.
                 commands_by_index[index] = command
 
+        await self._send_all(access, commands_by_index, results)
+        return results
+
+    async def _resolves_after_early(self, access: Access, submission: Submission) -> bool:
+        """Return whether preparing a submission resolves its `after`, because its inputs name runs."""
+        if submission.from_run:
+            return bool(submission.after)
+        self._check_request(submission)
+        compiled = await self._compiler.compile(submission, access.team)
+        if not (submission.after or compiled.spec.after):
+            return False
+        return compiled.staging.may_name_runs(
+            resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
+        )
+
+    async def _wait_for_turn(self, access: Access) -> None:
+        """Charge half a request to the team's rate limit. An entry of a batch pays to compile, and again to start."""
+        await self._rates.wait_for_turn(access.team, cost=0.5, max_wait_s=math.inf)
+
+    async def _send_all(
+        self, access: Access, commands_by_index: dict[int, Submit], results: list[SubmitResult | FfdError]
+    ) -> None:
         order = asyncio.Lock()  # The daemon takes this lock to keep the entries in order (see `batch_order`).
         # An entry with `after` may name an earlier entry, so it is sent alone, once the earlier ones are stored.
         # For example, if only entry 2 has `after`, the groups are [0, 1], [2] and [3, 4].
         for _, entries in groupby(commands_by_index.items(), key=lambda entry: entry[0] if entry[1].after else -1):
             async with anyio.create_task_group() as group:
                 for index, command in entries:
-                    await wait_for_turn()
+                    await self._wait_for_turn(access)
                     group.start_soon(self._submit_into, access, command, results, index, order)
-        return results
 
     async def _submit_into(
         self, access: Access, command: Submit, results: list[SubmitResult | FfdError], index: int, order: asyncio.Lock
@@ -509,6 +533,11 @@ def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:
     return {**submission.params_text, **submission.params, **typed}
 
 
+def request_digest(submission: Submission, project: str) -> str:
+    """Hash a submission that has not been compiled, as `_payload_digest` does."""
+    return _payload_digest(submission, hash_source(submission), project)
+
+
 def _repeat_digest(request: Submission, project: str) -> str:
     """Hash a repeat as the client sent it, before `from_run` is resolved.
 
@@ -517,7 +546,7 @@ def _repeat_digest(request: Submission, project: str) -> str:
     """
     if not (request.source or request.here):
         request = msgspec.structs.replace(request, base_dir="")  # It has no effect.
-    payload = [_payload_digest(request, hash_source(request), project), request.from_run]
+    payload = [request_digest(request, project), request.from_run]
     payload += [field for field in ("here", "keep_checkpoints") if getattr(request, field)]
     if request.command:
         payload.append(f"command={request.command}")

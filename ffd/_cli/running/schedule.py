@@ -127,6 +127,7 @@ def set_(
             no_cache=no_cache,
             documents=source.documents,
         )
+        submission = submission._for_schedule(schedule_name)
         if code_dir or may_have_code(source):
             submission, snapshot = await with_snapshot(client, submission, code_dir)
             if snapshot is not None:

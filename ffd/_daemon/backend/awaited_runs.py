@@ -144,7 +144,8 @@ async def resolve(term: LoadedTerm, command: Submit | SetAfter, known: Sequence[
     by_handle = {run.handle: run for run in known}
     for ref in map(str.strip, command.after.split(",")):
         try:
-            run = await _resolve_one(term, ref, command.project, command.by)
+            workflow = await resolve_id(term, ref, command.project, command.by)
+            run = await look_up(term, workflow, await term.names.handle(workflow) or ref)
         except Refusal:
             if ref not in by_handle:
                 raise
@@ -153,13 +154,13 @@ async def resolve(term: LoadedTerm, command: Submit | SetAfter, known: Sequence[
     return runs
 
 
-async def _resolve_one(term: LoadedTerm, ref: str, project: str, user: str) -> AwaitedRun:
+async def resolve_id(term: LoadedTerm, ref: str, project: str, user: str) -> int:
+    """Return the ID of one run in `after`."""
     try:
-        workflow = await term.names.resolve_awaited(ref, project, user)
+        return await term.names.resolve_awaited(ref, project, user)
     except Refusal as refusal:
         message = f"cannot wait for a run of project {project}: {refusal.message}"
         raise Refusal(message, code=refusal.code, field="after", hint=refusal.hint) from None
-    return await look_up(term, workflow, await term.names.handle(workflow) or ref)
 
 
 async def look_up(term: LoadedTerm, workflow: int, handle: str) -> AwaitedRun:

@@ -90,12 +90,12 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
     replaced. Such a retry sets `row.mended` and may also have changed the code and the params.
     """
     row = first.row
-    spec = without_source(command.spec)
-    definition = without_source(first.dag.definition)
+    spec = _as_written(command.spec)
+    definition = _as_written(first.dag.definition)
     priority = spec.priority if command.priority is None else command.priority
     changed_params = [name for name, value in command.params.items() if row.params.get(name, value) != value]
     labels = {**spec.labels, **command.labels}
-    submitted = without_source(state.dags[row.spec].definition)
+    submitted = _as_written(state.dags[row.spec].definition)
     spec = with_defaults_of(submitted, spec)
     is_same_definition = row.spec == command.spec_digest or msgpack.encode(submitted) == msgpack.encode(spec)
     is_same_code = row.code == command.code or bool(row.mended)  # A retry may have replaced the first snapshot.
@@ -121,6 +121,11 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
         "the run that it waits for": _awaits_other(row, command.after),
     }
     return row.handle, " and ".join(part for part, is_different in differs.items() if is_different)
+
+
+def _as_written(spec: Spec) -> Spec:
+    """Return a definition without its files, and without what its `run:` inputs meant at the time."""
+    return replace(without_source(spec), run_inputs={})
 
 
 def _awaits_other(row: Workflow, after: str) -> bool:

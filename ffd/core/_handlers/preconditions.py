@@ -19,7 +19,11 @@ def key_scope(command: Command) -> str:
     """Return the command's idempotency key as "project/CommandName/key", or "" if the command has no key."""
     if not command.key:
         return ""
-    return f"{command.project}/{type(command).__name__}/{command.key}"
+    return scope_of(type(command), command.project, command.key)
+
+
+def scope_of(kind: type[Command], project: str, key: str) -> str:
+    return f"{project}/{kind.__name__}/{key}"
 
 
 def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:

@@ -51,6 +51,10 @@ def _results(live: LiveWorkflow, name: str) -> tuple[str, Mapping[str, Any]]:
     results = run_results(live)
     if name not in results.values:
         hint = f"name a task, as in run:{live.handle}/TASK/{name}; `ffd artifact ls {live.handle}` lists them"
+        if name in live.tasks:
+            hint = (
+                f"add the artifact, as in run:{live.handle}/{name}/ARTIFACT; `ffd artifact ls {live.handle}` lists them"
+            )
         reason = results.missing.get(name, "its top-level `outputs` do not declare it")
         raise Refusal(f"{live.handle} has no result {name}: {reason}", code="not_found", hint=hint)
     return live.handle, results.values
@@ -65,7 +69,7 @@ def _task_outputs(live: LiveWorkflow, reference: RunReference) -> tuple[str, Map
     label = f"{live.handle}/{name}"
     task = live.tasks[name]
     copies = mapped_copies(live, name)
-    is_fanout = bool(copies) or task.vertex.spec.is_fanout
+    is_fanout = bool(copies) if task.vertex.spec.is_workflow else task.vertex.spec.is_fanout
     if reference.item is None or not is_fanout:
         _require_success(live, label, task_state(live, name))
     if not is_fanout and not reference.item:
@@ -91,7 +95,7 @@ def _best_item(live: LiveWorkflow, reference: RunReference) -> int:
 def _require_success(live: LiveWorkflow, label: str, state: str) -> None:
     if state != "succeeded":
         hint = f"an input is resolved at submission; wait for that task, or name {live.row.name}@succeeded"
-        raise Refusal(f"{label} has not succeeded", code="conflict", hint=hint)
+        raise Refusal(f"{label} has not succeeded", code="conflict", field="state", hint=hint)
 
 
 def _uri_of(value: Any) -> str:

@@ -117,12 +117,13 @@ def submission_warnings(live: LiveWorkflow) -> tuple[str, ...]:
 def _files_warning(live: LiveWorkflow, run: AwaitedRun) -> str:
     """Say how a workflow reaches the files of a run that works elsewhere, or why it cannot.
 
-    Say nothing if it uses them already or needs only that run's outputs, or if it is a ranked sweep that only queues
-    behind a run with its own copies.
+    Say nothing if it uses them already or needs only that run's outputs or artifacts, or if it is a ranked sweep that
+    only queues behind a run with its own copies.
     """
     tasks = live.dag.tasks.values()
     is_last = run == live.row.after
-    if is_last and any(map(uses_outputs, tasks)) and not any(map(uses_directory, tasks)):
+    reads_artifacts = any(each.workflow == run.workflow for each in live.dag.definition.run_inputs.values())
+    if (reads_artifacts or (is_last and any(map(uses_outputs, tasks)))) and not any(map(uses_directory, tasks)):
         return ""
     is_named = any(map(names_awaited_run, tasks))
     if not run.runs_dir:  # No two runs share a directory on this runtime.
