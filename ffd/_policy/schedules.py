@@ -81,7 +81,8 @@ def read_schedule(project: str, name: str, raw: RawSchedule, path: str) -> Sched
         priority=None if raw.priority is msgspec.UNSET else raw.priority,
         no_cache=raw.no_cache,
     )
-    compiled = compile_source(source, path, given=Given(params=raw.params), documents=documents)
+    # A stored schedule may keep its mistakes. The daemon refuses them when the schedule is set or changed.
+    compiled = compile_source(source, path, given=Given(params=raw.params), documents=documents, allows_mistakes=True)
     if compiled.spec is None:
         raise InvalidWorkflow(submission, compiled.faults)
     resolve_params(compiled.spec, raw.params)

@@ -189,11 +189,13 @@ async def test_each_omitted_run_and_each_change_of_owner_is_an_event():
     async with site.serving():
         await anyio.sleep(5)
         assert await site.outcomes() == ["started", "skipped", "refused", "missed", "started"]
-        assert [event.outcome for event in await site.events(ev.ScheduledRunOmitted)] == [
-            "skipped",
-            "refused",
-            "missed",
-        ]
+        await site.set("0 2 * * *")
+    site.set_time(NEW_YEAR_MS + 20 * HOUR_MS)
+    async with site.serving():
+        await anyio.sleep(5)
+        # The first missed times have no event, because the schedule caught up.
+        omitted = [event.outcome for event in await site.events(ev.ScheduledRunOmitted)]
+        assert omitted == ["skipped", "refused", "missed"]
 
         await site.set("never")
         await site.schedules.set(site.access("second"), "s", Timetable("never"), SHORT, force=True)

@@ -407,10 +407,10 @@ class Schedules:
         if due_ms != page.next_at_ms:
             since = timetables.time_text(page.timetable, page.next_at_ms)
             missed = ScheduleRun(page.next_at_ms, "missed", detail=f"no daemon could start runs from {since} on")
-            page = replace(page, next_at_ms=due_ms) if due_ms else self._advanced(page, now_ms)
-            page = await locked.note_omission(access, page, missed)
             if not due_ms:
+                await locked.note_omission(access, self._advanced(page, now_ms), missed)
                 return missed
+            page = _noted(page, missed)  # The schedule catches up, so a restart of the daemon mails nobody.
         return await self._run_or_explain(access, reason, locked, self._advanced(page, now_ms), due_ms)
 
     async def _run_or_explain(
