@@ -25,8 +25,8 @@ from ffd._simulate.engine import TimedInput
 from ffd._simulate.node_failures import NodeFailures, inventory_reports
 from ffd.core.commands import Drain, Submit, Uncordon
 from ffd.core.model import Node
-from ffd.core.spec import Checkpoint, Timeouts
-from ffd.testing._builders import gpus, spec, submit, task
+from ffd.core.spec import Checkpoint, Retry, Timeouts
+from ffd.testing._builders import from_yaml, gpus, spec, submit, task
 
 MINUTE_MS, HOUR_MS, DAY_MS, WEEK_MS = 60_000, 3_600_000, 86_400_000, 604_800_000
 NODE_GPUS = 8
@@ -37,6 +37,7 @@ USERS_COUNT = 3  # in each team
 NAMES_COUNT = 2  # the recurring names of each user for each kind of work
 NAME_SIGMA, RUN_SIGMA, ITEM_SIGMA = 1.0, 0.6, 0.3
 PRIORITIES = {500: 85, 700: 5, 300: 10}
+DEFAULTS = from_yaml("tasks: {t: {run: train, checkpoint: true}}")  # those of the release that is measured
 
 
 class Scenario(NamedTuple):
@@ -144,6 +145,9 @@ def _draw_run(kind: Kind, program: Program, team: str, user: str, rng: Random, s
         durations_ms[f"t{stage}"] = [round(min(each, kind.max_hours * HOUR_MS)) for each in drawn_ms]
         longest_ms = max(durations_ms[f"t{stage}"])
         saves = program.saves or (scenario.long_jobs_save and kind.is_preemptible and longest_ms > LONG_JOB_MS)
+        retry = DEFAULTS.tasks[0].retry if saves else Retry()
+        if program.retries:
+            retry = Retry(max_count=2)
         tasks.append(
             task(
                 f"t{stage}",
@@ -151,7 +155,7 @@ def _draw_run(kind: Kind, program: Program, team: str, user: str, rng: Random, s
                 resources=gpus(min(gpus_count, NODE_GPUS)),
                 replicas=max(1, gpus_count // NODE_GPUS),
                 foreach=tuple(range(items_count)) if items_count > 1 else None,
-                retries=2 if program.retries else 0,
+                retry=retry,
                 checkpoint=Checkpoint() if saves else None,
                 timeouts=Timeouts(run_ms=math.ceil(limit_factor * longest_ms / SAVE_MS) * SAVE_MS),
                 preemptible=kind.is_preemptible,
@@ -163,8 +167,9 @@ def _draw_run(kind: Kind, program: Program, team: str, user: str, rng: Random, s
     done_share = rng.random() if rng.random() < 0.08 else 1
     length_ms = sum(map(max, durations_ms.values()))
     work_gpu_ms = gpus_count * sum(map(sum, durations_ms.values()))
+    document = spec(*tasks, name=program.name, fail_fast=DEFAULTS.fail_fast)
     return Run(
-        command=submit(spec(*tasks, name=program.name), project=team, by=user, priority=priority),
+        command=submit(document, project=team, by=user, priority=priority),
         gpus_count=gpus_count,
         durations_ms=durations_ms,
         saving_tasks=frozenset(each.name for each in tasks if each.checkpoint is not None),
