@@ -92,6 +92,47 @@ def test_text_is_one_argument_in_every_context(seed, tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["a"]
 
 
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("loop", "value", "words"),
+    [
+        ("for s in @; do", "1 2 3", ["1", "2", "3"]),
+        ("for s in @  # seeds\ndo", "*.txt $(id)", ["a.txt", "b.txt", "$(id)"]),
+        ("for s in @; do", "", []),
+        ('for s in "@"; do', "1 *", ["1 *"]),
+        ("for s in @ last; do", "1 *", ["1 *", "last"]),
+        ("for s in first @; do", "1 *", ["first", "1 *"]),
+        ("for s in @/x; do", "1 *", ["1 */x"]),
+    ],
+)
+def test_only_a_loop_over_one_expression_splits_it(loop, value, words, tmp_path):
+    (tmp_path / "a.txt").touch()
+    (tmp_path / "b.txt").touch()
+    launch = launch_with(value, run=loop.replace("@", "${{ params.x }}") + ' echo "$s"; done')
+    assert [run_script(shell, launch, tmp_path).splitlines() for shell in SHELLS] == [words] * len(SHELLS)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_refused"),
+    [
+        ("{1..${{ params.n }}}", True),
+        ("{${{ params.n }}..9}", True),
+        ("{0..${{ params.n }}..2}", True),
+        ("${{ params.seeds }}", True),
+        ("${{ range(3) }}", True),
+        ("$(seq 1 ${{ params.n }})", False),
+        ("{${{ params.n }},9}", False),
+        ("${{ params.seeds }} '[4]'", False),
+        ("${{ params.seeds[0] }}", False),
+        ("a; do train shard-{0..${{ params.n }}}.tar; done; for s in b", False),
+    ],
+)
+def test_a_loop_that_would_get_its_list_as_one_text_is_refused(words, is_refused):
+    document = {"params": {"n": 3, "seeds": [1, 2]}, "tasks": {"t": {"run": f"for s in {words}; do train $s; done"}}}
+    compiled = compile_source(json.dumps(document).encode())
+    assert ["would run once" in fault.message for fault in compiled.faults] == [True] * is_refused
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_text_and_floats_reach_commands_and_files(seed):
     expressions = [f"${{{{ {source} }}}}" for source in SOURCES]
@@ -144,6 +185,7 @@ def test_a_csv_reader_gets_the_values_back_and_no_formula(seed):
         ({"run": "train --eps @ --config c.yaml", "files": {"c.json": '{"eps": @}'}}, 1e-8, True),
         ({"run": "train", "files": {"c.yaml": "eps: @"}}, 0.1, True),
         ({"run": "train @"}, "[0.1,0.2]", True),
+        ({"run": "for s in @; do train $s; done"}, "1 2", True),
         ({"run": "train @"}, "part[12].csv", False),
         ({"run": "train @"}, "a b", False),
         ({"run": "train \\\n x=@"}, "*", False),

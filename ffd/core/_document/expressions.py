@@ -54,6 +54,8 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits
             _check_request(site, program, task, field, faults)
         if site.place in ("single", "literal heredoc"):
             _refuse_unexpanded(site, program, faults)
+        if site.place in ("loop list", "loop range"):
+            _check_loop(site, program, faults)
         _check_outputs(site, program, task, tasks, faults)
         if site.path[-1] == "when":
             _check_states(site, program, task, tasks, faults)
@@ -141,6 +143,20 @@ def _check_constant(site: Site, program: Program, faults: Diagnostics) -> None:
     consequence = "true, so it has no effect" if is_true else "false, so the task never runs"
     hint = "" if "{{" in site.source else "refer to a variable such as params.x, or write true or false without quotes"
     faults.add(site.path, f"this condition is always {consequence}", hint=hint, text=site.source, warning=True)
+
+
+def _check_loop(site: Site, program: Program, faults: Diagnostics) -> None:
+    """Report a shell's `for` loop that would run once, with the text `{1..3}` or `[1,2,3]`."""
+    expression = "${{ " + program.source + " }}"
+    if site.place == "loop range":
+        message = f"the shell expands a range in braces before it reads {expression}, so this loop would run once"
+        hint = "write the range as $(seq FIRST LAST)"
+    elif program.type.startswith("list"):
+        message = f"{expression} is a list, which the shell gets as one JSON text, so this loop would run once"
+        hint = "use `foreach`, or a string whose values are separated by spaces"
+    else:
+        return
+    faults.add(site.path, message, hint=hint, text=site.source, template=site.template, code=MISTAKE)
 
 
 def _refuse_unexpanded(site: Site, program: Program, faults: Diagnostics) -> None:

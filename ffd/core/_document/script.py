@@ -12,7 +12,7 @@ import shlex
 from typing import NamedTuple
 
 from ffd._portable.command_words import WRITTEN, join_path, parse_command
-from ffd.core._document.shell import Place, ShellReader
+from ffd.core._document.shell import Place, ShellReader, loop_place
 from ffd.core._expr import parse_text
 from ffd.core._packed_env import artifact_locations
 from ffd.core.spec import Task, Template
@@ -62,6 +62,8 @@ def compile_script(source: str) -> Script:
             continue
         variable = variables.setdefault(part, f"{VARIABLE}{len(variables)}")
         place = reader.final_place
+        if place == "bare":
+            place = loop_place(parsed.parts[index - 1], parsed.parts[index + 1])
         if runs_variables and place in ("single", "literal heredoc") and "=" in reader.opener:
             place = "bare"  # The text is stored in a variable, which the script may run.
         uses.append(Use(part, variable, place))

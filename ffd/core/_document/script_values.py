@@ -4,6 +4,7 @@
     --lr ${{ x }}              0.1       --lr ${FFD_EXPR_0}
     --prompt ${{ x }}          2 * 3     --prompt ${FFD_EXPR_0+"$FFD_EXPR_0"}
     eps: ${{ x }}              1e-8      eps: ${FFD_EXPR_YAML_0}               (if the command names a YAML file)
+    for s in ${{ x }}; do      1 2 3     for s in ${FFD_EXPR_0}; do            (one word would not be a loop)
 
 The quoted form is one word in any context, also inside double quotes and in `sh -c '...'`. A script whose values
 were always safe does not change, so its cached results and the records of its artifacts still match.
@@ -17,7 +18,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from ffd.core._document.script import REFERENCE, VARIABLE
-from ffd.core._document.shell import LOOKBEHIND_CHARS, Place, ShellReader
+from ffd.core._document.shell import LOOKBEHIND_CHARS, Place, ShellReader, loop_place
 from ffd.core._expr.text import CONTEXT_CHARS, YAML_FILE, is_yaml_value
 
 YAML_VARIABLE = f"{VARIABLE}YAML_"
@@ -87,6 +88,8 @@ def _references(script: str) -> tuple[_Reference, ...]:
             and YAML_FILE.search(command) is not None
             and is_yaml_value(before, after[:CONTEXT_CHARS])
         )
+        if place == "bare":
+            place = loop_place(before, after)
         if place == "heredoc" and reader.is_in_heredoc_substitution:
             place = "assignment"  # It gets quotes, but is not known to need them.
         if not before.endswith("\\") or before.endswith("\\\\"):  # An escaped reference is for another program.

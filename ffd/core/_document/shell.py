@@ -8,7 +8,9 @@ from __future__ import annotations
 import re
 from typing import Literal
 
-Place = Literal["bare", "assignment", "double", "single", "heredoc", "literal heredoc", "comment"]
+Place = Literal[
+    "bare", "assignment", "double", "single", "heredoc", "literal heredoc", "comment", "loop list", "loop range"
+]
 
 # Matches text that ends inside an assignment, such as `v=` or `A=1 B=x/`, where the shell does no word splitting.
 _ASSIGNS = re.compile(
@@ -28,6 +30,24 @@ SUBSTITUTIONS = ("$(", "`")
 _PLAIN = re.compile(r"[^\\'\"`$(){}#<\n]+")
 _ESCAPED_TEXT = re.compile(r"\$'(?:[^'\\]|\\.){0,1000}+'")  # $'it\'s'
 _HEREDOC = re.compile(r"<<(-?)[ \t]*(?:'([^'\n]*)'|\"([^\"\n]*)\"|\\?([A-Za-z0-9_.+-]+))")
+_LOOP_START = r"\bfor[ \t]+\w+[ \t]+in[ \t]+"
+_BEFORE_LOOP_LIST = re.compile(rf"{_LOOP_START}\Z")
+_AFTER_LOOP_LIST = re.compile(r"[ \t]*(?:;|\n|[ \t]#[^\n]*\n)\s*do\b")
+_BEFORE_LOOP_RANGE = re.compile(rf"{_LOOP_START}\{{(?:-?\d+\.\.)*\Z")
+_AFTER_LOOP_RANGE = re.compile(r"\.\.|\}")
+
+
+def loop_place(before: str, after: str) -> Place:
+    """Return the place of an unquoted value X between these texts.
+
+    It is a "loop list" in `for a in X; do`, a "loop range" in `for a in {1..X}`, and "bare" anywhere else.
+    """
+    before, after = before[-LOOKBEHIND_CHARS:], after[:LOOKBEHIND_CHARS]
+    if _AFTER_LOOP_LIST.match(after) and _BEFORE_LOOP_LIST.search(before):
+        return "loop list"
+    if _AFTER_LOOP_RANGE.match(after) and _BEFORE_LOOP_RANGE.search(before):
+        return "loop range"
+    return "bare"
 
 
 class ShellReader:
