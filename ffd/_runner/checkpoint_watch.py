@@ -1,6 +1,7 @@
 """Report new files in the checkpoint directory as progress, for programs that do not import ffd.
 
 A file counts once the program has outlived it by `scheduling.progress_ms`, so a crash during a save is no progress.
+After a stop, the remaining files are reported at once, because many programs save only when they are asked to stop.
 Logs, settings and temporary files never count, because a program writes them even if it then fails at its first step.
 Only rank 0 looks, so the cost does not grow with the size of a gang.
 """
@@ -11,7 +12,7 @@ import os
 import re
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -58,10 +59,19 @@ class CheckpointWatch:
     def mark_reported(self) -> None:
         del self._found_s[0]
 
+    def scan_after_stop(self, now_s: float) -> float | None:
+        """Look for new files. Return when the latest unreported one was found, however recently, or None."""
+        if newest_checkpoint_s(self._directory) > self._newest_s:
+            return now_s
+        return max(self._found_s, default=None)
+
 
 @contextmanager
-def reporting_checkpoints(setup: Setup) -> Iterator[None]:
-    """Report checkpoints while the block runs. A report that fails, as during a failover, is repeated."""
+def reporting_checkpoints(setup: Setup) -> Iterator[Callable[[], None]]:
+    """Report checkpoints while the block runs. A report that fails, as during a failover, is repeated.
+
+    Yield a function to call once the program has ended after a stop.
+    """
     period_s, has_ended = setup.plan.get("progress_s", 0), threading.Event()
 
     def report(watch: CheckpointWatch) -> None:
@@ -75,10 +85,16 @@ def reporting_checkpoints(setup: Setup) -> Iterator[None]:
             if found_s is not None and setup.daemon.report_checkpoint(time.monotonic() - found_s):
                 watch.mark_reported()
 
+    def report_after_stop() -> None:
+        if watch is not None and (found_s := watch.scan_after_stop(time.monotonic())) is not None:
+            setup.daemon.report_checkpoint(time.monotonic() - found_s)
+
+    watch = None
     if period_s and setup.rank == 0 and (directory := _lasting_directory(setup)):
-        threading.Thread(target=report, args=(CheckpointWatch(directory, period_s),), daemon=True).start()
+        watch = CheckpointWatch(directory, period_s)
+        threading.Thread(target=report, args=(watch,), daemon=True).start()
     try:
-        yield
+        yield report_after_stop
     finally:
         has_ended.set()
 

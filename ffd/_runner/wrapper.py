@@ -173,10 +173,12 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     if "service" not in setup.plan:  # A service starts without waiting for the other replicas.
         setup.daemon.wait_for_gang("ready")
     cleanup.enter_context(sending_keepalives(setup))
-    with progress.watching(), reporting_checkpoints(setup):
+    with progress.watching(), reporting_checkpoints(setup) as report_after_stop:
         code, was_stopped = _supervise(setup, run_program, checkpoint_reporter)
 
     _collect_results(setup, output, metrics_reader, progress, has_succeeded=code == 0, was_stopped=was_stopped)
+    if was_stopped:
+        report_after_stop()
     if code != 0:
         return code
     _write_setup_warnings(setup, output)

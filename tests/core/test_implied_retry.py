@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from ffd._daemon.backend.reused_keys import _typed_parts
 from ffd.core import events as ev
+from ffd.core._explain.answers import ended_answer
 from ffd.core._workflow.run_defaults import with_defaults_of
 from ffd.core.model import AttemptId
+from ffd.core.reports import _CheckpointFound
 from ffd.core.spec import Retry, Spec
 from ffd.plugins._support.tenant_policy import with_unwatched_checkpoints
 from ffd.plugins.ports import Capabilities
@@ -109,6 +111,40 @@ def test_a_training_that_makes_progress_finishes(seed: int) -> None:
         return crash(random.randint(1, 59) * MINUTE_MS, step=random.choice([number, None]))
 
     assert result(run(training(), behave)) == ("succeeded", 60)
+
+
+@pytest.mark.parametrize(
+    ("timeout", "expected"), [("timeout: 30m", ("succeeded", 2)), ("timeout: {idle: 30m}", ("failed", 1))]
+)
+def test_a_file_that_is_saved_at_a_stop_counts_only_at_the_time_limit(timeout: str, expected: tuple[str, int]) -> None:
+    slow = Behaviour(run_ms=HOUR_MS, stop_ms=10_000)
+    cluster = Cluster(nodes(), lambda attempt, rank: slow if attempt.attempt == 1 else Behaviour())
+    cluster.send(submit(training(timeout, "{path: out, resume_after_timeout: true}")))
+    cluster.run(30 * MINUTE_MS + 5_000)
+    [stopping] = cluster.of(ev.AttemptStopping)
+    cluster.send(_CheckpointFound(stopping.attempt, 0))
+    cluster.run(DAY_MS)
+    assert result(cluster) == expected
+
+
+@pytest.mark.parametrize(
+    ("fields", "behaviour", "hint"),
+    [
+        ("", crash(1_000), "once it has seen a checkpoint"),
+        ("timeout: 1m", crash(HOUR_MS, step=1), "resume_after_timeout"),
+        ("retry: 0", crash(1_000), None),
+        ("", crash(HOUR_MS // 2, step=1), None),
+    ],
+)
+def test_why_says_what_kept_a_task_from_its_implied_retry(fields: str, behaviour: Behaviour, hint: str | None) -> None:
+    spec = from_yaml(f"tasks: {{t: {{run: x, checkpoint: true, {fields}}}, other: {{run: x}}}}")
+    cluster = Cluster(nodes(), {"t": behaviour, "other": Behaviour(run_ms=9 * DAY_MS)})
+    cluster.send(submit(spec))
+    cluster.run(3 * DAY_MS)
+    for item in (-1, 0):
+        details = ended_answer(cluster.state.workflows[1], "t", item, cluster.now_ms).details
+        hints = [detail for detail in details if "seen a checkpoint" in detail or "resume_after_timeout" in detail]
+        assert [hint in each for each in hints] == ([True] if hint else [])
 
 
 def test_only_an_implied_retry_ends_after_a_day_of_short_attempts() -> None:

@@ -39,3 +39,26 @@ async def test_a_checkpoint_file_opens_the_window_across_a_daemon_crash(tmp_path
     finally:
         (tmp_path / "down").touch()
         daemon.stop()
+
+
+SAVES_AT_STOP = """
+saved="$FFD_CHECKPOINT_DIR/last.pt"
+if [ -e "$saved" ]; then exit; fi
+trap 'date > "$saved"; exit' TERM
+sleep 600 & wait $!
+"""
+
+
+async def test_a_program_that_saves_only_at_its_time_limit_resumes(tmp_path: Path) -> None:
+    daemon = RealDaemon(tmp_path / "d")
+    train = {"run": SAVES_AT_STOP, "timeout": "5s", "checkpoint": {"resume_after_timeout": True}}
+    await daemon.start()
+    try:
+        async with daemon.client() as client:
+            await client.submit(json.dumps({"name": "w", "tasks": {"t": train}}).encode())
+            with anyio.fail_after(120):
+                async for _ in client.watch("w", token="0.0"):
+                    pass
+            assert (await client.get("w")).state == "succeeded"
+    finally:
+        daemon.stop()

@@ -55,3 +55,11 @@ def test_old_checkpoints_do_not_hide_the_newest(tmp_path, monkeypatch):
     for step in range(1, 21):
         write(tmp_path / f"step-{step}/shard", step)
     assert newest_checkpoint_s(str(tmp_path)) == 20
+
+
+def test_after_a_stop_any_new_file_counts(tmp_path):
+    write(tmp_path / "last.pt", 1)
+    watch = CheckpointWatch(str(tmp_path), 60)
+    assert watch.scan_after_stop(5) is None
+    write(tmp_path / "last.pt", 10)
+    assert [watch.scan_after_stop(12), watch.scan(15), watch.scan_after_stop(20)] == [12, None, 15]

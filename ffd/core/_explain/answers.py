@@ -27,6 +27,7 @@ from ffd.core._scheduler.recovery_holds import active_holds
 from ffd.core._state.apply import State
 from ffd.core._text import SHORTLY_BEFORE, counted, short_duration, some, starts_with_task
 from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.retries import retry_rules
 from ffd.core._workflow.retries.requeue_plan import can_requeue
 from ffd.core.model import RUNTIME_CAUSES, TERMINAL, AttemptId, Cause
 from ffd.core.pages import AnswerPage, Check, Explain
@@ -102,7 +103,9 @@ def _with_cause(
     is_retryable = verb == "failed" and cause.kind in RUNTIME_CAUSES and cause.kind != "error"
     kind = [f"in `retry.causes`, this failure is called {cause.kind}"] if is_retryable else []
     packages = _packages_hint(live, cause.task or task, cause)
-    details = (*_hang_details(cause), *omitted, *_cause_details(cause), *packages, *kind)
+    number = item if item >= 0 else max(cause.item, 0)
+    unretried = _unretried_hint(live, cause.task or task, number, cause) if verb == "failed" else []
+    details = (*_hang_details(cause), *omitted, *_cause_details(cause), *packages, *unretried, *kind)
     return replace(with_details(answer, *details), tail=cause.tail)
 
 
@@ -124,6 +127,20 @@ def _packages_hint(live: LiveWorkflow, name: str, cause: Cause) -> list[str]:
     if task.image or python_lock(task.env) is not None:
         return []
     return ["ffd installed no packages; list them in requirements.txt, which a workflow file must name in `python`"]
+
+
+def _unretried_hint(live: LiveWorkflow, name: str, number: int, cause: Cause) -> list[str]:
+    """Explain why the implied retry of a task with `checkpoint` did not cover an item's failure."""
+    task = live.dag.tasks.get(name)
+    if task is None or not task.retry.is_implied or cause.kind not in ("error", "oom", "timeout"):
+        return []
+    if not retry_rules.is_retryable(task, cause):
+        return ["`checkpoint` does not restart a task after its `timeout`, unless it has `resume_after_timeout: true`"]
+    items = live.tasks[name].items
+    progress = items[number].last_progress if 0 <= number < len(items) else None
+    if progress is not None and progress.opens_window:
+        return []
+    return ["ffd retries it only once it has seen a checkpoint, which takes about a minute after the first save"]
 
 
 def _verdict_texts(cause: Cause) -> list[str]:

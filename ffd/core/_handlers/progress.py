@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core import reports
+from ffd.core._causes.reasons import RUN_TIME_LIMITS
 from ffd.core._cluster.failure_history import item_key
 from ffd.core._handlers.cluster.quarantine import review_node, set_node_timer
 from ffd.core._handlers.step_context import StepContext
@@ -25,6 +26,7 @@ def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> Non
     """Record progress when the task wrapper finds a new checkpoint file.
 
     Ignore the file if the program reports its checkpoints through the SDK, or if the attempt is not running.
+    An attempt that is stopping at its time limit still counts, because it may save only when it is asked to stop.
     """
     work.answer(None)
     current = work.state.current(report.attempt)
@@ -32,7 +34,10 @@ def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> Non
         return
     _, task, item, attempt = current
     reports_through_sdk = item.checkpoint is not None
-    if task.vertex.spec.checkpoint is None or reports_through_sdk or item.state != "running":
+    if task.vertex.spec.checkpoint is None or reports_through_sdk:
+        return
+    is_at_time_limit = attempt.stop_cause is not None and attempt.stop_cause.reason in RUN_TIME_LIMITS
+    if item.state != "running" and not is_at_time_limit:
         return
 
     written_at_ms = work.now_ms - report.age_ms

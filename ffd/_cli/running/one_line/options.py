@@ -107,8 +107,8 @@ OPTIONS = (
     _single_option(
         "--checkpoint",
         "DIR",
-        "Keep this directory. Once ffd has seen a checkpoint there, which takes about a minute, restart COMMAND if it "
-        "fails or exceeds --timeout.",
+        "Keep this directory. Once COMMAND has saved there, restart it if it exceeds --timeout, and about a minute "
+        "later also if it fails.",
         "name a common parent",
     ),
     click.option(
