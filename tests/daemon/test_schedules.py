@@ -153,10 +153,10 @@ async def test_a_run_that_can_never_start_gives_way_to_the_next_time():
     for earlier, source, reason in (
         ([failing], after, "w.1 waited for a retry of tr.1"),
         ([failing, waiting], after, "tr.2 waited for a retry of tr.1"),
-        ([], "{name: w, tasks: {t: {run: a, MISFIT}}}", "w.1 could never start a task"),
-        ([], "{name: w, tasks: {t: {run: a}, u: {needs: [t], run: a, MISFIT}}}", "w.1 could never start a task"),
+        ([], "{name: w, tasks: {t: {run: a, TOO_LARGE}}}", "w.1 could never start a task"),
+        ([], "{name: w, tasks: {t: {run: a}, u: {needs: [t], run: a, TOO_LARGE}}}", "w.1 could never start a task"),
         ([slow], after, ""),
-        ([], "{name: w, tasks: {t: {run: a, MISFIT}, u: {run: a, env: {VIRTUAL_DURATION: 1h}}}}", ""),
+        ([], "{name: w, tasks: {t: {run: a, TOO_LARGE}, u: {run: a, env: {VIRTUAL_DURATION: 1h}}}}", ""),
         ([], "{name: w, tasks: {t: {run: a, approve: ['user:second']}}}", ""),
     ):
         site = Site()
@@ -165,7 +165,7 @@ async def test_a_run_that_can_never_start_gives_way_to_the_next_time():
             for each in earlier:
                 await site.submit(each)
             await site.set(
-                "* * * * *", replace(SHORT, source=source.replace("MISFIT", "resources: {cpus: 999}").encode())
+                "* * * * *", replace(SHORT, source=source.replace("TOO_LARGE", "resources: {cpus: 999}").encode())
             )
             await anyio.sleep(130)
             assert await site.outcomes() == ["started", "started" if reason else "skipped"], source

@@ -38,7 +38,7 @@ def checked_trigger(triggers: Mapping[str, bytes], key: str, on: str, command: S
                 queue.append(following)
     if on == started:
         hint = "give the scheduled workflow another name"
-        raise Refusal(f"each success of {on} would start {on} again, for ever", code="conflict", field="on", hint=hint)
+        raise Refusal(f"each success of {on} would start {on} again, forever", code="conflict", field="on", hint=hint)
     if on in through:
         message = f"{on} would start {started}, which already leads to {on}, so the runs would never stop"
         hint = f"change or delete a schedule in that cycle: {some(through[on])}"

@@ -269,7 +269,7 @@ class Collector:
         self._receipts.outboxes.setdefault(owner, Outbox()).add(message.key, news, self._clock.wall_ms())
 
     def _is_new_omission(self, key: str, at_ms: int) -> bool:
-        """Return whether `key` was not told within `REPEAT_MS`, and if so, record that it is told now."""
+        """Return whether `key` was not reported within `REPEAT_MS`, and if so, record that it is reported now."""
         told = self._receipts.told_omissions
         if key in told and abs(at_ms - told[key]) < REPEAT_MS:
             return False

@@ -75,12 +75,12 @@ def lasting_obstacle(state: State, workflow: int) -> str:
                 return f"{live.handle} waited for a retry of {run.handle}"
             if run.is_pending and run.workflow not in chain:
                 chain.append(run.workflow)
-        if reason := _misfit_reason(state, live):
+        if reason := _why_it_never_fits(state, live):
             return f"{live.handle} could never start a task: {reason}"
     return ""
 
 
-def _misfit_reason(state: State, live: LiveWorkflow) -> str:
+def _why_it_never_fits(state: State, live: LiveWorkflow) -> str:
     """Explain why none of a run's unfinished items can ever start. Return "" if one can, or has already run."""
     if not (state.nodes or state.capacity.batch_pools):  # It is too early to tell.
         return ""

@@ -110,7 +110,7 @@ def _with_cause(
 
 
 def _short_text(cause: Cause) -> str:
-    """Return a few words for a cause whose message is too long. Only ffd's own cancellations give a reason."""
+    """Return a summary of a cause whose message is too long. Only ffd's own cancellations give a reason."""
     if cause._is_restart:
         return "a user restarted it"
     if cause.kind == "cancelled" and cause.reason == "user" and ": " in cause.message:

@@ -22,7 +22,7 @@ from ffd.core.model import TERMINAL, Cause
 
 
 def failure_behind_approvals(live: LiveWorkflow, asking: str = "") -> Cause | None:
-    """Return the failure with which a run ends because only approvals are left, or None if the run goes on.
+    """Return the failure with which a run ends because only approvals are left, or None if the run continues.
 
     `asking` names a task that is about to ask for approval.
     """
