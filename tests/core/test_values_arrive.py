@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from ffd._cli.viewing.compare import FORMULA_STARTS, csv_text
 from ffd._source import compile_source
+from ffd.core._expr import ExprError, parse_text, render_content
 from ffd.core.events import AttemptLaunching
 from ffd.testing._builders import from_yaml, nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster
@@ -156,6 +157,55 @@ def test_floats_stay_numbers_in_yaml(seed, tmp_path):
         assert yaml.safe_load((tmp_path / "e.yml").read_text()) == {"d": value}
 
 
+QUOTED = """# it's "
+a: "@"  # "
+b: [it's, "Say: \\"@\\" @", {c: "@"}]
+d: |  # "
+  "x@x'
+
+  y: "x@x
+e: echo "hi
+f:
+- "@"
+"""
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_text_in_quotes_arrives_in_yaml_and_json_files(seed):
+    for text in (*texts(seed), "\x85\u2028\x7f", "007"):
+        block = re.sub(r"[\r\x1b\x7f\x85\u2028]", "", text)  # A block scalar has no escapes.
+        files = {"a.json": '{"a":"@",\n\t"b": ["it\'s \\"", "#@"]}', "a.yml": 'a: "@"', "a.txt": '"@"'}
+        launch = launch_with(text, run="x", files={name: files[name].replace("@", "${{ item }}") for name in files})
+        assert json.loads(launch.files["a.json"]) == {"a": text, "b": ["it's \"", f"#{text}"]}
+        assert yaml.safe_load(launch.files["a.yml"]) == {"a": text}
+        assert launch.files["a.txt"] == f'"{text}"'
+
+        template = QUOTED.replace("@", "${{ item }}")
+        assert yaml.safe_load(launch_with(block, run="x", files={"a.yaml": template}).files["a.yaml"]) == {
+            "a": block,
+            "b": ["it's", f'Say: "{block}" {block}', {"c": block}],
+            "d": f'"x{block}x\'\n\ny: "x{block}x\n',
+            "e": 'echo "hi',
+            "f": [block],
+        }
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_unquoted_text_arrives_in_yaml_unless_it_is_a_yaml_value(seed):
+    prompts = [text for text in texts(seed, 30) if re.search(r"\A[^\n\[{'\"]", text) and text.strip("~1.:+-e8")]
+    cases = {**{text: text for text in prompts}, "a #1": "a #1", "Q: why": "Q: why", "*": "*"}
+    for text, value in {**cases, "true": True, "-5": -5, "[1, 2]": [1, 2], "\n  k: 1": {"k": 1}}.items():
+        launch = launch_with(text, run="x", files={"a.yaml": "a: ${{ item }}  # note\nb:\n- ${{ item }}\n"})
+        assert yaml.safe_load(launch.files["a.yaml"]) == {"a": value, "b": [value]}
+
+
+def test_single_quotes_in_yaml_hold_one_line():
+    template = parse_text("a: 'it''s ${{ x }}'")
+    assert yaml.safe_load(render_content(template, lambda _: "'\"\\", path="a.yaml")) == {"a": "it's '\"\\"}
+    with pytest.raises(ExprError, match="use double"):
+        render_content(template, lambda _: "a\nb", path="a.yaml")
+
+
 def test_a_float_in_a_path_is_the_same_everywhere():
     path = "out/lr${{ item }}"
     config = f"dir: {path}\nother: ${{{{ item }}}}/out\n"
@@ -186,6 +236,8 @@ def test_a_csv_reader_gets_the_values_back_and_no_formula(seed):
         ({"run": "train", "files": {"c.yaml": "eps: @"}}, 0.1, True),
         ({"run": "train @"}, "[0.1,0.2]", True),
         ({"run": "for s in @; do train $s; done"}, "1 2", True),
+        ({"run": "train", "files": {"c.yaml": 'a: @\nb: "@"'}}, "it's a, b", True),
+        ({"run": "train", "files": {"c.yaml": "a: @"}}, "a #1", False),
         ({"run": "train @"}, "part[12].csv", False),
         ({"run": "train @"}, "a b", False),
         ({"run": "train \\\n x=@"}, "*", False),

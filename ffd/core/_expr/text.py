@@ -14,6 +14,7 @@ import msgspec
 
 from ffd.core._expr.lexer import TOKEN
 from ffd.core._expr.limits import LIMITS, ExprError, Problem
+from ffd.core._expr.yaml_strings import escaped
 from ffd.core.spec import Template, Text
 
 OPEN, CLOSE = "${{", "}}"
@@ -92,26 +93,28 @@ def render_text(text: Text, evaluate: Callable[[str], Any], *, limit_bytes: int 
     return _check_string(_render_up_to(text, evaluate, limit_bytes), limit_bytes)
 
 
-def render_content(text: Text, evaluate: Callable[[str], Any], *, is_yaml: bool = False) -> str:
+def render_content(text: Text, evaluate: Callable[[str], Any], *, path: str = "") -> str:
     """Render a template as the contents of a file, in which any character is allowed.
 
-    With `is_yaml`, an expression that is a whole YAML value is written by `yaml_text`.
+    If `path` names a YAML or JSON file, text is escaped for it, and a whole YAML value is written by `yaml_text`.
 
     Raise `ExprError` if the rendered template has more than `LIMITS.files_bytes` characters.
     """
     if isinstance(text, str):
         return text
-    content = _render_up_to(text, evaluate, LIMITS.files_bytes, is_yaml)
+    content = _render_up_to(text, evaluate, LIMITS.files_bytes, path)
     if len(content) > LIMITS.files_bytes:
         raise ExprError(f"a file in `files` is longer than {LIMITS.files_bytes:,} bytes", field="files_bytes")
     return content
 
 
-def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: int, is_yaml: bool = False) -> str:
+def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: int, path: str = "") -> str:
     """Render a template, but stop as soon as the result is longer than `limit_chars`.
 
     A result over the limit may be incomplete, so the caller must check the length and reject it.
     """
+    is_yaml = bool(path) and YAML_FILE.search(path) is not None
+    needs_escapes = path.endswith((".yaml", ".yml", ".json", ".jsonl"))
     pieces: list[str] = []
     length = 0
     for index, part in enumerate(text.parts):
@@ -119,6 +122,8 @@ def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: i
         if index % 2:
             write = yaml_text if is_yaml and _is_whole_value(text, index) else stringify
             piece = write(evaluate(part))
+            if needs_escapes:
+                piece = escaped(piece, text, index // 2)
         pieces.append(piece)
         length += len(piece)
         if length > limit_chars:

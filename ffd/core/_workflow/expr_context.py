@@ -30,7 +30,7 @@ from ffd.core._expr import (
     render_text,
 )
 from ffd.core._expr.key_order import KeyOrder
-from ffd.core._expr.text import YAML_FILE, stringify, yaml_text
+from ffd.core._expr.text import stringify, yaml_text
 from ffd.core._packed_env import entry_value
 from ffd.core._text import utc_text
 from ffd.core._workflow.checkpoints.kept import available, value_of
@@ -173,8 +173,7 @@ class ExprContext(Mapping[str, Any]):
             if name in shared:
                 contents[path] = shared[name]
             else:
-                is_yaml = self.keeps_values and YAML_FILE.search(path) is not None
-                contents[path] = render_content(text, self.evaluate_source, is_yaml=is_yaml)
+                contents[path] = render_content(text, self.evaluate_source, path=path if self.keeps_values else "")
             if isinstance(text, Template) and not _depends_on_item(text):
                 shared[name] = contents[path]
             remaining_bytes -= len(contents[path].encode("utf-8", "replace"))
