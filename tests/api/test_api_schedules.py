@@ -73,6 +73,18 @@ async def test_only_force_replaces_or_deletes_the_schedule_of_a_colleague(shared
     assert await ana.schedules() == []
 
 
+async def test_resuming_a_colleagues_schedule_gives_no_right_to_replace_it(shared: Shared) -> None:
+    ana, colleague = shared.users["ana"], shared.owner
+    await ana.set_schedule("s", NEVER, STORED)
+    await colleague.pause_schedule("s")
+    resumer = (await colleague.resume_schedule("s")).owner
+    with pytest.raises(Refusal, match=f"was set by ana, and resumed by {resumer}"):
+        await colleague.set_schedule("s", NEVER, STORED)
+    with pytest.raises(Refusal, match="was set by ana"):
+        await colleague.remove_schedule("s")
+    assert (await colleague.remove_schedule("s", force=True)).owner == resumer
+
+
 async def test_http_sets_a_schedule_on_a_success(shared: Shared) -> None:
     status, page = await http(shared, "PUT", "s", json={"on": "lm", "source": SOURCE.decode(), "project": "research"})
     assert (status, page["timetable"]["on"], page["timetable"]["overlap"]) == (200, "lm", "allow")

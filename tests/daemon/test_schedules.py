@@ -202,10 +202,16 @@ async def test_each_omitted_run_and_each_change_of_owner_is_an_event():
         await site.schedules.pause(site.access("second"), "s", "")
         await site.schedules.resume(site.access(), "s", "")
         await site.schedules.remove(site.access("second"), "s", "", force=True)
+        await site.set("never")
+        await site.schedules.pause(site.access(), "s", "")
+        await site.schedules.resume(site.access("second"), "s", "")
+        await site.schedules.remove(site.access("second"), "s", "", force=True)
         assert [(event.owner, event.action, event.by) for event in await site.events(ev.ScheduleTaken)] == [
             ("first", "replaced", "second"),
             ("second", "resumed", "first"),
             ("first", "deleted", "second"),
+            ("first", "resumed", "second"),
+            ("first", "deleted", "second"),  # Its author is told, although the other user owned it by then.
         ]
 
 

@@ -54,6 +54,17 @@ async def author_of(records: Records, key: str, page: SchedulePage) -> str:
     return page.owner if record is None else record.decode()
 
 
+async def refuse_unless_own(access: Access, key: str, page: SchedulePage, verb: str, alternative: str) -> None:
+    """Raise `Refusal` (`conflict`) unless the caller is both the owner and the author of the schedule."""
+    author = await author_of(access.engine.records(), key, page)
+    if author == page.owner == access.principal.name:
+        return
+    whose = f"belongs to {author}" if author == page.owner else f"was set by {author}, and resumed by {page.owner}"
+    message = f"the schedule {page.name} in {page.project} {whose}"
+    hint = f"{alternative}, or {verb} it with --yes (`force` in the API)"
+    raise access.refused(Refusal(message, code="conflict", field="force", hint=hint), page.project, page.name)
+
+
 async def for_run_of(access: Access, key: str, page: SchedulePage) -> Access:
     """Return the access with which the caller submits a run of the schedule `key`."""
     author = await author_of(access.engine.records(), key, page)

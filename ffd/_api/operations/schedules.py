@@ -43,9 +43,11 @@ from ffd._api.operations.schedule_owners import (
     AUTHORS,
     OWNERS,
     blocked_reason,
+    author_of,
     check_owner,
     for_run_of,
     keep_author,
+    refuse_unless_own,
     take_ownership,
 )
 from ffd._api.operations.schedule_triggers import (
@@ -194,7 +196,7 @@ class Schedules:
             if locked.page is None:
                 await self._check_count(project)
             elif not force:
-                self._refuse_unless_own(access, locked.page, "replace", "choose another name")
+                await refuse_unless_own(access, locked.key, locked.page, "replace", "choose another name")
             trigger = None
             if timetable.on:
                 trigger = checked_trigger(await locked.records.cached(TRIGGERS), locked.key, timetable.on, command)
@@ -208,17 +210,10 @@ class Schedules:
             changes = {**locked.changes(page), **owner_changes, SUBMISSIONS + locked.key: stored}
             changes[TRIGGERS + locked.key] = trigger
             changes[AUTHORS + locked.key] = None
-            await locked.write(access, page, changes, detail, _news_for_owner(access, old, "replaced"))
+            await locked.write(access, page, changes, detail, await _news_of_loss(access, locked.key, old, "replaced"))
         page = await with_contents(page, submission, self._submitter, access.team)
         warnings += await unknown_name_warnings(access, page)
         return replace(await self._described(page), warnings=checked.warnings + warnings)
-
-    def _refuse_unless_own(self, access: Access, page: SchedulePage, verb: str, alternative: str) -> None:
-        if page.owner == access.principal.name:
-            return
-        message = f"the schedule {page.name} in {page.project} belongs to {page.owner}"
-        hint = f"{alternative}, or {verb} it with --yes (`force` in the API)"
-        raise access.refused(Refusal(message, code="conflict", field="force", hint=hint), page.project, page.name)
 
     async def _check_count(self, project: str) -> None:
         team, limit = project.partition("/")[0], self._limits.schedules_count
@@ -295,12 +290,12 @@ class Schedules:
         return replace(await self._described(page), warnings=warnings)
 
     async def remove(self, access: Access, name: str, project: str, *, force: bool = False) -> SchedulePage:
-        """Delete a schedule. Another user's needs `force`."""
+        """Delete a schedule. One that another user has set or resumed needs `force`."""
         async with self._found(access, name, project) as (locked, page):
             if not force:
-                self._refuse_unless_own(access, page, "delete", "ask its owner")
+                await refuse_unless_own(access, locked.key, page, "delete", "ask your colleague")
             changes = {prefix + locked.key: None for prefix in (PAGES, SUBMISSIONS, OWNERS, AUTHORS, TRIGGERS)}
-            await locked.write(access, page, changes, news=_news_for_owner(access, page, "deleted"))
+            await locked.write(access, page, changes, news=await _news_of_loss(access, locked.key, page, "deleted"))
             self._waiting.pop(PAGES + locked.key, None)
         return page
 
@@ -581,6 +576,13 @@ def _news_for_owner(access: Access, page: SchedulePage, what: str) -> ReportSche
     """Return the news that the caller has taken `page` from its owner, or None if it is new or the caller's own."""
     caller = access.principal.name
     return None if page.owner in ("", caller) else _news(page, what, by=caller)
+
+
+async def _news_of_loss(access: Access, key: str, page: SchedulePage, what: str) -> ReportSchedule | None:
+    """Return the news that the caller has replaced or deleted `page`. If the caller owns it, tell its author."""
+    if page.owner == access.principal.name:
+        page = replace(page, owner=await author_of(access.engine.records(), key, page))
+    return _news_for_owner(access, page, what)
 
 
 def _noted(page: SchedulePage, run: ScheduleRun) -> SchedulePage:

@@ -73,7 +73,7 @@ class SetCommand(OneLineCommand):
     default="12h",
     help="After downtime, start the latest missed run if it is at most this late. Default: 12h.",
 )
-@click.option("-y", "--yes", is_flag=True, help="Replace the schedule even if another user owns it.")
+@click.option("-y", "--yes", is_flag=True, help="Replace the schedule even if another user has set or resumed it.")
 @params_options
 @output.object_option
 @job_options
@@ -281,7 +281,7 @@ async def _with_uploaded_inputs(
 
 @schedule.command(cls=ClientCommand)
 @NAME
-@click.option("-y", "--yes", is_flag=True, help="Delete the schedule even if another user owns it.")
+@click.option("-y", "--yes", is_flag=True, help="Delete the schedule even if another user has set or resumed it.")
 @pass_session
 def rm(session: Session, name: str, yes: bool = False) -> None:
     """Delete a schedule. The runs that it started stay, and unfinished ones continue."""
