@@ -118,7 +118,7 @@ def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: s
     the task's other items continue. To cancel many runs, select them with `ffd ls`:
 
     \b
-      ffd ls --name tick --state accepted --state running -n 100000 -o name | xargs ffd cancel
+      ffd ls --by USER --name tick --state accepted --state running -n 100000 -o name | xargs ffd cancel
     """
     if waiting == bool(targets):
         raise click.UsageError("specify either REF or --waiting")
@@ -203,9 +203,9 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
 def set_(session: Session, target: refs.Target, changes: tuple[str, ...], yes: bool, key: str) -> int:
     """Change a run's priority, wait, description, ttl or tags.
 
-    `priority` is from 0 to 1000, or to the project's maximum. A higher priority starts first, and can stop the
-    project's running tasks of a lower priority, which start again later. A personal daemon without a settings file
-    stops only tasks that have a checkpoint.
+    `priority` is from 0 to 1000, or to the project's maximum. A higher priority starts first, and can stop your
+    running tasks, and colleagues' tasks that have a checkpoint. They start again later. A personal daemon without a
+    settings file stops only tasks that have a checkpoint.
 
     `after` replaces the runs that this run waits for (--after). Separate several with commas. An empty value ends the
     wait, and this run gets the files that the other run has by then, such as those of its best trial.
