@@ -72,6 +72,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
         omitted_outputs_count: The number of outputs that were too large or too many to include.
         retried_by: The user who started the current round with a manual retry, or "".
         by_display_name, retried_by_display_name: The display names of those users, or "".
+        retried_unchanged: Whether another user has retried the run, and it is still as its submitter chose it.
         warning: An item that needs attention, and the first doubt. If there is neither, in a list of workflows this
             field names a running item with a NaN metric or a restarted service.
         expires_at_ms: When a finished workflow is deleted with its files, or 0 if no period applies.
@@ -122,6 +123,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     outputs: dict[str, Any] | None = None
     omitted_outputs_count: int = 0
     retried_by: str = ""
+    retried_unchanged: bool = False
     by_display_name: str = ""
     retried_by_display_name: str = ""
     warning: str = ""

@@ -86,6 +86,7 @@ def test_a_colleague_can_retry_the_run_but_not_change_or_enter_it(users: Users) 
     assert used(bo, "guarded.1/main#2") == "ana"
     assert "exec permission" in bo("shell", "guarded.1/main", "--", "true", code=4).stderr
     assert "exec permission" in bo("cp", "guarded.1/main:.", "copy", code=4).stderr
+    assert ana("shell", "guarded.1/main", "--", "sh", "-c", "echo $KEY").stdout.strip() == VALUES["ana"]
 
 
 def test_a_colleague_cannot_restart_the_run_with_their_file_or_move_its_wait(users: Users) -> None:
@@ -114,6 +115,7 @@ def test_a_colleagues_code_never_gets_a_secret_that_is_stored_later(users: Users
     put(ana, "trap/key", VALUES["project"])
     ana("run", file(ana, "trap", "trap/key", "false"), code=1)
     bo("retry", "trap.1", "--with", file(bo, "trap", "trap/key", "exit 3"), "--wait", "--yes", code=1)
+    assert "last retried trap.1" in ana("shell", "trap.1/main", "--", "true", code=4).stderr
     put(ana, "trap/key?mine=true", VALUES["ana"])
     ana("retry", "trap.1", "--wait", "--yes", code=1)
     assert "do not get your personal trap/key" in ana("run", "--from", "trap.1", code=1).stderr
@@ -148,7 +150,7 @@ def test_a_schedule_gives_personal_secrets_only_to_the_user_who_set_it(users: Us
     bo("schedule", "pause", "nightly")
     assert "bo set this schedule" in ana("schedule", "resume", "nightly").stderr
     assert run(ana) == "project"
-    ana("schedule", "set", "nightly", "nightly.json", "--cron", "@yearly")
+    ana("schedule", "set", "nightly", "nightly.json", "--cron", "@yearly", "--yes")
     assert run(ana) == "ana"
 
 

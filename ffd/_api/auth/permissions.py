@@ -61,11 +61,12 @@ def holds(principal: Principal, need: str, project: str | None = None) -> bool:
 
 
 def owner_of(page: WorkflowPage) -> str:
-    """Return the user who submitted a workflow, or "" if another user has retried it or replaced its file.
+    """Return the user who submitted a workflow, or "" if it was changed and another user last started it.
 
     Such a workflow can run the code and parameters of one user on the files of the other, so it belongs to neither.
+    An unchanged retry, such as an operator's after a node failure, runs only what the submitter chose.
     """
-    return page.by if page.retried_by in ("", page.by) else ""
+    return page.by if page.retried_by in ("", page.by) or page.retried_unchanged else ""
 
 
 def may_enter_own(principal: Principal, project: str | None = None) -> bool:

@@ -34,7 +34,6 @@ from ffd.protocol.role_shapes import RoleBinding
 from ffd.protocol.shapes import Caller
 
 DEFAULT_PROJECT = "default"
-NOT_OWN = ", and another user submitted or last retried the run"
 
 
 async def _always_valid() -> None:
@@ -168,7 +167,9 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         if is_for_owners and owner == self.principal.name:
             return
         if project == ALL or self.may_use(project):
-            message = denial(self.principal, verb, _need(verb), project) + (NOT_OWN if is_for_owners else "")
+            message = denial(self.principal, verb, _need(verb), project)
+            if is_for_owners:
+                message += f", and another user submitted or last retried {target or 'the run'}"
             hint = denial_hint(self.principal, _need(verb), project)
         else:
             message = f"{self.principal.name} does not have access to project {project}"

@@ -193,11 +193,11 @@ declare namespace Api {
     params?: Record<string, any>; task_count?: number; counts?: Record<string, number>; accepted_at_ms?: number;
     started_at_ms?: number; ended_at_ms?: number; cause?: Cause | null; number?: number; ref?: string; code?: string;
     code_commit?: string; archived?: boolean; outputs?: Record<string, any> | null; omitted_outputs_count?: number;
-    retried_by?: string; by_display_name?: string; retried_by_display_name?: string; warning?: string;
-    expires_at_ms?: number; will_be_archived?: boolean; doubts?: Array<DoubtPage>; result_count?: number;
-    results?: Record<string, any>; missing_results?: Record<string, string>; after?: string; after_state?: string;
-    attention?: string; gpu_millis?: number; first_attempt_at_ms?: number | null; after_runs?: Array<string>;
-    after_files?: string; unranked_metrics?: Record<string, any>; command?: string; tags?: Array<string>;
-    inputs?: Array<InputPage>; gpu_hours?: number | null; }
+    retried_by?: string; retried_unchanged?: boolean; by_display_name?: string; retried_by_display_name?: string;
+    warning?: string; expires_at_ms?: number; will_be_archived?: boolean; doubts?: Array<DoubtPage>;
+    result_count?: number; results?: Record<string, any>; missing_results?: Record<string, string>; after?: string;
+    after_state?: string; attention?: string; gpu_millis?: number; first_attempt_at_ms?: number | null;
+    after_runs?: Array<string>; after_files?: string; unranked_metrics?: Record<string, any>; command?: string;
+    tags?: Array<string>; inputs?: Array<InputPage>; gpu_hours?: number | null; }
   interface _NeededFile { task: string; path: string; role: string; python_minor?: number; may_appear?: boolean; }
 }
