@@ -272,15 +272,25 @@ def _shortages(node: NodeCapacity, ask: Resources) -> Iterator[tuple[float, floa
 # ----------------------------------------------------------------------------------------------------------- holders
 
 
-def holders_on(state: State, nodes: Ints, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
-    """Describe the attempts that hold resources on `nodes`, which is an array of node indices.
+def holders_on(state: State, near: Nearest, sight: Visibility, now_ms: int) -> tuple[HolderPage, ...]:
+    """Describe the attempts that hold resources on the nodes of `near`.
 
-    Only the few attempts that are expected to end first are listed (see `holder_pages`).
+    An attempt without GPUs is not in the way on a node that lacks only GPUs. Only the few attempts that are expected to
+    end first are listed (see `holder_pages`).
     """
-    wanted = {state.capacity.order[index].node.name for index in nodes.tolist()}  # membership tests only
-    scanned = islice(state.active_attempts(), MAX_HOLDERS_SCANNED)
-    attempts = [attempt for attempt, running, _ in scanned if any(place.node in wanted for place in running.places)]
+    wanted = {state.capacity.order[index].node.name for index in near.nodes.tolist()}  # membership tests only
+    attempts = []
+    for attempt, running, _ in islice(state.active_attempts(), MAX_HOLDERS_SCANNED):
+        nodes = [place.node for place in running.places if place.node in wanted]
+        if near.part is not None and attempt not in state.allocations.with_gpus:
+            nodes = [name for name in nodes if not _lacks_only_gpus(state.capacity.nodes[name], near.part.ask)]
+        if nodes:
+            attempts.append(attempt)
     return holder_pages(state, attempts, sight, now_ms)
+
+
+def _lacks_only_gpus(node: NodeCapacity, ask: Resources) -> bool:
+    return [unit for _, _, unit, _ in _shortages(node, ask)] == ["GPU"]
 
 
 def is_reservation_intact(state: State, reservation: Reservation, now_ms: int) -> bool:

@@ -56,7 +56,7 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
     exam.findings.note("space", *near.notes, *avoided)
     detail = "; ".join((near.detail + _elastic_text(exam), *avoided))
     if not exam.holders and not exam.is_cause_only:
-        exam.holders = holders_on(state, near.nodes, exam.visibility, exam.now_ms)
+        exam.holders = holders_on(state, near, exam.visibility, exam.now_ms)
     return Check(name="space", verdict="wait", detail=detail, facts=near.facts)
 
 
