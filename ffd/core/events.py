@@ -625,7 +625,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
         changed_inputs: The new content of all inputs that changed during a successful attempt.
         gpu_models: As in `Attempt.models`. Empty before format 16, and if the attempt was never launched.
         exited_at_ms: When its last replica ended, if the leader learned of that late. Otherwise 0.
-        lost_ms: For a preemption, how long it had worked without saving. Otherwise 0.
+        lost_ms: For a preemption, how long it had worked since its last known checkpoint. Otherwise 0.
     """
 
     attempt: AttemptId

@@ -18,6 +18,7 @@ from ffd.core._views.tenants import quota_pages
 from ffd.core._views.why import explain
 from ffd.core.commands import SetQuota
 from ffd.core.pages import Explain
+from ffd.core.reports import _CheckpointFound
 from ffd.core.spec import Checkpoint, Timeouts
 from ffd.testing._builders import gpus, nodes, spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster
@@ -282,3 +283,30 @@ def test_random_users_lose_no_unsaved_work_to_each_other_and_all_finish(seed: in
         user, saves = runs[event.attempt.workflow]
         own_runs = [f"run{other}.1/" for other in runs if runs[other][0] == user]
         assert saves or any(name in event.cause.message for name in own_runs), event
+
+
+@pytest.mark.parametrize(("saved_after_min", "unsaved_min"), [(None, 30), (20, 10), (30, 0)])
+def test_a_preemption_reports_the_time_since_the_last_known_checkpoint(
+    saved_after_min: int | None, unsaved_min: int
+) -> None:
+    cluster = Lab()
+    start(cluster, "ann", 4, run_ms=9 * HOUR_MS, checkpoint=Checkpoint())
+    cluster.run(30 * MINUTE_MS + 1_000)
+    if saved_after_min is not None:
+        ((attempt, _, _),) = cluster.state.active_attempts()
+        cluster.send(_CheckpointFound(attempt, (30 - saved_after_min) * MINUTE_MS))
+    start(cluster, "bob", 4, priority=600)
+    cluster.run(MINUTE_MS)
+    (ended,) = [event for _, event in cluster.event_log if isinstance(event, ev.AttemptEnded)]
+    assert ended.lost_ms // MINUTE_MS == unsaved_min
+
+
+def test_a_colleagues_task_without_gpus_is_not_in_the_way_on_a_node_that_lacks_only_gpus() -> None:
+    cluster = Lab()
+    start(cluster, "ann", 0)
+    start(cluster, "bob", 4)
+    start(cluster, "cat", 4)
+    last = start(cluster, "dan", 4)
+    cluster.run(1_000)
+    page = explain(cluster.state, last, "t", 0, cluster.now_ms)
+    assert [holder.gpu_millis for holder in page.holders] == [4_000]

@@ -202,7 +202,7 @@ async def test_a_schedule_that_skips_each_minute_is_told_once_in_12_hours(mailbo
 
 
 @pytest.mark.parametrize(
-    ("ran_s", "checkpoint", "is_told"), [(600, None, True), (20, None, False), (600, Checkpoint(), False)]
+    ("ran_s", "checkpoint", "is_told"), [(600, None, True), (20, None, False), (600, Checkpoint(), True)]
 )
 @simulated
 async def test_a_preemption_is_a_problem_if_it_lost_unsaved_work(mailbox, ran_s, checkpoint, is_told):
@@ -214,8 +214,8 @@ async def test_a_preemption_is_a_problem_if_it_lost_unsaved_work(mailbox, ran_s,
             await site.engine.ask(Drain(nodes=("n0",), by="bo"))
             await anyio.sleep(MINUTE_S)
             await site.engine.ask(Uncordon(nodes=("n0",), by="bo"))
-    assert mailbox.subjects() == (["wf.1 lost unsaved work in a preemption"] if is_told else [])
-    assert not is_told or "main lost 10m00s: n0 was drained by bo" in mailbox.body()
+    assert mailbox.subjects() == (["wf.1 was preempted with unsaved work"] if is_told else [])
+    assert not is_told or "worked for 10m00s without a known checkpoint: n0 was drained by bo" in mailbox.body()
 
 
 @simulated

@@ -42,8 +42,8 @@ from ffd._api.operations.schedule_contents import (
 from ffd._api.operations.schedule_owners import (
     AUTHORS,
     OWNERS,
-    blocked_reason,
     author_of,
+    blocked_reason,
     check_owner,
     for_run_of,
     keep_author,

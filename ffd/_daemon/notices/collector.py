@@ -222,8 +222,9 @@ class Collector:
             return Happening(f"cancelled by {data['by'] or 'ffd'}", ("problem", "end"), "cancellation", data["by"])
         elif event.type == "attempt.ended":
             if data.get("lost_ms", 0) >= LOSS_MS and data["cause"].get("reason") not in RESTARTS:
-                note = f"{event.task} lost {terminal.duration(data['lost_ms'])}: {data['cause'].get('message', '')}"
-                return Happening("lost unsaved work in a preemption", ("problem",), "preemption", note=note)
+                worked, why = terminal.duration(data["lost_ms"]), data["cause"].get("message", "")
+                note = f"{event.task} had worked for {worked} without a known checkpoint: {why}"
+                return Happening("was preempted with unsaved work", ("problem",), "preemption", note=note)
         elif event.type in PROBLEMS:
             reason = data.get("reason") or data.get("doubt", {}).get("kind", "")
             if event.type == "task.unapproved":

@@ -473,7 +473,7 @@ FIELDS: Mapping[str, str] = {
     "labels": "labels of the workflow",
     "weakened_approvals": "tasks whose approval the updated workflow file removed or weakened",
     "large_tasks": "tasks with too many items to list in `items`; each retried item gets an `item.ready` event",
-    "lost_ms": "how long a preempted attempt had worked without saving",
+    "lost_ms": "how long a preempted attempt had worked since its last known checkpoint",
     "max_priority": "the highest priority that the tenant's workflows can have",
     "max_run_ms": "the longest time that one of the tenant's attempts may run; 0 means no limit",
     "metrics": "the progress and metrics that the task reported last, by name",

@@ -12,7 +12,7 @@ from ffd.core._handlers.faults.driver_problems import driver_warning
 from ffd.core._handlers.faults.service_failures import restart_warnings
 from ffd.core._handlers.nvlink_warning import nvlink_warning
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._quota.accounting import lost_since_ms
+from ffd.core._quota.accounting import is_unconfirmed, lost_since_ms, unconfirmed_since_ms
 from ffd.core._text import LOST_DIRECTORY, LOST_PROGRESS, NEEDS_ATTENTION
 from ffd.core.model import CANCELLATION_CAUSES, Attempt, Cause, Item
 from ffd.core.spec import Task
@@ -67,11 +67,18 @@ def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, o
 
 
 def lost_by_preemption_ms(task: Task, item: Item, attempt: Attempt, cause: Cause | None, ended_at_ms: int) -> int:
-    """Return how long a preempted attempt had worked without saving, before its grace period. Others get 0."""
+    """Return how long a preempted attempt had worked since its last known checkpoint. Others get 0.
+
+    The grace period does not count. Unlike the goodput, this does not assume that the program saved when it was asked
+    to stop, because many programs save only at intervals.
+    """
     if cause is None or cause.kind != "preempted":
         return 0
     stopped_at_ms = min(item.since_at_ms, ended_at_ms) if attempt.stop_cause else ended_at_ms
-    return max(0, stopped_at_ms - lost_since_ms(task, attempt, stopped_at_ms, ended_at_ms))
+    since_ms = lost_since_ms(task, attempt, stopped_at_ms, ended_at_ms)
+    if is_unconfirmed(task, attempt):
+        since_ms = unconfirmed_since_ms(attempt, since_ms)
+    return max(0, stopped_at_ms - since_ms)
 
 
 def _lost_progress_warning(item: Item, attempt: Attempt, outcome: str) -> str | None:
