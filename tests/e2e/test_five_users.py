@@ -55,13 +55,13 @@ async def count_changes(client: Client, run: WorkflowPage) -> int:
 
     Also check that the run has preempted no other user's task.
     """
-    history = await client.history(str(run.id))
-    for event in history.events:
+    log = await client.story(str(run.id))
+    for event in log.events:
         if event.kind == "PreemptionCaused":
             for handle in re.findall(r"\bft\.\d+", event.text):
                 assert (await client.get(handle)).by == run.by, event.text
-    cancellations = [event for event in history.events if event.kind == "WorkflowDoomed" and "cancel" in event.text]
-    return len(cancellations) + sum(event.kind in CONTROL_EVENTS for event in history.events)
+    cancellations = [event for event in log.events if event.kind == "WorkflowDoomed" and "cancel" in event.text]
+    return len(cancellations) + sum(event.kind in CONTROL_EVENTS for event in log.events)
 
 
 class Team:
