@@ -199,6 +199,8 @@ class Calls:
             problem["hint"] = (
                 "a task token cannot be used to manage workflows; pass a user's token to ffd.connect(token=...)"
             )
+        if str(problem.get("detail")).startswith("unknown field `submitter_env`"):
+            problem["hint"] = "the daemon is older than this client; restart it with this version of ffd"
         error = error_of(self._target, problem, response.status < 500)
         if isinstance(error, Unavailable) and not isinstance(error, RateLimited):
             self.cut()

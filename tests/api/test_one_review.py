@@ -38,7 +38,6 @@ class Fault(NamedTuple):
 
 WARNED = [
     Fault({"run": "echo lr={{ params.lr }}"}, "{{"),
-    Fault({"run": "echo '${{ params.lr }}'"}, "quotes"),
     Fault({"run": "true", "image": "python:3.12"}, "`image` is ignored"),
     Fault({"run": "bash job.sh"}, "#SBATCH lines in job.sh"),
     Fault({"run": "#SBATCH -N 2\ntrue"}, "#SBATCH lines in `run`"),
@@ -50,6 +49,7 @@ WARNED = [
     Fault({"run": "true", "cache": {"files": ["train.py"]}}, "no `base_dir`", ("nowhere",)),
 ]
 REFUSED = [
+    Fault({"run": "echo '${{ params.lr }}'"}, "quotes"),
     Fault({"run": "echo ${SEED:-0}", "cache": True}, "the script reads SEED"),
     Fault({"run": "bash seed.sh", "cache": True}, "seed.sh reads SEED"),
     Fault({"run": "true", "foreach": [1, 2], "checkpoint": {"path": "own"}}, "items share", ("directory",)),

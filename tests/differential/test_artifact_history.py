@@ -262,7 +262,10 @@ def test_an_item_that_runs_again_may_overwrite_its_own_files(here: Directory, pa
     script = f"sleep 0.02; mkdir -p {path}; echo $FFD_ATTEMPT > {path}/$FFD_ITEM"
     artifacts = {"out": {"path": path}, "rest": {"path": "${{ item }}.bin"}}
     make = {"run": f'{script}; [ $FFD_ATTEMPT = 1 ] || : > "$FFD_ARTIFACT_rest"', "artifacts": artifacts}
-    results = here.run(make=make | {"foreach": ["a", "b"], "retry": RETRY, "max_parallel": 1})
+    workflow = here.submit(make=make | {"foreach": ["a", "b"], "max_parallel": 1})
+    assert here.runner.results(workflow).state == "failed"
+    here.runner.portal.call(here.runner.client.retry, workflow)
+    results = here.runner.results(workflow)
     assert results.state == "succeeded", results.causes
 
 

@@ -34,7 +34,8 @@ QUEUE = {"run": f"{PYTHON} infer.py weights out"}
 
 
 def cli(daemon, *words):
-    return run_ffd(*words, env={"HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}, merges_stderr=True)
+    env = {**os.environ, "HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}
+    return run_ffd(*words, env=env, merges_stderr=True)
 
 
 def record_path(daemon):

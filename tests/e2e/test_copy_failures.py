@@ -16,7 +16,7 @@ import obstore
 import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.index_settings import package_index
-from support.e2e.staging import causes, stored, submit, succeed
+from support.e2e.staging import WAIT_S, causes, stored, submit, succeed
 from support.forked_cli import run_ffd
 from support.scripts import PYTHON
 from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
@@ -132,7 +132,11 @@ def test_only_a_secret_that_is_not_confidential_may_be_in_an_output(daemon: Real
         "call": {"call": "m:f", "files": {"m.py": program}},
     }
     secrets = {"BUCKET": {"name": "s3/bucket", "confidential": False}, "KEY": {"name": "s3/key"}}
-    run = succeed(daemon, {"t": actions[form] | {"secrets": secrets, "outputs": {"url": "string", "key": "string"}}})
+    task = actions[form] | {"secrets": secrets, "outputs": {"url": "string", "key": "string"}}
+    kind, message = causes(daemon, submit(daemon, {"t": task}).wait(WAIT_S))["t"]
+    assert kind == "output" and "confidential: false" in message and "hunter" not in message
+
+    run = succeed(daemon, {"t": task | {"accept_doubts": ["discarded_output"]}})
     assert run["t"].outputs == {"url": "s3://lab-models"} and "hunter" not in run["t"].logs()
     assert "confidential: false" in warning_of(daemon, run, "t")
 

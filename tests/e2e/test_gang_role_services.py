@@ -85,7 +85,7 @@ def test_twenty_copies_of_the_example_finish_on_a_machine_that_fits_one(daemon: 
 
 def test_a_service_that_keeps_failing_loses_its_children_and_fails_the_attempt(daemon: RealDaemon) -> None:
     # The detached child holds a lock, which the second run gets only if that child was killed.
-    script = "exec 9> lock; flock -n 9; echo locked; setsid sleep 3600 < /dev/null & exit 7"
+    script = "exec 9> lock; flock -n 9; echo locked; setsid sleep 3600 < /dev/null & sleep 0; exit 7"
     service = {"service": True, "restart": 1, "ports": ["api"], "ready": {"port": "api"}, "run": script}
     run = submit(daemon, {"failing": {"roles": {"server": service, "client": {"run": "touch ran"}}}}).wait(WAIT_S)
     kind, message = causes(daemon, run)["failing"]

@@ -164,7 +164,11 @@ def test_code_get_prints_a_command_that_keeps_the_parameters(team) -> None:
     assert "your edits of ./w.yaml" in bo.run("--from", "edited.1", "--code", ".")["said"]
     assert bo.run("w.yaml", "--from", "edited.1")["results"] == {"n": 9}
     team.bo.write({"unrelated/notes.txt": ""})
-    assert "has none of the files of edited.1" in team.bo.refused("--from", "edited.1", "--code", "unrelated")
+    assert "not in the code snapshot" in team.bo("submit", "--from", "edited.1", "--code", "unrelated", code=2).stderr
+    bo.write({"inline.yaml": "{name: inline, code: ., tasks: {t: {run: 'true'}}}"})
+    bo.run("inline.yaml")
+    bo.write({"elsewhere/data.txt": ""})
+    assert "has none of the files of inline.1" in bo.refused("--from", "inline.1", "--code", "elsewhere")
 
 
 @pytest.mark.full

@@ -58,7 +58,7 @@ def write(files: dict[str, str], version: str = "@") -> None:
 
 
 def ffd(daemon, *words: str) -> str:
-    env = {"HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}
+    env = {**os.environ, "HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}
     return run_ffd(*words, env=env, merges_stderr=True).stdout
 
 
