@@ -77,6 +77,8 @@ def test_tasks_copy_from_and_to_s3_with_their_own_keys(tmp_path: Path, monkeypat
             obstore.put(s3.client(), key, content)
         monkeypatch.setenv("AWS_ENDPOINT_URL", s3.endpoint)
         anyio.run(daemon.start)
+        for name in keys:
+            monkeypatch.delenv(name)  # Tasks do inherit the submitter's variables.
         try:
             defaults = {"env": {"AWS_ENDPOINT_URL": s3.endpoint, "AWS_REGION": REGION}}
             run = (
