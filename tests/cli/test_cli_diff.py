@@ -147,6 +147,7 @@ def test_runs_of_0_9_are_compared_as_far_as_possible(machine):
     def old(*words):
         subprocess.run([sys.executable, "-m", "ffd._cli.main", *words], env=env, check=True)
 
+    (machine.work / "train.yaml").write_text(f"fail_fast: true\n{TRAIN}")
     old("daemon", "start", "--pretend", "1x8:H100")
     old("submit", "train.yaml", "--wait")
     old("submit", "train.yaml", "--wait", "-p", "lr=0.01")
@@ -161,8 +162,9 @@ def test_runs_of_0_9_are_compared_as_far_as_possible(machine):
     assert "train.1 is from before ffd 0.10.0" in text and "GPU model in fit: ffd did not record it for train.1" in text
     assert "ffd found no difference in what it could compare" in text
     job = finished(machine, "--name", "job", "--", "true")
-    assert named(machine, "job.1", job) == ["definition tasks.main.env.PYTHONPATH"]  # `old` sets it.
-    assert named(machine, "main.1", finished(machine, "flow.py", "-p", "lr=0.5")) == ["param lr"]
+    changed_default = "definition fail_fast"  # The old runs had it without asking for it.
+    assert named(machine, "job.1", job) == ["definition tasks.main.env.PYTHONPATH", changed_default]  # `old` sets it.
+    assert named(machine, "main.1", finished(machine, "flow.py", "-p", "lr=0.5")) == ["param lr", changed_default]
 
 
 def test_earlier_code_has_the_name_that_describe_gives_it(machine):

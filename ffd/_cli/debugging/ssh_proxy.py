@@ -54,7 +54,9 @@ def ssh_proxy(session: Session, host: str, rank: int | None, role: str = "") -> 
         LogLevel ERROR
 
     Commands have the task's directory, variables and GPUs. The image needs no SSH server, and you need no key. You
-    need the extra `ssh`, and `exec` for a colleague's run. See `ffd docs shell#use-ssh-and-your-editor`.
+    need the extra `ssh`, and `exec` for a colleague's run.
+
+    See `ffd docs shell#use-ssh-and-your-editor`.
     """
 
     async def work(client: Client) -> int:
