@@ -83,6 +83,7 @@ open("runs/events.out.tfevents.1", "wb").write({events}["1e-4" in sys.argv])
 """
     with workstation(home) as machine:
         machine.env["PATH"] = f"{os.path.dirname(sys.executable)}:{machine.env['PATH']}"
+        machine.env["HF_TOKEN"] = "the key of this user"
         (machine.work / "train.py").write_text(program)
         subprocess.run(["git", "init", "--quiet", machine.work], check=True)
         (machine.work / ".gitignore").write_text("runs/")

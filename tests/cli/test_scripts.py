@@ -164,7 +164,7 @@ def test_retry_waits_for_a_run_that_has_not_ended(script: Script) -> None:
 
 def test_the_total_timeout_stops_a_job_that_restarts(script: Script) -> None:
     job = "--timeout 1h --checkpoint out -- sleep 600"
-    assert "add --total-timeout" in script.paste(f"ffd run --print {job}").stderr
+    assert "add --total-timeout" in script.paste("ffd run --name short --timeout 1h --checkpoint out -- true").stderr
     for text in ("0s", "soon", "''"):
         assert "expected a duration" in script.paste(f"ffd run --total-timeout {text} {job}", 2).stderr
     result = script.paste(f"ffd run -o json --total-timeout 1s {job}", 1)
