@@ -96,8 +96,9 @@ def _compare(state: State, first: LiveWorkflow, command: Submit) -> tuple[str, s
     changed_params = [name for name, value in command.params.items() if row.params.get(name, value) != value]
     labels = {**spec.labels, **command.labels}
     submitted = _as_written(state.dags[row.spec].definition)
-    spec = with_defaults_of(submitted, spec)
-    is_same_definition = row.spec == command.spec_digest or msgpack.encode(submitted) == msgpack.encode(spec)
+    as_submitted = replace(with_defaults_of(submitted, spec), rules=submitted.rules)
+    is_same_definition = row.spec == command.spec_digest or msgpack.encode(submitted) == msgpack.encode(as_submitted)
+    spec = with_defaults_of(definition, spec)  # After a retry, these can be a later release's defaults.
     is_same_code = row.code == command.code or bool(row.mended)  # A retry may have replaced the first snapshot.
     # A snapshot's digest also covers the workflow file. If the client generated that file, compare only the tree.
     is_same_tree = row.file_digests.get(WHOLE_SNAPSHOT) == command.file_digests.get(WHOLE_SNAPSHOT)
