@@ -161,7 +161,8 @@ def test_a_daemon_raises_each_doubt(daemon, task, marked, is_marked):
     unused = UNUSED[:1] if "--out" in str(task) or "a.sh" in str(task) else UNUSED
 
     def ffd(*words):
-        return run_ffd(*words, env={"HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}).stdout
+        env = {**os.environ, "HOME": str(Path.cwd().parent), "FFD_ADDRESS": daemon.address}
+        return run_ffd(*words, env=env).stdout
 
     def doubts(run):
         ffd("wait", run.handle)
