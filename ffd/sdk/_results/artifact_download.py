@@ -36,7 +36,10 @@ from ffd.sdk._blobs.transfer import (
 BAR_CHARS = 24
 REDRAW_S = 0.1
 HASH_BYTES = 1 << 20
-_FAILURE_HINT = "; try `ffd cp`. If it has `store_on_failure`, the log says why it was not stored"
+_FAILURE_HINT = (
+    "; if `ffd why` gives an ffd:// URI for the artifact, pass that instead of its name, and otherwise try `ffd cp`. "
+    "If it has `store_on_failure`, the log says why it was not stored"
+)
 _FIELDS = {"uri", "size", "sha256", "shared"}  # of an artifact's value; `shared` marks a directory that items share
 
 
