@@ -161,7 +161,7 @@ def test_a_sweep_reports_what_may_distort_its_ranking(user):
     assert "leaves out the files in `checkpoint.path`, such as 'out/old.pt'" in output
     assert "omits 2 of 3 successful trials" in output
     assert "best trial: 1" in output
-    assert "--regex found no metrics" in user.ffd("run", "--sweep", "v=1", *RANKING, "--", "echo", "{v}")
+    assert "--regex found no metrics" in user.ffd("run", "--sweep", "v=1", *RANKING, "--", "echo", "{v}", code=1)
 
 
 @pytest.mark.full
