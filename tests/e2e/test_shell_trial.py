@@ -149,7 +149,8 @@ def test_arguments(trials: Trials) -> None:
     assert trials.run("shell", "--no-code", "--", "nothing-of-this-name")[0] == 127
     for wrong in (("job", "ffd-task"), ("job", "-d", "--", "true"), ("job", "--idle", "1h", "--", "true"), ("job",)):
         assert trials.run("shell", *wrong)[0] == 2
-    code, handle, _ = trials.run("shell", "--detach", "--gpus", "0", "--", "job")  # `--` before REF, as in 0.10.0
+    assert trials.run("shell", "--detach", "--gpus", "0", "--", "job")[0] == 2  # A command follows `--`.
+    code, handle, _ = trials.run("shell", "--detach", "--gpus", "0", "job")
     assert code == 0 and json.loads(trials.run("get", handle.strip(), "-o", "json")[1])["description"] == "job.1/train"
 
 
