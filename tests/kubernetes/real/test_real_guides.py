@@ -180,7 +180,8 @@ def check(plane: ControlPlane, directory: Path) -> None:
     assert lines == [f"{number} {PADDING}" for number in range(1, LINES_COUNT + 1)]
     described = ffd("describe", "leak.1", "-o", "json")
     states = {task["name"]: task["state"] for task in json.loads(described)["tasks"]}
-    assert states == {"prints": "succeeded", "killed": "failed", "whole": "succeeded"}, described
+    assert states == {"prints": "failed", "killed": "failed", "whole": "succeeded"}, described
+    assert "the program succeeded, but output url was discarded because it contains a secret" in described
     assert "rows=3" in pods.read_text() and "***SECRET***" in pods.read_text()
     seen = {
         "logs": ffd("logs", "leak.1"),
