@@ -193,7 +193,7 @@ async def test_the_edge_that_closes_a_cycle_is_refused_in_any_order():
             await site.set(on=on, submission=named("other"))
             with pytest.raises(Refusal, match="would never stop"):
                 await site.set(on=on, submission=named(started))
-            with pytest.raises(Refusal, match="for ever"):
+            with pytest.raises(Refusal, match="forever"):
                 await site.set(on=on, submission=named(on))
             await site.set(on=on, submission=named(started), name="-".join(edges[0]))  # This replaces an edge.
 

@@ -21,7 +21,9 @@ EXEMPT = {
         Resources.gpu_type Resources.gpu_memory Resources.cpus Resources.memory Resources.shm Resources.disk
         Resources.rdma Resources.labels Resources.tolerate Retry.factor Retry.max_backoff Retry.jitter Retry.window
     """,
-    "depends on time, so two runs need not agree": "Document.timeout Task.timeout Timeout Checkpoint.grace Cache.ttl",
+    "depends on time, so two runs need not agree": """
+        Document.timeout Task.timeout Timeout Checkpoint.grace Checkpoint.resume_after_timeout Cache.ttl
+    """,
     "depends on free capacity, so two runs need not agree": "Gang.min",
     "applies after the workflow has ended": "Document.ttl Ttl",
     "only rejects a submission": "Param.enum Param.min Param.max Param.pattern Param.required",
