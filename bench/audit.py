@@ -20,15 +20,15 @@ import anyio
 from bench.daemon import Daemon, document, scratch
 from bench.search import wait_for_migration
 from bench.table import show
-from ffd._api.auth import audit
-from ffd.client._client import Client
-from ffd.plugins._interfaces.records import ROW_PREFIX
-from ffd.plugins._store.sqlite.store import SqliteStore
+from ffd.api.auth import audit
+from ffd.client.client import Client
+from ffd.plugins.interfaces.records import ROW_PREFIX
+from ffd.plugins.store.sqlite.store import SqliteStore
 
 SUBMITS_COUNT, CLIENTS_COUNT, ROUNDS_COUNT = 1_600, 16, 3
 WITHOUT_AUDIT = """
-from ffd._api.auth.request_context import RequestContext
-from ffd._cli.main import main
+from ffd.api.auth.request_context import RequestContext
+from ffd.cli.main import main
 RequestContext.ask = lambda self, command, attachment=None, target="": self.engine.ask(command, attachment)
 main()
 """

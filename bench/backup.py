@@ -21,8 +21,8 @@ import anyio
 
 from bench.daemon import Daemon, daemon, document, scratch
 from bench.table import show, verdict
-from ffd.client._client import Client
-from ffd.testing._postgres import new_database, programs
+from ffd.client.client import Client
+from ffd.testing.postgres import new_database, programs
 
 SOURCE = document("w", {"t": {"run": "seq 500; echo v=1 >> $FFD_OUTPUT", "outputs": {"v": "int"}}})
 BATCH_COUNT = 1_000
@@ -74,7 +74,7 @@ async def back_up(server: Daemon, destination: Path) -> tuple[Took, float]:
     command = [
         sys.executable,
         "-m",
-        "ffd._cli.main",
+        "ffd.cli.main",
         "backup",
         "create",
         str(destination),

@@ -18,13 +18,13 @@ import anyio.to_thread
 
 from bench.daemon import Daemon, daemon, scratch
 from bench.table import show, verdict
-from ffd._config import settings
-from ffd._daemon.bootstrap import running
-from ffd._daemon.project_blobs import BlobId
 from ffd.core.commands import Submit
 from ffd.core.spec import Spec, Task
-from ffd.sdk._blobs.client import BlobClient
-from ffd.sdk._blobs.transfer import download, upload
+from ffd.daemon.bootstrap import running
+from ffd.daemon.project_blobs import BlobId
+from ffd.host.config import settings
+from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blobs.transfer import download, upload
 
 Row = tuple[str, str, str]
 FILES_COUNT = 10_000

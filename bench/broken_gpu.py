@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection
 from bench.table import show
 from ffd.core import events as ev
 from ffd.core.model import AttemptId
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 TRIALS_COUNT = 60
 TRIAL_MS = 600_000

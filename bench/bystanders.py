@@ -23,16 +23,16 @@ from random import Random
 from typing import NamedTuple
 
 from bench.table import show, verdict
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
 from ffd.core.commands import Submit
 from ffd.core.effects import Launch
 from ffd.core.model import Node, Place
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import gpus, nodes, spec, submit, task
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.testing.builders import gpus, nodes, spec, submit, task
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 SAMPLE_MS = 10_000

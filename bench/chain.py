@@ -16,7 +16,7 @@ from bench.baseline import chain_per_s
 from bench.daemon import WARMUP_PAUSE_S, daemon, document, follow, scratch
 from bench.table import show, verdict
 from bench.task_cost import BASELINE, FFD, REPETITIONS, Cost, Stopwatch, alternate, summary, time_baseline
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.pages import EventPage
 
 COUNT = 200

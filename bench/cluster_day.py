@@ -37,11 +37,11 @@ from bench.full_cluster.programs import Programs
 from bench.full_cluster.workload import GPU_UNITS, NIGHTLY, PROJECTS, submissions
 from bench.table import show
 from bench.teams import percentile
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.pages import PublicEvent, WorkflowPage
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
-from ffd.testing._postgres import free_port
+from ffd.testing.postgres import free_port
 
 WORKFLOWS_COUNT, NODES_COUNT, MIN_NODES_COUNT = 30_000, 500, 10
 WORKFLOWS_PER_S = 30  # tasks last so long that a full cluster finishes this many
@@ -207,7 +207,7 @@ async def _read_records(site: Deployment, evidence: Evidence, redis_port: int) -
 
 def _fsck(site: Deployment) -> list[str]:
     site.daemon.stop()
-    command = [sys.executable, "-m", "ffd._cli.main", "fsck", "--config", site.config, "--state", site.daemon.state]
+    command = [sys.executable, "-m", "ffd.cli.main", "fsck", "--config", site.config, "--state", site.daemon.state]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     return (result.stdout + result.stderr).splitlines() if result.returncode else []
 
@@ -261,7 +261,7 @@ def report(rows: list[Row], problems: dict[str, list[str]]) -> None:
 
 
 def main(divisor: str = "1") -> None:
-    with patch("ffd.sdk.link.notice"):  # Every process would report the restart.
+    with patch("ffd.sdk.task_api.link.notice"):  # Every process would report the restart.
         _, _, problems = anyio.run(run, int(divisor))
     if any(problems.values()):
         sys.exit(1)

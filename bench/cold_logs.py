@@ -22,13 +22,13 @@ from msgspec.structs import replace
 
 from bench.daemon import document, scratch
 from bench.table import show, verdict
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd._daemon.dependencies import Dependencies
-from ffd._daemon.jobs import log_shipper, long_term
-from ffd._daemon.series.curves import StoredBatch
-from ffd.client._client import Client
-from ffd.plugins._logs.files import FileLogs
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.jobs import log_shipper, long_term
+from ffd.daemon.series.curves import StoredBatch
+from ffd.host.config import settings
+from ffd.plugins.logs.files import FileLogs
 
 ROUND_S = 10
 ROUNDS_PER_DAY = 86_400 // ROUND_S

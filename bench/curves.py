@@ -53,7 +53,7 @@ def main(seconds: str = str(SECONDS)) -> None:
         project.mkdir()
         (project / "program.py").write_text(PROGRAM)
         (project / "curves.json").write_text(json.dumps({"code": ".", "tasks": tasks}))
-        command = [sys.executable, "-m", "ffd._cli.main", "run", "curves.json"]
+        command = [sys.executable, "-m", "ffd.cli.main", "run", "curves.json"]
         subprocess.run(command, cwd=project, env=_isolated(directory), capture_output=True, check=True)
         results = {name: Path(directory, name).read_text().split() for name in CASES}
     rows = []

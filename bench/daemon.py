@@ -15,7 +15,7 @@ from typing import Any
 
 import anyio
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.pages import EventPage
 from ffd.errors import FfdError
 from ffd.plugins._runtime.local.supervisor import LOCK
@@ -30,7 +30,7 @@ class Daemon:
         self.state = state
         self.address = f"unix:{state}/bench.sock"
         self.args = args
-        self.module = "ffd._cli.main"
+        self.module = "ffd.cli.main"
         self.executable = ""  # The `ffd` command of another release, to run in place of `module`.
         self.process: subprocess.Popen[bytes] | None = None
 

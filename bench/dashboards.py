@@ -14,8 +14,8 @@ import anyio
 
 from bench.daemon import Daemon, daemon, document
 from bench.table import show, verdict
-from ffd.client._client import Client
-from ffd.client._live_client import LivePage
+from ffd.client.client import Client
+from ffd.client.live_client import LivePage
 from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage, RunPage
 from ffd.core.pages import TaskPage, WorkflowPage
 

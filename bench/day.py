@@ -33,18 +33,18 @@ from bench.scheduling.dag import executions
 from bench.scheduling.philly import GPUS, MS, jobs, reference
 from bench.scheduling.reference import Job
 from bench.scheduling.rows import Row, at_most, expect_zero, info_row, show
-from ffd._simulate.engine import UNBOUNDED, World
-from ffd._simulate.heap import Heap
 from ffd.core import effects as ef
 from ffd.core import events as ev
-from ffd.core._invariants import check
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
 from ffd.core.commands import SetQuota, SetTenant, Submit
+from ffd.core.invariants import check
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Gang, Need, Resources, Spec, Task, Timeouts
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.simulate.heap import Heap
 
 WORKFLOWS_COUNT, NODES_COUNT = 30_000, 1_000
 DAY_S = 86_400

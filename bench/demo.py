@@ -16,8 +16,8 @@ import anyio
 from bench.daemon import scratch
 from bench.table import show, verdict
 from bench.tui import in_terminal
-from ffd._daemon import bootstrap
-from ffd._demo.serve import DemoOptions, cluster
+from ffd.cli.demo.serve import DemoOptions, cluster
+from ffd.daemon import bootstrap
 
 WARMUP_S, SECONDS = 10, 60
 ROUNDS = 3
@@ -44,8 +44,10 @@ async def cost(options: DemoOptions) -> tuple[float, float]:
 
 
 def main() -> None:
-    baseline_s = min(in_terminal([sys.executable, "-c", "import ffd.tui._app, ffd._demo.serve"]) for _ in range(ROUNDS))
-    command = [sys.executable, "-m", "ffd._cli.main", "demo"]
+    baseline_s = min(
+        in_terminal([sys.executable, "-c", "import ffd.tui.app, ffd.cli.demo.serve"]) for _ in range(ROUNDS)
+    )
+    command = [sys.executable, "-m", "ffd.cli.main", "demo"]
     first_s = min(in_terminal(command, until="● running".encode()) for _ in range(ROUNDS))
     cpu, per_day = anyio.run(cost, DemoOptions())
     show(

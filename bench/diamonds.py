@@ -15,7 +15,7 @@ import anyio
 from bench.baseline import transitions_per_s
 from bench.daemon import daemon, document, follow
 from bench.table import show, verdict
-from ffd.client._client import Client
+from ffd.client.client import Client
 
 COUNT = 300
 NOOP = {"command": ["true"]}

@@ -13,8 +13,8 @@ import msgspec
 import yaml
 
 from bench.table import show, verdict
-from ffd._source import compile_source
-from ffd.core._expr import Scope, compile_expr, evaluate
+from ffd.compiler.source import compile_source
+from ffd.core.expr import Scope, compile_expr, evaluate
 
 TASKS_COUNT = 100_000
 YAML_COUNT = 1_000

@@ -21,7 +21,7 @@ import anyio
 
 from bench.daemon import Daemon, daemon, scratch
 from bench.table import show, verdict
-from ffd.plugins._auth.tokens import add_token
+from ffd.plugins.auth.tokens import add_token
 
 FILES_COUNT, FILE_LINES, ROUNDS_COUNT = 1_000, 150, 7
 MAIN = "import dependency\nprint('edit {}')\n"
@@ -73,7 +73,7 @@ def edit_and_run(server: Daemon, root: Path, env: dict[str, str], name: str, edi
 
     before, start = cpu_s(), time.perf_counter()
     (root / "main.py").write_text(MAIN.format(edit))
-    command = [sys.executable, "-m", "ffd._cli.main", "run", f"{name}.yaml", "-p", f"edit={edit}"]
+    command = [sys.executable, "-m", "ffd.cli.main", "run", f"{name}.yaml", "-p", f"edit={edit}"]
     with subprocess.Popen(command, cwd=root, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as run:
         assert run.stdout is not None
         is_seen = any(line == f"edit {edit}\n" for line in run.stdout)

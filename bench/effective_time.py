@@ -48,16 +48,16 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from bench.table import show, verdict
-from ffd._simulate.engine import UNBOUNDED
 from ffd.core import effects
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
-from ffd.core._step import step
 from ffd.core.commands import Cordon, Drain, Restart, SetQuota, Uncordon
 from ffd.core.model import AttemptId, Node, Timer
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited, ReplicaStarted, TimerFired, _CheckpointFound
 from ffd.core.spec import IMPLIED_RETRY, Checkpoint, Gang, Timeouts
-from ffd.testing._builders import gpus, spec, submit, task
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.simulate.engine import UNBOUNDED
+from ffd.testing.builders import gpus, spec, submit, task
 
 MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000
 # Table 1 of arXiv 2509.16293 in percent, and table 5 of arXiv 2407.21783 in incidents. The kinds are model-labelled.

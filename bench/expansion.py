@@ -81,7 +81,7 @@ def lint(files: list[Any]) -> tuple[str, float, float]:
     with tempfile.TemporaryDirectory() as directory:
         for number, content in enumerate(files):
             Path(directory, f"{number}.yaml").write_text(content if isinstance(content, str) else json.dumps(content))
-        command = [sys.executable, "-m", "ffd._cli.main", "lint", f"{directory}/0.yaml"]
+        command = [sys.executable, "-m", "ffd.cli.main", "lint", f"{directory}/0.yaml"]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
             assert process.stdout is not None
             errors = process.stdout.read()

@@ -18,7 +18,7 @@ import msgspec
 
 from bench.daemon import Daemon, daemon, document, follow, scratch
 from bench.table import show
-from ffd.client._client import Client
+from ffd.client.client import Client
 
 TESTS = Path(__file__).parents[1] / "tests"
 TASKS_COUNT, IN_FLIGHT, ROUNDS = 10_000, 1_000, 5

@@ -19,7 +19,7 @@ import anyio
 from bench.daemon import Daemon, document, scratch
 from bench.table import show, verdict
 from ffd.errors import FfdError
-from ffd.testing._postgres import PostgresServer
+from ffd.testing.postgres import PostgresServer
 
 REPETITIONS, IDLE_S = 5, 20
 NODES = ("--runtime", "virtual", "--pretend", "64x8:H100")

@@ -16,7 +16,7 @@ from bench.baseline import fanout_per_s
 from bench.daemon import WARMUP_PAUSE_S, daemon, document, follow, scratch
 from bench.table import show
 from bench.task_cost import BASELINE, FFD, REPETITIONS, Cost, Stopwatch, alternate, summary, time_baseline
-from ffd.client._client import Client
+from ffd.client.client import Client
 
 COUNT, CONCURRENCY = 1000, 4
 CPU_TARGET = 1.0  # ffd's CPU time for a task, relative to Ray's

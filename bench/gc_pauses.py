@@ -7,7 +7,7 @@ import os
 import re
 import time
 
-from ffd._cli.main import main
+from ffd.cli.main import main
 
 
 class Stopwatch:

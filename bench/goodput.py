@@ -28,17 +28,17 @@ from msgspec.structs import replace
 
 from bench import effective_time
 from bench.table import show, verdict
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
 from ffd.core.commands import SetQuota
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.core.spec import Checkpoint, Gang, Retry
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import gpus, spec, submit, task
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.testing.builders import gpus, spec, submit, task
 
 HOUR_MS = 3_600_000
 NODE_GPUS = 8

@@ -16,18 +16,18 @@ from bench import busy_cluster
 from bench.busy_cluster import ledger
 from bench.busy_cluster.workload import Scenario
 from bench.table import show, verdict
-from ffd._daemon.queries import cluster_usage, gpu_sampler
-from ffd._simulate.engine import World
-from ffd._simulate.gpu_hours import GpuHours
-from ffd.core._policy import Policy
-from ffd.core._quota.accounting import HOUR_MS
-from ffd.core._state.apply import State
-from ffd.core._views.cluster import gpu_pages
-from ffd.core._views.reserved_gpus import STALL_ALERT_MS
-from ffd.core._views.unallocated_gpus import STALLED_FRACTION, classify_gpus
-from ffd.core._views.usage import grouped, usage_report
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.policy import Policy
+from ffd.core.quota.accounting import HOUR_MS
+from ffd.core.state.apply import State
+from ffd.daemon.queries import cluster_usage, gpu_sampler
+from ffd.simulate.engine import World
+from ffd.simulate.gpu_hours import GpuHours
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.cluster import gpu_pages
+from ffd.views.reserved_gpus import STALL_ALERT_MS
+from ffd.views.unallocated_gpus import STALLED_FRACTION, classify_gpus
+from ffd.views.usage import grouped, usage_report
 
 NODES_COUNT, PROJECTS_COUNT, REPETITIONS = 1_000, 100, 25
 Row = tuple[str, str, str]

@@ -16,17 +16,17 @@ import anyio
 import msgspec
 
 from bench.table import show
-from ffd._daemon.clock import SystemClock
-from ffd._daemon.execution.idle_stacks import IdleStacks
-from ffd.core._row_parts.rank_states import RankState, ReplicaDumps
 from ffd.core.effects import Stop
 from ffd.core.events import AttemptEnded
 from ffd.core.model import AttemptId, Hang
 from ffd.core.reports import ReplicaExited, _DumpsRead
+from ffd.core.row_parts.rank_states import RankState, ReplicaDumps
+from ffd.daemon.clock import SystemClock
+from ffd.daemon.execution.idle_stacks import IdleStacks
 from ffd.plugins.replica_access import Output
 from ffd.protocol.stack_shapes import StackFrame, StackGroup, StackMember
-from ffd.testing._builders import attempt, gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import attempt, gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 REPLICAS_COUNT = 512
 RANKS_COUNT = 8  # per replica

@@ -22,12 +22,12 @@ from msgspec.structs import replace
 
 from bench.daemon import document, scratch
 from bench.table import show, verdict
-from ffd._cli.viewing.logs import LINE_GUESS_BYTES
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd._daemon.jobs.retention import Retention
-from ffd._daemon.queries.archive import Indexed
-from ffd.client._client import Client
+from ffd.cli.viewing.logs import LINE_GUESS_BYTES
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.daemon.jobs.retention import Retention
+from ffd.daemon.queries.archive import Indexed
+from ffd.host.config import settings
 from ffd.plugins.ports import ListQuery
 
 LOG_BYTES = 64 << 20

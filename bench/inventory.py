@@ -10,11 +10,11 @@ import msgspec
 from msgspec.structs import replace
 
 from bench.scheduling.rows import Row, at_most, info_row, show
-from ffd.core._state.apply import State
-from ffd.core._step import step
 from ffd.core.model import Node, Use
 from ffd.core.reports import InventoryReported
-from ffd.plugins._support.pretend import parse_pretend
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.plugins.support.pretend import parse_pretend
 
 NODES, REPETITIONS = "10000x8:H100", 25
 TARGET_STEP_MS, TARGET_BYTES = 5, 2_048

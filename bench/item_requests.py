@@ -8,9 +8,9 @@ from typing import Any
 
 from bench.table import show, verdict
 from ffd.core import effects, reports
-from ffd.core._state.apply import State
-from ffd.core._step import step
-from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import from_yaml, nodes, submit
 
 GPUS = (1, 2, 4, 8)
 ROUNDS = 2

@@ -27,7 +27,7 @@ import msgspec
 
 from bench.daemon import Daemon, document, scratch
 from bench.table import show, verdict
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Resources

@@ -8,8 +8,8 @@ import re
 import time
 from unittest.mock import patch
 
-from ffd._cli.main import main
-from ffd._daemon.telemetry import LagSampler
+from ffd.cli.main import main
+from ffd.daemon.telemetry import LagSampler
 
 TICK_S = 0.02  # A pause is overestimated by at most this much.
 

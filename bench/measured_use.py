@@ -16,9 +16,9 @@ from pathlib import Path
 
 from bench.daemon import daemon, document, scratch
 from bench.table import show, verdict
-from ffd._daemon.execution.measured_use import MeasuredUse
 from ffd.core.model import AttemptId
-from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
+from ffd.daemon.execution.measured_use import MeasuredUse
+from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
 
 sys.path.append(str(Path(__file__).parents[1] / "tests"))
 

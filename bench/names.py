@@ -18,15 +18,15 @@ from msgspec.structs import replace
 from bench.daemon import document, scratch
 from bench.history import running, until_ended
 from bench.table import show, verdict
-from ffd._daemon.queries.archive import Indexed
-from ffd._daemon.write_path.records import rows_of
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.model import Rows, Workflow
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.plugins._store.sqlite.store import SqliteStore
+from ffd.daemon.queries.archive import Indexed
+from ffd.daemon.write_path.records import rows_of
 from ffd.plugins.ports import Batch, Lease, ListQuery
-from ffd.testing._postgres import new_database, programs
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.testing.postgres import new_database, programs
 
 BATCH_COUNT = 5_000
 CALLS_COUNT = 200

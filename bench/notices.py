@@ -22,8 +22,8 @@ from bench.daemon import scratch
 from bench.full_cluster.deployment import CALL_TIMEOUT_MS
 from bench.full_cluster.workload import PROJECTS, submissions
 from bench.table import show
-from ffd.client._client import Client
-from ffd.plugins._auth.tokens import add_token
+from ffd.client.client import Client
+from ffd.plugins.auth.tokens import add_token
 from ffd.protocol.shapes import Submission
 
 DIVISOR, USERS_COUNT = 40, 500
@@ -60,7 +60,7 @@ async def measure(has_sink: bool) -> tuple[float, int]:
 
 def main(rounds: str = "3") -> None:
     rows, pairs = [], []
-    with patch("ffd.sdk.link.notice"):  # Every process would report the restart.
+    with patch("ffd.sdk.task_api.link.notice"):  # Every process would report the restart.
         for number in range(1, int(rounds) + 1):
             results = {has_sink: anyio.run(measure, has_sink) for has_sink in (number % 2 == 0, number % 2 == 1)}
             (without_s, _), (with_s, messages_count) = results[False], results[True]

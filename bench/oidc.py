@@ -23,9 +23,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from bench.daemon import Daemon, scratch
 from bench.table import show, verdict
-from ffd.client._client import Client
-from ffd.plugins._auth.tokens import add_token
-from ffd.sdk.http1 import Http
+from ffd.client.client import Client
+from ffd.plugins.auth.tokens import add_token
+from ffd.sdk.http.http1 import Http
 
 ROUNDS, CALLS = 201, 15
 GROUP_COUNTS = (2, 120, 200)

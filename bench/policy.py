@@ -20,7 +20,7 @@ import yaml
 
 from bench.daemon import daemon, document, scratch
 from bench.table import show, verdict
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 
@@ -67,7 +67,7 @@ async def set_with_bare_calls(client: Client, entries: dict[str, Any]) -> None:
 
 def timed(address: str, directory: str, *arguments: str) -> tuple[float, int]:
     """Run `ffd policy`, which must exit with 0. Return the seconds that it took, and the changes that it printed."""
-    command = [sys.executable, "-m", "ffd._cli.main", "policy", *arguments, "--address", address]
+    command = [sys.executable, "-m", "ffd.cli.main", "policy", *arguments, "--address", address]
     started_s = time.perf_counter()
     result = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     if result.returncode:

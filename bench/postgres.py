@@ -20,13 +20,13 @@ import msgspec
 from bench import postgres_history
 from bench.daemon import document, scratch
 from bench.table import show, verdict
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd._daemon.dependencies import Dependencies
-from ffd.client._client import Client
-from ffd.plugins._store.postgres.store import PostgresStore
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.daemon.dependencies import Dependencies
+from ffd.host.config import settings
 from ffd.plugins.ports import Batch, Head
-from ffd.testing._postgres import PostgresServer
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.testing.postgres import PostgresServer
 
 NOOP = {"command": ["true"]}
 COUNT, CHAIN_COUNT, REPETITIONS, ROWS_COUNT = 5000, 300, 9, 300

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import asyncpg
 
-from ffd.plugins._store.postgres import schema
+from ffd.plugins.store.postgres import schema
 
 WEEKS_COUNT = 4
 BATCH_SIZE = 20  # Copies inserted per statement.

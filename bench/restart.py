@@ -23,7 +23,7 @@ from typing import Any
 
 import ffd
 from bench.table import show, verdict
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.plugins._runtime.kubernetes.client.api import Api
 from ffd.plugins._runtime.kubernetes.client.kubeconfig import find_access
 from ffd.plugins._runtime.kubernetes.client.objects import Pod

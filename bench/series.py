@@ -17,7 +17,7 @@ CALLS_COUNT = 1_000_000
 # The CPU time covers the SDK's background thread, and sending the last points.
 PROGRAM = f"""
 import ffd, sys, time
-from ffd.sdk.session import close_session
+from ffd.sdk.task_api.session import close_session
 ffd.params()
 names = sys.argv[1:]
 began_s = time.process_time()

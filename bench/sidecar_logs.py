@@ -33,7 +33,7 @@ from bench.daemon import Daemon, document, scratch
 from bench.kubernetes import WAIT, FakeNodes, Json, Life
 from bench.table import show, verdict
 from ffd._runner.sidecar import shipper
-from ffd.client._client import Client
+from ffd.client.client import Client
 
 sys.path.append(str(Path(__file__).parents[1] / "tests"))
 
@@ -164,7 +164,7 @@ def configure(directory: Path) -> Daemon:
         + '[telemetry]\nlog_level = "error"\n'
         f'[kubernetes]\nimage = "any"\nsidecar_image = "ffd"\nkubeconfig = "{directory}/kubeconfig"\n'
     )
-    token = [sys.executable, "-m", "ffd._cli.main", "daemon", "token", "me", "--config", str(config)]
+    token = [sys.executable, "-m", "ffd.cli.main", "daemon", "token", "me", "--config", str(config)]
     subprocess.run(token, check=True, capture_output=True)
     (directory / "state").mkdir()
     return Daemon(directory / "state", "--config", str(config), "--listen", address)

@@ -23,7 +23,7 @@ import anyio
 
 from bench.daemon import daemon, document, scratch, until_idle
 from bench.table import show, verdict
-from ffd.client._client import Client
+from ffd.client.client import Client
 
 CHECKOUT = Path(__file__).resolve().parents[1]
 NODES_COUNT = 4

@@ -23,7 +23,7 @@ import anyio
 
 from bench.daemon import Daemon, daemon, document
 from bench.table import show, verdict
-from ffd.client._client import Client
+from ffd.client.client import Client
 
 POLL_INTERVAL_S = 0.01
 RUN_S = 5.0  # How long the workflow runs before it is cancelled.
@@ -85,7 +85,7 @@ async def ffd(address: str, *args: str) -> tuple[int, str]:
 
     The command is retried if it times out. An idempotency key ensures that it takes effect only once.
     """
-    command = [sys.executable, "-m", "ffd._cli.main", *args, "--address", address, "--idempotency-key", uuid4().hex]
+    command = [sys.executable, "-m", "ffd.cli.main", *args, "--address", address, "--idempotency-key", uuid4().hex]
     while True:
         result = await anyio.run_process(command, check=False, stderr=subprocess.STDOUT)
         output = result.stdout.decode()

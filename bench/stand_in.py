@@ -20,18 +20,18 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, cast
 
-from ffd._api.auth.authz import TokenMinter
 from ffd._runner.daemon_link import MAX_POLL_S, WAIT_S
+from ffd.api.auth.authz import TokenMinter
 from ffd.core.model import AttemptId
-from ffd.sdk._reporting.points import PointBuffer
 from ffd.sdk.context import read_env
-from ffd.sdk.json_transport import TASK, JsonTransport
-from ffd.sdk.link import TRY_TIMEOUT_S, Link
-from ffd.sdk.live import Live
+from ffd.sdk.reporting.points import PointBuffer
 from ffd.sdk.retry import SystemClock
-from ffd.sdk.session import Inputs
+from ffd.sdk.task_api.json_transport import TASK, JsonTransport
+from ffd.sdk.task_api.link import TRY_TIMEOUT_S, Link
+from ffd.sdk.task_api.live import Live
+from ffd.sdk.task_api.session import Inputs
+from ffd.sdk.task_api.transport import Transport
 from ffd.sdk.thread import LoopThread
-from ffd.sdk.transport import Transport
 from ffd.sdk.values import Progress
 
 TOKEN_LIFE_S = 86_400

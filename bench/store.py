@@ -20,9 +20,9 @@ from statistics import median, quantiles
 from bench.table import show, verdict
 from ffd.core import events as ev
 from ffd.core.model import AttemptId, Listing, Place, Rows
-from ffd.plugins._store.sqlite.store import SqliteStore
-from ffd.plugins._store.sqlite.writer import PRAGMAS
 from ffd.plugins.ports import Batch, Lease, ListQuery
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.plugins.store.sqlite.writer import PRAGMAS
 
 # About the size of an item's row.
 ROW = b"\x84\xa5state\xa7running\xa6number\x01\xacsince_at_ms\xcf\x00\x00\x01\x8b\xcf\xe5h\x00" * 2

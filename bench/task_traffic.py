@@ -42,10 +42,10 @@ from bench.failover import until_role
 from bench.gc_pauses import longest_pause_ms
 from bench.stand_in import StandIn, task_token
 from bench.table import show, verdict
-from ffd._host.open_files import raise_limit
 from ffd.core.model import AttemptId
-from ffd.sdk.http1 import Http
-from ffd.testing._postgres import PostgresServer
+from ffd.host.open_files import raise_limit
+from ffd.sdk.http.http1 import Http
+from ffd.testing.postgres import PostgresServer
 
 GANGS_COUNT, REPLICAS_COUNT, LOCAL_COUNT = 16, 32, 8
 BASELINE_REPLICAS_COUNT = 4  # in each of two gangs

@@ -19,9 +19,9 @@ import anyio
 
 from bench.daemon import Daemon, document, scratch
 from bench.table import show
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.errors import Unavailable
-from ffd.plugins._auth.tokens import digest
+from ffd.plugins.auth.tokens import digest
 
 PROCESSES_COUNT, CALLS_COUNT = 2, 64  # flooding processes, and concurrent calls in each
 ROUNDS_COUNT = 3

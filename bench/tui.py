@@ -92,7 +92,7 @@ class BusyClient:
         return DaemonPage(version="0", role="leader")
 
     async def live(self, kind: type[Any], *where: str, **query: Any) -> AsyncGenerator[Any, None]:
-        from ffd.client._live_client import LivePage
+        from ffd.client.live_client import LivePage
         from ffd.core.pages import WorkflowPage
 
         if kind is not WorkflowPage:  # The overview screen's subscriptions get one empty page.
@@ -111,7 +111,7 @@ class BusyClient:
 
 def run_dashboard(report: str) -> None:
     """Run the dashboard under load and write the measurements to the JSON file `report`."""
-    from ffd.tui._app import Dashboard
+    from ffd.tui.app import Dashboard
 
     client = BusyClient()
     app = Dashboard(cast(Any, client), start="workflows")
@@ -172,9 +172,9 @@ async def first_frames() -> tuple[float, float]:
     async with daemon() as server, server.client() as client:
         await client.submit(b"name: first\ntasks: {a: {run: 'true'}}")
         python = sys.executable
-        command = [python, "-m", "ffd._cli.main", "tui", "workflows", "--address", server.address]
+        command = [python, "-m", "ffd.cli.main", "tui", "workflows", "--address", server.address]
         baselines = [
-            in_terminal([python, "-c", "import ffd._cli.main, ffd.client._client, ffd.tui._app"]) for _ in range(ROUNDS)
+            in_terminal([python, "-c", "import ffd.cli.main, ffd.client.client, ffd.tui.app"]) for _ in range(ROUNDS)
         ]
         took = [await anyio.to_thread.run_sync(in_terminal, command, b"first.1") for _ in range(ROUNDS)]
     return min(baselines) * 1_000, min(took) * 1_000
@@ -186,7 +186,7 @@ def layout_ms() -> float:
     The tasks form layers of 8, and each depends on up to three tasks in the previous layer.
     """
     from ffd.core.pages import TaskPage
-    from ffd.tui._widgets.graph import edges
+    from ffd.tui.widgets.graph import edges
 
     rng, width = random.Random(7), 8
     pages = []

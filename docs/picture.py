@@ -11,10 +11,10 @@ from tempfile import TemporaryDirectory
 
 import anyio
 
-from ffd._demo.serve import DemoOptions, cluster
-from ffd.client._client import Client
-from ffd.tui._app import Dashboard
-from ffd.tui._screens.runs import WorkflowRows
+from ffd.cli.demo.serve import DemoOptions, cluster
+from ffd.client.client import Client
+from ffd.tui.app import Dashboard
+from ffd.tui.screens.runs import WorkflowRows
 
 PICTURE = Path(__file__).with_name("dashboard.svg")
 SIZE = (160, 42)

@@ -1,6 +1,6 @@
 """Run the command line as `python -m ffd`, which is how the single executable starts it."""
 
-from ffd._cli.main import main
+from ffd.cli.main import main
 
 if __name__ == "__main__":
     main()

@@ -15,12 +15,12 @@ import copy
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ffd.sdk._masking import hide_secrets, restore_secrets
-from ffd.sdk._reporting.lead_role import require_lead_role
-from ffd.sdk._results.artifacts import verify_artifacts
-from ffd.sdk._work_queue import Worker, check_finished
-from ffd.sdk.session import current_session
+from ffd.sdk.reporting.lead_role import require_lead_role
+from ffd.sdk.results.artifacts import verify_artifacts
 from ffd.sdk.task import _output_text, current, log, pick_input, progress, should_stop, stop_reason
+from ffd.sdk.task_api.masking import hide_secrets, restore_secrets
+from ffd.sdk.task_api.queue_worker import Worker, check_finished
+from ffd.sdk.task_api.session import current_session
 from ffd.sdk.values import check_name, encode_object
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 pytest.register_assert_rewrite(
-    "support", *(f"ffd.testing.conformance.{name}" for name in ("_blobs", "runtime", "store"))
+    "support", *(f"ffd.testing.conformance.{name}" for name in ("blobs", "runtime", "store"))
 )
 pytest_plugins = [
     "support.disk_space",

@@ -32,7 +32,7 @@ from ffd.plugins._runtime.local.host.machine import SMI
 PROGRAM = str(Path(__file__).resolve().parent / "support/gpus/cuda_program.py")
 HANGING_PROGRAM = str(Path(__file__).resolve().parent / "support/hanging_training.py")
 LOOPBACK = {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo", "NCCL_DEBUG": "WARN"}
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 STEP_S = 95  # for the start and for each of the five checks
 CLEAN_UP_S = 15  # after each of them
 BUSY_PERCENT = 10

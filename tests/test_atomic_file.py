@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ffd._host.atomic_file import replace_file
+from ffd.host.atomic_file import replace_file
 
 
 def test_concurrent_writers_never_expose_a_partial_file(tmp_path):

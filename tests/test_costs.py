@@ -16,7 +16,7 @@ from support.cli.workstation import workstation
 
 from bench.scheduling import scale
 from bench.scheduling.load import Loop, submit
-from ffd.core import _step
+from ffd.core import step as _step
 from ffd.core.spec import Spec, Task
 
 BUDGETS = {

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from ffd.testing import _ports
+from ffd.testing import ports as _ports
 
 pytestmark = pytest.mark.process
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from ffd._config import extensions
-from ffd._source import compile_source
-from ffd.core._expr import ExprError
+from ffd.compiler.source import compile_source
+from ffd.core.expr import ExprError
 from ffd.errors import PluginError
+from ffd.host.config import extensions
 from ffd.plugins._runtime.exit_report import read_outputs
 
 

@@ -15,7 +15,7 @@ from support.servers.lifecycle import installed
 from support.tiers import full_except
 from support.waiting import eventually, eventually_async
 
-from ffd.testing._postgres import PostgresServer
+from ffd.testing.postgres import PostgresServer
 
 
 def test_a_quick_test_cannot_use_a_server():

@@ -31,14 +31,14 @@ from bench.busy_cluster.workload import (
     draw_runs,
     nominal_gpus,
 )
-from ffd._simulate.engine import UNBOUNDED, World
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
 from ffd.core.commands import Cancel, SetQuota
 from ffd.core.effects import Launch, Stop
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import nodes
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.testing.builders import nodes
 
 WARM_UP_MS = 2 * DAY_MS
 SAMPLE_MS = 2 * MINUTE_MS

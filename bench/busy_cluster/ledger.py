@@ -11,9 +11,9 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from bench.busy_cluster.workload import HOUR_MS, NODE_GPUS, SAVE_MS, Run, Scenario, nominal_gpus
-from ffd._simulate.engine import World
 from ffd.core import events as ev
 from ffd.core.model import Cause, Place
+from ffd.simulate.engine import World
 
 KEPT = "kept work"
 IDLE = "idle while a waiting gang fits"

@@ -21,12 +21,12 @@ from itertools import accumulate, count
 from random import Random
 from typing import NamedTuple
 
-from ffd._simulate.engine import TimedInput
-from ffd._simulate.node_failures import NodeFailures, inventory_reports
 from ffd.core.commands import Drain, Submit, Uncordon
 from ffd.core.model import Node
 from ffd.core.spec import Checkpoint, Retry, Timeouts
-from ffd.testing._builders import from_yaml, gpus, spec, submit, task
+from ffd.simulate.engine import TimedInput
+from ffd.simulate.node_failures import NodeFailures, inventory_reports
+from ffd.testing.builders import from_yaml, gpus, spec, submit, task
 
 MINUTE_MS, HOUR_MS, DAY_MS, WEEK_MS = 60_000, 3_600_000, 86_400_000, 604_800_000
 NODE_GPUS = 8

@@ -16,9 +16,9 @@ from bench.daemon import Daemon, scratch
 from bench.full_cluster.nodes import Nodes
 from bench.full_cluster.runtime import RemoteRuntime
 from bench.full_cluster.workload import PROJECTS, SECRET, SECRET_VALUE
-from ffd.client._client import Client
-from ffd.plugins._auth.tokens import add_token
-from ffd.testing._postgres import PostgresServer, free_port
+from ffd.client.client import Client
+from ffd.plugins.auth.tokens import add_token
+from ffd.testing.postgres import PostgresServer, free_port
 
 ROOT = Path(__file__).parents[2]
 sys.path.append(str(ROOT / "tests"))  # for the package `support`

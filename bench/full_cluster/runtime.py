@@ -12,8 +12,8 @@ import msgspec
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import ReplicaExited, ReplicaStarted
-from ffd.plugins._support.pretend import parse_pretend
 from ffd.plugins.ports import Capabilities, Credentials, Found, LogWriter, Reports
+from ffd.plugins.support.pretend import parse_pretend
 
 SOCKET = "nodes.sock"  # in the daemon's state directory
 MAX_LINE_BYTES = 1 << 28

@@ -10,7 +10,7 @@ from bench.daemon import Daemon, document
 from bench.kubernetes import PODS, Json
 from bench.pod_cost.cluster import Cluster
 from bench.pod_cost.nodes import LONG, SHORT
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import node_affinity
 
 JOBS = "/apis/batch/v1/namespaces/default/jobs"

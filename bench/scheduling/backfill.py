@@ -14,7 +14,7 @@ from statistics import fmean
 from bench.scheduling.philly import jobs, reference, replay
 from bench.scheduling.reference import NODES_COUNT, queue_times
 from bench.scheduling.rows import Row, at_most, expect_zero, info_row
-from ffd.core._policy import Policy
+from ffd.core.policy import Policy
 
 LARGE = 8  # A gang with more GPUs than this needs several nodes.
 CASES = {"80": (80, False), "72": (72, False), "68": (68, False), "any": (80, True)}  # (nodes, default topology)

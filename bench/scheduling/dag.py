@@ -15,16 +15,16 @@ from typing import Any
 from bench.data import DATA
 from bench.scheduling.rows import Row, at_most, expect_zero, info_row
 from bench.wfinstances import FILE
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import effects as ef
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
 from ffd.core.commands import Submit
 from ffd.core.model import Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Need, Spec, Task, Timeouts
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
 
 REFERENCE = DATA / "dag" / "wfinstances_reference.json"
 MS = 1_000

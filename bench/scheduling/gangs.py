@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from bench.scheduling.philly import jobs, reference, replay
 from bench.scheduling.reference import NODES_COUNT, queue_times
 from bench.scheduling.rows import Row, expect_zero, info_row, within
-from ffd.core._policy import Policy
+from ffd.core.policy import Policy
 
 
 def run() -> Iterator[Row]:

@@ -16,17 +16,17 @@ from typing import Any
 
 from bench.data import DATA
 from bench.scheduling.rows import Row, expect_zero, info_row
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import effects as ef
 from ffd.core import events as ev
-from ffd.core._invariants import check
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
 from ffd.core.commands import SetQuota, Submit
+from ffd.core.invariants import check
 from ffd.core.model import Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Gang, Resources, Spec, Task, Timeouts
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
 
 FILE = DATA / "gang" / "kueue_perf.json"
 UNIT = 1_000  # GPUs and cores are counted in thousandths.

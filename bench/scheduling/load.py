@@ -1,4 +1,4 @@
-"""A harness that calls and times `core._step` directly, for the `scale` benchmark.
+"""A harness that calls and times `core.step` directly, for the `scale` benchmark.
 
 The cluster has 10,000 nodes with 8 GPUs each, and 1,000 projects in 10 tenants. Gangs use whole nodes. There is no
 store or runtime: a launched gang starts in the next step and runs until the benchmark ends it. All measurements are CPU
@@ -12,16 +12,16 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from ffd._simulate.engine import UNBOUNDED
 from ffd.core import effects as ef
-from ffd.core._decision import Decision
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
-from ffd.core._step import step
 from ffd.core.commands import SetQuota, SetTenant, Submit
+from ffd.core.decision import Decision
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited, ReplicaStarted
 from ffd.core.spec import Gang, Resources, Spec, Task, Timeouts
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.simulate.engine import UNBOUNDED
 
 GPUS = 8
 NODES_COUNT = 10_000

@@ -22,13 +22,13 @@ from typing import NamedTuple
 
 from bench.data import DATA, OPENB, OPENB_TRACES
 from bench.table import show
-from ffd.core._cluster.capacity import ClusterCapacity
-from ffd.core._cluster.request_mix import Shape
-from ffd.core._policy import Policy
-from ffd.core._scheduler.fit.fit_index import fit_index_of
-from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._scheduler.fit.scoring import Gradient
+from ffd.core.cluster.capacity import ClusterCapacity
+from ffd.core.cluster.request_mix import Shape
 from ffd.core.model import Node
+from ffd.core.policy import Policy
+from ffd.core.scheduler.fit.fit_index import fit_index_of
+from ffd.core.scheduler.fit.placement import find_places
+from ffd.core.scheduler.fit.scoring import Gradient
 from ffd.core.spec import Gang, Resources
 
 SEEDS = range(42, 52)

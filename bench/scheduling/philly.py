@@ -22,16 +22,16 @@ import msgspec
 
 from bench.data import DATA
 from bench.scheduling.reference import GPUS, NODES_COUNT, Job
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import effects as ef
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
 from ffd.core.commands import SetQuota, SetTenant, Submit
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Checkpoint, Gang, Resources, Spec, Task, Timeouts
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
 
 FILE = DATA / "gang" / "philly_2017_10.csv.gz"
 REFERENCE = DATA / "gang" / "philly_2017_10_reference.json"

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from bench.scheduling.load import DAY, Loop, document, projects, quantile_ms, submit
 from bench.scheduling.rows import Row, info_row, show
-from ffd.core._queue.groups import NEVER
-from ffd.core._scheduler.review import review_if_due
-from ffd.core._state.apply import State
-from ffd.core._step import step
+from ffd.core.queue.groups import NEVER
+from ffd.core.scheduler.review import review_if_due
+from ffd.core.state.apply import State
+from ffd.core.step import step
 
 # name -> (whether the projects have quotas, priority of the pending gangs)
 CASES = {

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from bench.scheduling.philly import jobs, reference, replay
 from bench.scheduling.rows import Row, at_most, info_row
-from ffd.core._policy import Policy
+from ffd.core.policy import Policy
 
 MIN_JOBS = 20
 POOLED_TARGET_S = 5_180

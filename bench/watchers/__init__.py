@@ -37,9 +37,9 @@ from bench.saved_state import ROOT, unpack_source
 from bench.table import show, verdict
 from bench.teams import percentile
 from bench.watchers import people, workload
-from ffd.client._client import Client
-from ffd.plugins._auth.tokens import add_token
-from ffd.testing._postgres import free_port
+from ffd.client.client import Client
+from ffd.plugins.auth.tokens import add_token
+from ffd.testing.postgres import free_port
 
 RELEASE_0_9_0 = "2557469"
 OLD_DIVISOR = 10

@@ -18,12 +18,12 @@ import anyio
 import msgspec
 
 from bench.watchers.workload import PROJECTS
-from ffd._cli.running import live, progress
-from ffd._view.formatting import may_wait
-from ffd.client._client import Client
+from ffd.cli.running import live, progress
+from ffd.client.client import Client
 from ffd.core.pages import WorkflowPage
-from ffd.tui._screens import live_list
-from ffd.tui._screens.runs import MAX_WHY_REQUESTS, POLL_INTERVAL_S
+from ffd.display.formatting import may_wait
+from ffd.tui.screens import live_list
+from ffd.tui.screens.runs import MAX_WHY_REQUESTS, POLL_INTERVAL_S
 
 TERMINALS_COUNT, LISTS_COUNT, WEB_LISTS_COUNT, CLUSTER_PAGES_COUNT = 100, 20, 20, 20
 ARRIVAL_S = 10  # People arrive within this time, which is the longest interval between two polls.

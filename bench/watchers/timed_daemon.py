@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import patch
 
-from ffd._cli.main import main
+from ffd.cli.main import main
 
 SHORTEST_S = 0.01  # Shorter times are not recorded.
 

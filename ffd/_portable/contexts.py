@@ -13,7 +13,7 @@ A context selected with `--context` or FFD_CONTEXT takes precedence over `.ffd/c
 `.ffd/config.toml` may set `address`, `project`, `state` and `context`, but not a token. A context's token is sent only
 to that context's address, so a file in a cloned repository cannot redirect it. Without a token, clients use the saved
 login for the address. FFD_TOKEN_FILE takes precedence over both (see `ffd._portable.credentials`). The daemon's own
-settings are in `ffd._config.settings`.
+settings are in `ffd.host.config.settings`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Check the files that tasks need in order to start, and describe each problem.
 
-The daemon lists the files (`_api.submit.task_programs`). Whoever has them checks them: the client for a new snapshot,
+The daemon lists the files (`api.submit.task_programs`). Whoever has them checks them: the client for a new snapshot,
 because a dry run uploads nothing and only the client knows what it left out, and the daemon in other cases.
 
 Syntax is checked in a child process with a time limit, because deeply nested source can stall or crash a parser.

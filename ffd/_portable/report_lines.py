@@ -116,7 +116,7 @@ class DiscardedOutput(NamedTuple):
 
 
 class Doubt(NamedTuple):
-    """A doubt to raise if the replica succeeds. `kind` is a `DoubtKind` (see `ffd.core._workflow.doubts`)."""
+    """A doubt to raise if the replica succeeds. `kind` is a `DoubtKind` (see `ffd.core.workflow.doubts`)."""
 
     kind: str
     text: str

@@ -2,8 +2,8 @@
 
 The CLI and the SDK read these files because the daemon does not load workflow files from disk. References are found
 with a regular expression instead of a parser, so a comment or a script can name a private file by accident. The daemon
-therefore keeps only the real sub-workflows (`ffd._source.used_documents`). Missing files are skipped, and the validator
-later reports where they are referenced.
+therefore keeps only the real sub-workflows (`compiler.source.used_documents`). Missing files are skipped, and the
+validator later reports where they are referenced.
 
 Each file is sent under its normalized path. The exception is a `..` that leaves a symbolic link. If `steps` is a link
 to `../lib/steps`, then `steps/../common.yaml` is not `common.yaml`, so it keeps its `..`. The daemon cannot see links,

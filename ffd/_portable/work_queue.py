@@ -13,7 +13,7 @@ INPUTS_VARIABLE = "FFD_BUCKET_VERSIONS"  # passes `ValueRequest.inputs` as JSON,
 
 
 class TakenValue(NamedTuple):
-    """The next value of a work queue. The fields are those of `ffd.protocol._work_queue.TakenValue`."""
+    """The next value of a work queue. The fields are those of `ffd.protocol.work_queue.TakenValue`."""
 
     position: int
     stop_reason: str = ""

@@ -31,7 +31,7 @@ def stale_copy_doubts(setup: Setup) -> list[Record]:
     names = [name for name in names if not _NOT_DATA.search(name)][:FILES_COUNT]
     if not names:
         return []
-    from ffd.sdk._code.archive import Archive
+    from ffd.sdk.snapshots.archive import Archive
 
     with suppress(OSError, FfdError), Archive(setup.daemon.blobs.get(setup.plan["code"])) as snapshot:
         for task, (workdir, command) in setup.plan["later_commands"].items():

@@ -21,7 +21,7 @@ from ffd._runner.artifacts import ARTIFACT
 from ffd._runner.setup import Setup, StagingError, signature, signatures
 from ffd.errors import FfdError
 from ffd.sdk._authoring.returned_files import LIST_VARIABLE
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 LISTED_COUNT = 3
 _INPUTS_DIR, _OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"

@@ -1,4 +1,4 @@
-"""Show the daemon that it can hear a task that has a progress timeout (see `ffd._daemon.execution.activity`).
+"""Show the daemon that it can hear a task that has a progress timeout (see `ffd.daemon.execution.activity`).
 
 The wrapper of rank 0 sends the keepalives, because a hung program may block every thread of its own process. While they
 fail, it says so in the log, which then shows that the replica is cut off and not frozen. Those notices would hide a
@@ -18,7 +18,7 @@ from ffd._portable.keepalive import MAX_UNHEARD_MS
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.setup import Setup
 from ffd.errors import FfdError, Unavailable
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 MIN_RESPONSE_S = 2.0
 TOLERATED_FAILURES_COUNT = 1  # A redirect to a new leader is a failure too.

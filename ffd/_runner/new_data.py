@@ -1,6 +1,6 @@
 """Deliver the files that a sweep's trials create in a data directory of which each trial has its own copy.
 
-Such a directory has code, so only its other entries are links to the user's files (`_cli.running.one_line.data_code`).
+Such a directory has code, so only its other entries are links to the user's files (`cli.running.one_line.data_code`).
 
     A new file                                          When all trials have ended
     data/pred-1.csv, from one of several trials         is copied to the user's data/
@@ -28,7 +28,7 @@ from typing import Any
 
 from ffd._portable.report_lines import Doubt, Record
 from ffd._runner.setup import Setup
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 FILES_COUNT = 10_000  # for each replica
 LISTED_COUNT = 3

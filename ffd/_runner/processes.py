@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from ffd._portable.process_tree import ProcessStat, all_pids
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 WAIT_S, FINISH_WAIT_S, POLL_S = 2, 30, 0.05
 INPUTS = (63, 62, 0)  # A filter that Bash has only just forked still has its pipe at one of the first two.

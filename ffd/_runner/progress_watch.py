@@ -31,7 +31,7 @@ from ffd._runner.checkpoint_loss import (
     lost_directory_warning,
     modification_times,
 )
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.setup import Setup

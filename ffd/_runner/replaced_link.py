@@ -17,7 +17,7 @@ from itertools import islice
 from ffd._portable.report_lines import Doubt, Record
 from ffd._runner.setup import Setup
 from ffd.errors import FfdError
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 FILES_COUNT = 10_000  # Further files of the checkpoint directory are not checked.
 

@@ -1,4 +1,4 @@
-"""Report a service's restarts to the daemon, which turns them into a warning (`ffd._daemon.backend.service_phases`).
+"""Report a service's restarts to the daemon, which turns them into a warning (`ffd.daemon.backend.service_phases`).
 
 A thread sends the reports, so that an outage of the daemon delays no restart. Each report has the number of its
 restart, so only the latest one matters. Each also costs an event, so a program that keeps failing reports only these:

@@ -28,7 +28,7 @@ from ffd._runner.service_restarts import Restart, RestartReporter
 from ffd._runner.service_watch import Watch, Watched
 from ffd._runner.setup import Setup, StagingError
 from ffd.errors import FfdError
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 PHASE_REPEAT_S = 30.0  # A new leader does not know the phase.
 FIRST_BACKOFF_S, MAX_BACKOFF_S = 0.5, 8.0  # before a restart

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.service_probe import FIRST_PAUSE_S, MAX_PAUSE_S, PROBE_TIMEOUT_S, probe
 from ffd.errors import FfdError, Unavailable
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 PROBES_PER_PERIOD = 4
 MAX_INTERVAL_S = 10.0  # between the probes of a healthy server

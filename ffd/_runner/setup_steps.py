@@ -19,8 +19,8 @@ from ffd._portable.work_queue import INPUTS_VARIABLE, MAX_INPUT_CHARS, MAX_INPUT
 from ffd._runner.script_copies import offer_copy_list
 from ffd._runner.setup import Setup, StagingError, failing_as, merge, signature, signatures
 from ffd.errors import Refusal
-from ffd.sdk._code.import_path import snapshot_entries
-from ffd.sdk.lines import notice
+from ffd.sdk.snapshots.import_path import snapshot_entries
+from ffd.sdk.task_api.lines import notice
 
 _ACCESS_CHECK_S = 2  # how long the check of the credentials waits for a server that does not answer
 
@@ -28,7 +28,7 @@ _ACCESS_CHECK_S = 2  # how long the check of the credentials waits for a server 
 def unpack_code(setup: Setup) -> None:
     if not setup.plan["code"]:
         return
-    from ffd.sdk._code.archive import unpack
+    from ffd.sdk.snapshots.archive import unpack
 
     setup.daemon.phase("unpacking the code")
     with failing_as("cannot unpack the code snapshot"):
@@ -47,7 +47,7 @@ def unpack_code(setup: Setup) -> None:
 
 
 def _list_snapshot(setup: Setup, names: list[str]) -> None:
-    """Tell the recorder of a cached task's reads (`ffd._host.read_recorder`) which files come from the snapshot."""
+    """Tell the recorder of a cached task's reads (`ffd.host.read_recorder`) which files come from the snapshot."""
     path = setup.env["FFD_READS_SNAPSHOT"] = setup.temporary_path("snapshot-files")
     with open(path, "wb") as file:
         file.write(os.fsencode("\0".join(names)))
@@ -177,7 +177,7 @@ def _fetch(setup: Setup, uri: str, path: str) -> None:
     if uri.startswith(BUCKET_SCHEMES):
         _fetch_from_bucket(setup, uri, path)
     else:
-        from ffd.sdk._blobs.transfer import download, parse_uri
+        from ffd.sdk.blobs.transfer import download, parse_uri
 
         download(setup.daemon.blobs, parse_uri(uri)[1], path)
 

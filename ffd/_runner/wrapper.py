@@ -1,4 +1,4 @@
-"""The task wrapper, which runs the program of a task that needs staging (`ffd.core._workflow.files.staging`).
+"""The task wrapper, which runs the program of a task that needs staging (`ffd.core.workflow.files.staging`).
 
     set up ──► wait for the gang ──► run the program ──► store artifacts ──► remove unchanged copies
     └─ the attempt is launching ─┘   └──────────────── the attempt is running ────────────────────┘
@@ -48,7 +48,7 @@ from ffd._runner.script_copies import add_unchanged_copies
 from ffd._runner.setup import Plan, Setup, StagingError, failing_as
 from ffd._runner.setup_steps import STEPS
 from ffd.errors import FfdError
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.artifacts.leftovers import Leftovers

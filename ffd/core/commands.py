@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
-from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core.model import _Doubt
+from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.spec import Spec
 
 
@@ -33,14 +33,14 @@ class Submit(Command, frozen=True, kw_only=True):
     Attributes:
         spec_digest: The digest of the encoded `spec`.
         params: The parameter values, already resolved and converted to their declared types.
-        draft: The precomputed data for a large workflow (see `core._workflow.prebuilt`).
+        draft: The precomputed data for a large workflow (see `core.workflow.prebuilt`).
         no_cache: Whether to run every task even if a cached result exists.
         file_digests: File information for deciding whether cached results are still valid. It holds the digest of each
             accessible file in `cache.files`. It also holds the change time of each cached artifact that is out of date.
             See `Workflow.file_digests`.
         given: The names of the params that the user set, or None if unknown. `ffd retry --with` keeps their values.
         code, code_commit: The code snapshot, as in `Workflow`.
-        last_number, unload_count: The name's stored run number, which the daemon sets (see `_handlers.run_numbers`).
+        last_number, unload_count: The name's stored run number, which the daemon sets (see `handlers.run_numbers`).
         checkpoint_aliases: For a checkpoint directory that runs name in several ways, all its paths, from the daemon.
     """
 
@@ -116,7 +116,7 @@ class Retry(Command, frozen=True, kw_only=True):
 
     Attributes:
         rows: The workflow's stored rows. The daemon reads them because finished workflows are not in memory. For a
-            large workflow, the daemon passes an already loaded state instead (see `core._state.reload`).
+            large workflow, the daemon passes an already loaded state instead (see `core.state.reload`).
         mended: An updated workflow definition to use from now on.
         given: Parameter values for the updated definition.
         may_lose: Whether the updated definition may discard successful results or checkpoints by changing or removing

@@ -1,6 +1,6 @@
 """Effects: actions, such as launching a task, that the daemon executes after committing the core's events.
 
-The handlers in `core._step.EFFECT` emit effects, and `_daemon.execution` executes them. Every effect
+The handlers in `core.step.EFFECT` emit effects, and `daemon.execution` executes them. Every effect
 identifies its target and is idempotent, so the daemon can safely repeat it after a crash.
 """
 
@@ -12,8 +12,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core._packed_env import artifact_locations, not_confidential
 from ffd.core.model import AttemptId, Place, Timer, _Reads
+from ffd.core.packed_env import artifact_locations, not_confidential
 from ffd.core.spec import _RUN_DIR_PREFIX, Gang, Resources, Volume, _Probe
 
 _VARIABLE = re.compile(r"\$(\w+|{\w+})", re.ASCII)
@@ -64,7 +64,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     upload_ms: int = 0  # the time for that, which a stop adds to `Launch.grace_ms`
     # The task's `metrics`: its `regex`, its `tensorboard` split at variables, and the `outputs` that take last values.
     metrics: dict[str, Any] | None = None
-    shell: dict[str, Any] | None = None  # the settings of `ffd shell` (see `core._views.shell_source`)
+    shell: dict[str, Any] | None = None  # the settings of `ffd shell` (see `views.shell_source`)
     progress_ms: int = 0  # `scheduling.progress_ms` if the task has `checkpoint`
     optional_checkpoint: tuple[str, ...] = ()  # the names in `stored` that have that field
     read_only_inputs: tuple[str, ...] = ()  # the paths in `inputs` that tasks may share
@@ -104,7 +104,7 @@ class _SubmittedFile(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 class _Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The code and settings that a task without `code` was submitted with. Only the daemon and the runtime use it.
 
-    The first fields describe an `ffd._host.submitted.texts.TaskView`. The others list the edits found at the launch.
+    The first fields describe an `ffd.host.submitted.texts.TaskView`. The others list the edits found at the launch.
     """
 
     store: str
@@ -127,7 +127,7 @@ class _Submitted(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class _Recording(msgspec.Struct, frozen=True, gc=False):
-    """What to leave out when recording the files that a cached task reads (see `core._cache.reads`)."""
+    """What to leave out when recording the files that a cached task reads (see `core.cache.reads`)."""
 
     keyed: tuple[str, ...] = ()  # the paths that the key covers: `cache.files` and upstream artifacts
     written: tuple[str, ...] = ()  # the targets of the script's redirections
@@ -267,7 +267,7 @@ class Launch(Effect, frozen=True, gc=False):
     is_sbatch: bool = False  # `argv` has the arguments of sbatch (`Capabilities.runs_sbatch`)
     kept_dirs: tuple[str, ...] = ()  # the directories in which upstream tasks keep checkpoints (`checkpoint.each`)
     submitted_files: tuple[_SubmittedFile, ...] = ()  # for an `sbatch` task; they are added like `secret_values`
-    work_digest: str = ""  # for a task with artifacts, identifies its work across runs (`_cache.work_digest`)
+    work_digest: str = ""  # for a task with artifacts, identifies its work across runs (`cache.work_digest`)
     recording: _Recording | None = None  # set if the task has `cache`; a runtime may ignore it
     ignores_cuda_failure: bool = False  # an operator has overridden a node's problem `cuda-failed`
     scratch_dirs: tuple[str, ...] = ()  # where each replica gets an empty directory (`Capabilities.mounts_scratch`)
@@ -417,7 +417,7 @@ class Again(Effect, frozen=True, gc=False):
 class Waiting(msgspec.Struct, frozen=True, gc=False):
     """A group of pending gangs with the same resource request that could start if the cluster had more capacity.
 
-    The daemon sends these groups to runtimes that support autoscaling (see `core._scheduler.demand`). Unlike the other
+    The daemon sends these groups to runtimes that support autoscaling (see `core.scheduler.demand`). Unlike the other
     classes in this module, this class is not an `Effect`.
     """
 
@@ -438,7 +438,7 @@ class _BatchWaiting(Waiting, frozen=True, gc=False):
     held_nodes: tuple[str, ...] = ()  # kept for a recovering gang; `gang_count` is 0 if it needs no others now
     images: tuple[str, ...] = ()
     timeout_ms: int = 0  # the longest `timeout.run`, if all of the gangs have one
-    accepts_substitutes: bool = False  # whether any GPU model will do (see `_cluster.substitute_gpus`)
+    accepts_substitutes: bool = False  # whether any GPU model will do (see `cluster.substitute_gpus`)
 
 
 AnyEffect = Launch | Stop | Settled | CheckArtifacts | SetTimer | ClearTimers | Forget | Again

@@ -16,17 +16,6 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
-from ffd.core._row_parts import use_summary as _use_summary
-from ffd.core._row_parts.awaited_run import AwaitedRun
-from ffd.core._row_parts.budget import Budget
-from ffd.core._row_parts.expansions import _Expansions
-from ffd.core._row_parts.failure_artifact import FailureArtifact
-from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress
-from ffd.core._row_parts.node_problem import NodeProblem
-from ffd.core._row_parts.peer_evidence import PeerEvidence
-from ffd.core._row_parts.rank_states import ReplicaDumps
-from ffd.core._row_parts.rest import Rest
-from ffd.core._row_parts.service_restarts import ServiceRestarts
 from ffd.core.model import (
     AttemptId,
     Cause,
@@ -45,6 +34,17 @@ from ffd.core.model import (
     _Periods,
     _Reads,
 )
+from ffd.core.row_parts import use_summary as _use_summary
+from ffd.core.row_parts.awaited_run import AwaitedRun
+from ffd.core.row_parts.budget import Budget
+from ffd.core.row_parts.expansions import _Expansions
+from ffd.core.row_parts.failure_artifact import FailureArtifact
+from ffd.core.row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress
+from ffd.core.row_parts.node_problem import NodeProblem
+from ffd.core.row_parts.peer_evidence import PeerEvidence
+from ffd.core.row_parts.rank_states import ReplicaDumps
+from ffd.core.row_parts.rest import Rest
+from ffd.core.row_parts.service_restarts import ServiceRestarts
 from ffd.core.spec import Request, Resources, Spec
 
 
@@ -810,7 +810,7 @@ class ItemBackedOff(Event, frozen=True, gc=False):
     retry_at_ms: int
     infra: bool  # an infrastructure failure, which does not count against the task's retry limit
     is_free: bool = False  # the attempt counts against no limit, e.g. because it tried a suspect node again
-    needs_usual_model: bool = False  # it failed on another GPU model (see `_cluster.substitute_gpus`)
+    needs_usual_model: bool = False  # it failed on another GPU model (see `cluster.substitute_gpus`)
 
 
 class ItemReady(Event, frozen=True, gc=False):
@@ -820,7 +820,7 @@ class ItemReady(Event, frozen=True, gc=False):
 
 
 class RequestsComputed(Event, frozen=True, gc=False):
-    """The resource requests of some ready items were computed. See `_handlers.item_requests`."""
+    """The resource requests of some ready items were computed. See `handlers.item_requests`."""
 
     workflow: int
     task: str
@@ -855,7 +855,7 @@ class ItemEnded(Event, frozen=True, gc=False):
 
 
 class _Unkeyed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Digests of the inputs that a cached result's key omits, to detect changes (see `_cache.hit_checks`)."""
+    """Digests of the inputs that a cached result's key omits, to detect changes (see `cache.hit_checks`)."""
 
     arguments: dict[str, str]
     files: dict[str, str]
@@ -865,7 +865,7 @@ class _Unkeyed(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _KeyParts(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What went into a cached result's key, to explain a later miss (see `_cache.misses`)."""
+    """What went into a cached result's key, to explain a later miss (see `cache.misses`)."""
 
     slot: str  # names the results of one item in all runs of a workflow
     digests: dict[str, dict[str, int]]  # kind -> name -> digest

@@ -16,19 +16,19 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core._causes import old_messages as _old_messages
-from ffd.core._causes import reasons as _reasons
-from ffd.core._row_parts import use_summary as _use_summary
-from ffd.core._row_parts.awaited_run import AwaitedRun
-from ffd.core._row_parts.budget import Budget
-from ffd.core._row_parts.expansions import _Expansions
-from ffd.core._row_parts.failure_artifact import FailureArtifact
-from ffd.core._row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
-from ffd.core._row_parts.node_problem import NodeProblem, StuckReplica
-from ffd.core._row_parts.peer_evidence import PeerEvidence
-from ffd.core._row_parts.rank_states import ReplicaDumps
-from ffd.core._row_parts.service_restarts import ServiceRestarts
-from ffd.core._row_parts.skip import Skip
+from ffd.core.causes import old_messages as _old_messages
+from ffd.core.causes import reasons as _reasons
+from ffd.core.row_parts import use_summary as _use_summary
+from ffd.core.row_parts.awaited_run import AwaitedRun
+from ffd.core.row_parts.budget import Budget
+from ffd.core.row_parts.expansions import _Expansions
+from ffd.core.row_parts.failure_artifact import FailureArtifact
+from ffd.core.row_parts.item_progress import Attention, AvoidedNodes, FirstStep, Progress, Saves, TimeTotals, Worker
+from ffd.core.row_parts.node_problem import NodeProblem, StuckReplica
+from ffd.core.row_parts.peer_evidence import PeerEvidence
+from ffd.core.row_parts.rank_states import ReplicaDumps
+from ffd.core.row_parts.service_restarts import ServiceRestarts
+from ffd.core.row_parts.skip import Skip
 from ffd.core.spec import Request, Resources, RunInput
 
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
@@ -131,7 +131,7 @@ class Hang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The reason why an attempt, task or workflow did not succeed.
 
-    For a gang, the cause describes the replica whose failure explains the others (see `_handlers.faults.root_cause`).
+    For a gang, the cause describes the replica whose failure explains the others (see `handlers.faults.root_cause`).
 
     Attributes:
         message: A human-readable explanation. It may change in any release, so decide by `kind` and `reason`.
@@ -317,7 +317,7 @@ class RuntimeQuota(msgspec.Struct, frozen=True):
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A tenant's quota for one resource, in the resource's unit (see `core._resources`).
+    """A tenant's quota for one resource, in the resource's unit (see `core.resources`).
 
     Attributes:
         nominal: The amount that the tenant can use without borrowing.
@@ -379,7 +379,7 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _Doubt(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A lasting warning that a result may not be the one that the user asked for (see `_workflow.doubts`)."""
+    """A lasting warning that a result may not be the one that the user asked for (see `workflow.doubts`)."""
 
     kind: str
     text: str
@@ -401,12 +401,12 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 _ChangedInputs = dict[str, tuple[int, str]]
 
 
-# The version of each file that a cached task read, by path. A listed directory ends with a slash (`_cache.reads`).
+# The version of each file that a cached task read, by path. A listed directory ends with a slash (`cache.reads`).
 _Reads = dict[str, str]
 
 
 class _Guest(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The terms on which an attempt uses nodes that are reserved for waiting gangs (see `_scheduler.guests`)."""
+    """The terms on which an attempt uses nodes that are reserved for waiting gangs (see `scheduler.guests`)."""
 
     hosts: tuple[AttemptId, ...]  # the attempts that the waiting gangs will have
     is_stoppable: bool  # whether those gangs may stop it
@@ -432,7 +432,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     max_run_ms: int = 0  # the project's maximum run time when the attempt was admitted, or 0
     queued_ms: int = 0  # how much of `timeout.queue` was used before the attempt was admitted
     failed_at_ms: int = 0  # when the replica in `stop_cause` failed, by the runtime's clock; 0 if unknown
-    # Output name -> (rank, metric value). The lowest rank that reported the metric wins (`_workflow.metric_outputs`).
+    # Output name -> (rank, metric value). The lowest rank that reported the metric wins (`workflow.metric_outputs`).
     metric_values: dict[str, tuple[int, str]] | None = None
     request: Request | None = None  # what the attempt holds, if a restart has since replaced its task's definition
     saves: Saves | None = None  # None until ffd has seen a checkpoint of this attempt or an earlier one
@@ -471,7 +471,7 @@ class Recovery(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _WorkQueue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The values that a task's items share through `ffd.work_queue` (see `_workflow.work_queue.owners`)."""
+    """The values that a task's items share through `ffd.work_queue` (see `workflow.work_queue.owners`)."""
 
     digest: str
     count: int
@@ -537,7 +537,7 @@ class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A checkpoint that a task with `checkpoint.each` saved for other tasks (see `_workflow.checkpoints.kept`)."""
+    """A checkpoint that a task with `checkpoint.each` saved for other tasks (see `workflow.checkpoints.kept`)."""
 
     id: str  # differs for each save, also under the same name
     name: str
@@ -554,7 +554,7 @@ class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
 
 
 class _CacheMiss(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Why an item did not reuse its latest cached result (see `_cache.misses`)."""
+    """Why an item did not reuse its latest cached result (see `cache.misses`)."""
 
     item: int
     reason: str
@@ -587,7 +587,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     was_updated: bool = False  # a restart replaced the definition, so an active attempt may have its own `request`
     is_continued: bool = False  # a manual retry continued it from its checkpoints, so it bypasses the result cache
     has_needed_attention: bool = False  # if False, views need not search its items for `attention`
-    needs_usual_model: bool = False  # an item failed on another GPU model (see `_cluster.substitute_gpus`)
+    needs_usual_model: bool = False  # an item failed on another GPU model (see `cluster.substitute_gpus`)
     checkpoints: tuple[_KeptCheckpoint, ...] = ()  # in the order of their reports
     cache_misses: tuple[_CacheMiss, ...] = ()  # of the first few items that had an earlier result
     work_queue: _WorkQueue | None = None
@@ -726,7 +726,7 @@ class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
 # ------------------------------------------------------------------------------------------------------ stored rows
 
 # A task's duration estimate: (sequence number, name, sample count, mean). The row's slot is the sequence number modulo
-# the table size. See `core._workflow.duration_estimates`.
+# the table size. See `core.workflow.duration_estimates`.
 DurationEstimate = tuple[int, str, int, int]
 
 
@@ -736,7 +736,7 @@ REMOVED = b""  # as the value of a meta row, tells the store to delete the row
 class Rows(msgspec.Struct):
     """A set of encoded rows that are written to or read from the store.
 
-    Workflow rows are keyed by ID, task rows by (workflow, task), and item rows by (workflow, task, item). `core._state`
+    Workflow rows are keyed by ID, task rows by (workflow, task), and item rows by (workflow, task, item). `core.state`
     encodes the values, and the store treats them as opaque bytes.
     """
 

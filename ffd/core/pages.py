@@ -1,6 +1,6 @@
 """Immutable API response types.
 
-These types are called pages, which has nothing to do with pagination. `core._views` builds them from the core's state,
+These types are called pages, which has nothing to do with pagination. `views` builds them from the core's state,
 and the API, the CLI and the dashboard all display the same objects.
 """
 
@@ -8,19 +8,19 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from ffd.core._pages.page import Page as Page
-from ffd.core._pages.streak import StreakPage as StreakPage
-from ffd.core._pages.usage import ClusterUsage as ClusterUsage
-from ffd.core._pages.usage import IdleReplica as IdleReplica
-from ffd.core._pages.usage import IdleReport as IdleReport
-from ffd.core._pages.usage import MeasuredUsage as MeasuredUsage
-from ffd.core._pages.usage import ReservationPage as ReservationPage
-from ffd.core._pages.usage import RunUsage as RunUsage
-from ffd.core._pages.usage import UsagePage as UsagePage
-from ffd.core._pages.usage import UsageReport as UsageReport
-from ffd.core._pages.usage import UsePage as UsePage
-from ffd.core._pages.usage import UseValues as UseValues
 from ffd.core.model import Cause
+from ffd.core.page_types.page import Page as Page
+from ffd.core.page_types.streak import StreakPage as StreakPage
+from ffd.core.page_types.usage import ClusterUsage as ClusterUsage
+from ffd.core.page_types.usage import IdleReplica as IdleReplica
+from ffd.core.page_types.usage import IdleReport as IdleReport
+from ffd.core.page_types.usage import MeasuredUsage as MeasuredUsage
+from ffd.core.page_types.usage import ReservationPage as ReservationPage
+from ffd.core.page_types.usage import RunUsage as RunUsage
+from ffd.core.page_types.usage import UsagePage as UsagePage
+from ffd.core.page_types.usage import UsageReport as UsageReport
+from ffd.core.page_types.usage import UsePage as UsePage
+from ffd.core.page_types.usage import UseValues as UseValues
 
 _MIN_IDLE_MS = 300_000  # by default, an `IdleReport` lists the GPUs that have been idle for this long
 
@@ -873,7 +873,7 @@ class EventPage(Page, frozen=True, kw_only=True):
 
 
 class PublicEvent(Page, frozen=True, kw_only=True):
-    """An event in the stable format for external programs (see `core._views.public_events`).
+    """An event in the stable format for external programs (see `views.public_events`).
 
     `id` is the event's unique, increasing position in the event log. Pass it to resume a stream after this event.
     Fields that do not apply are omitted.

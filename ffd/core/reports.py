@@ -1,6 +1,6 @@
 """Reports: observations that runtimes, timers and the task SDK send to the core.
 
-A report may be stale, late, duplicated or out of order. `core._handlers.report_handlers` deals with all these cases,
+A report may be stale, late, duplicated or out of order. `core.handlers.report_handlers` deals with all these cases,
 and a report never causes an error that stops its sender. `at_ms` is the time of the observation.
 
 A report whose name starts with an underscore is not part of the public API.
@@ -12,9 +12,6 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core._row_parts import use_summary as _use_summary
-from ffd.core._row_parts.item_progress import Attention
-from ffd.core._row_parts.rank_states import ReplicaDumps
 from ffd.core.model import (
     AttemptId,
     Hang,
@@ -29,6 +26,9 @@ from ffd.core.model import (
     _KeptCheckpoint,
     _Reads,
 )
+from ffd.core.row_parts import use_summary as _use_summary
+from ffd.core.row_parts.item_progress import Attention
+from ffd.core.row_parts.rank_states import ReplicaDumps
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -380,7 +380,7 @@ class InputsRead(Report, frozen=True, gc=False):
 
 
 class _ValueRequested(Report, frozen=True, gc=False):
-    """A running attempt asks for the next value of its work queue. `protocol._work_queue` describes the fields."""
+    """A running attempt asks for the next value of its work queue. `protocol.work_queue` describes the fields."""
 
     attempt: AttemptId
     call: str
@@ -467,7 +467,7 @@ class Poke(Report, frozen=True, gc=False):
 
 
 class RecordsQueued(Report, frozen=True, gc=False):
-    """An empty input. The daemon sends it to get a commit for its records (`plugins._interfaces.records`)."""
+    """An empty input. The daemon sends it to get a commit for its records (`plugins.interfaces.records`)."""
 
 
 class _TooManyNames(Report, frozen=True, gc=False):
@@ -480,7 +480,7 @@ class _NamesFound(Report, frozen=True, gc=False):
     """The daemon has read the highest run number of each `project/name` from the archive and the stored records.
 
     `unload_count` is the value of `State.unload_count` before that read. If it has changed since, the numbers may be
-    outdated, and the core refuses the report (see `_handlers.run_numbers`).
+    outdated, and the core refuses the report (see `handlers.run_numbers`).
     """
 
     numbers: dict[str, int]

@@ -1,4 +1,4 @@
-"""The compiled form of a workflow file: immutable structs that `core._document` produces after validation.
+"""The compiled form of a workflow file: immutable structs that `compiler` produces after validation.
 
 All defaults are merged and all short forms are expanded, so code never has to check whether a field was specified.
 Field names end with their unit. Equal specs encode to the same bytes, so a digest identifies a spec.
@@ -16,7 +16,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from ffd.core._packed_env import artifact_destination, artifact_location, needs_wrapper, python_lock, python_request
+from ffd.core.packed_env import artifact_destination, artifact_location, needs_wrapper, python_lock, python_request
 
 NeedOutcome = Literal["success", "not-failed", "failed", "done"]
 TaskKind = Literal["run", "command", "call", "sbatch"]
@@ -197,7 +197,7 @@ class Retry(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         window_ms: How long a task that has saved a checkpoint is retried without new progress, or 0. With a window, a
             `max_count` of 0 allows any number of retries after the first checkpoint. Before it, a gang on several nodes
             gets two, and any other task none.
-        is_implied: The task has `checkpoint` but no `retry` (see `_workflow.retries.retry_rules`).
+        is_implied: The task has `checkpoint` but no `retry` (see `workflow.retries.retry_rules`).
         is_unwatched: Set at submission if the retry is implied, and the task's image may lack the Python that the task
             wrapper needs to watch the checkpoint directory.
     """
@@ -246,7 +246,7 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     keeps_all: bool = False  # a later task may read any of them, so a reader's success does not release one
     keep: _Ranking | None = None  # the only scored checkpoints to keep
     chosen_by: tuple[_Ranking, ...] = ()  # with `keeps_all`, set if later tasks read only the winners of these
-    is_per_item: bool = False  # the runtime chooses the directories despite `path` (`_document.checkpoints.per_item`)
+    is_per_item: bool = False  # the runtime chooses the directories despite `path` (`compiler.checkpoints.per_item`)
     resume_after_timeout: bool = False  # the implied retry also covers `timeout.run`
 
     def _launch_path(self, evaluated_path: str) -> str:
@@ -264,7 +264,7 @@ class Volume(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Cache(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A task's result caching settings. See `core._cache.cache_key` for how the cache key is computed."""
+    """A task's result caching settings. See `core.cache.cache_key` for how the cache key is computed."""
 
     key: tuple[Text, ...] = ()  # custom values that replace the task's definition in the cache key
     files: tuple[str, ...] = ()  # paths, relative to the workflow file, whose contents are part of the cache key
@@ -329,7 +329,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     * `call`: `function` has the form "module:function", and `with_` holds its arguments.
     * `sbatch`: `argv` has the arguments of Slurm's sbatch.
 
-    A task with gang roles has the program of its lead role and the `resources` of its largest role. See `core._roles`.
+    A task with gang roles has the program of its lead role and the `resources` of its largest role. See `core.roles`.
     """
 
     name: str
@@ -343,7 +343,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     # Plain JSON values. A string with `${{ }}` is stored as {"$cel": [part, ...]}, using `Template.parts`.
     with_: dict[str, Any] = {}
     image: str = ""
-    env: dict[str, Text] = {}  # the variables, and the fields that only `core._packed_env` packs and reads
+    env: dict[str, Text] = {}  # the variables, and the fields that only `core.packed_env` packs and reads
     files: dict[str, Text] = {}  # relative path -> content
     workdir: Text = ""
     resources: Resources = Resources()
@@ -364,7 +364,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     cache: Cache | None = None
     approve: tuple[str, ...] = ()  # approvers as user:NAME or group:NAME; any one suffices; empty if not required
     preemptible: bool = True  # if False, the task is not preempted as long as its project's nominal quota covers it
-    # The fields of `resources` and `gang` that are evaluated per item. See `_document.item_requests`.
+    # The fields of `resources` and `gang` that are evaluated per item. See `compiler.item_requests`.
     # With gang roles, each key starts with the role's name, as in `trainer.gpus`.
     request_fields: dict[str, Text] = {}
     resources_by_gpus: tuple[Resources, ...] = ()  # `resources` with the runtime's defaults, by per-item GPU count
@@ -415,7 +415,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_staged(self) -> bool:
-        """Whether the task's own definition needs the task wrapper. See `core._workflow.files.staging`."""
+        """Whether the task's own definition needs the task wrapper. See `core.workflow.files.staging`."""
         if self.retry.window_ms and not self.retry.is_unwatched:  # The wrapper watches the checkpoint directory.
             return True
         if self.follows_checkpoints or self._lists_checkpoints:
@@ -428,7 +428,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def resolves_python(self) -> bool:
-        """Whether the compiler added the task to resolve a Python environment. See `core._document.python_envs`."""
+        """Whether the compiler added the task to resolve a Python environment. See `compiler.python_envs`."""
         return bool(self.env) and bool(python_request(self.env))
 
     def types_of(self, artifact: str) -> dict[str, OutputType]:
@@ -448,7 +448,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 class _CopyTemplate(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The fan-out of a sub-workflow whose `foreach` list is known only at run time.
 
-    The run copies the sub-workflow's tasks once per list element. See `core._workflow.copies.computed_copies`.
+    The run copies the sub-workflow's tasks once per list element. See `core.workflow.copies.computed_copies`.
     """
 
     foreach: str  # the expression for the list; a `matrix` stays on the join task
@@ -480,14 +480,14 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
 
 
 class _Result(msgspec.Struct, frozen=True, gc=False):
-    """A value that a workflow gives to its parent. See `core._document.subworkflows.results`."""
+    """A value that a workflow gives to its parent. See `compiler.subworkflows.results`."""
 
     source: str  # a CEL expression
     type: OutputType
 
 
 class _RunResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """An entry of the main workflow's top-level `outputs`. See `core._trials.run_results`."""
+    """An entry of the main workflow's top-level `outputs`. See `core.trials.run_results`."""
 
     source: str = ""  # a CEL expression, as written before sub-workflows were inlined
     types: dict[str, str] = {}  # the type of each of its variables
@@ -535,10 +535,10 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     run_results: dict[str, _RunResult] = {}  # the top-level `outputs` of a main workflow
     is_python: bool = False  # `@ffd.workflow` submitted it, so its expressions keep the order of a dict's keys
     has_selected_dicts: bool = False  # that has mattered for a `matrix` or a sub-workflow's argument at submission
-    source: bytes = b""  # the submitted files, which comparisons ignore; see `core._repeats.source_files`
+    source: bytes = b""  # the submitted files, which comparisons ignore; see `core.repeats.source_files`
     # The file omits `fail_fast`, so a rejection aborts the run, and a failed run does not wait for approvals.
     is_fail_fast_unset: bool = False
-    run_inputs: dict[str, RunInput] = {}  # by reference; see `core._workflow.files.run_inputs`
+    run_inputs: dict[str, RunInput] = {}  # by reference; see `core.workflow.files.run_inputs`
 
     @property
     def _keeps_values(self) -> bool:

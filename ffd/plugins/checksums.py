@@ -50,7 +50,7 @@ def is_intact(path: str, size: int, sha256: str, records: str = "") -> bool:
         checksum, listing = _checksum(path, files)
     except (OSError, ValueError):  # ValueError: the path contains a NUL character.
         return False
-    from ffd._host.atomic_file import replace_file  # not at the top, because this file also runs as a script
+    from ffd.host.atomic_file import replace_file  # not at the top, because this file also runs as a script
 
     with contextlib.suppress(OSError):
         os.makedirs(records, mode=0o700, exist_ok=True)

@@ -22,7 +22,7 @@ import msgspec
 
 from ffd.core.pages import PublicEvent
 from ffd.errors import Unavailable
-from ffd.plugins._support.export_settings import SinkSettings
+from ffd.plugins.support.export_settings import SinkSettings
 
 __all__ = ["Message", "PublicEvent", "RetryLater", "Sink", "SinkContext", "SinkSettings", "SinkTraits", "SinkType"]
 

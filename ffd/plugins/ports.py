@@ -23,13 +23,13 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from ffd.core._row_parts.node_problem import NodeProblem
-from ffd.core._storage_format import FORMAT
 from ffd.core.effects import Artifact, Launch, Waiting
 from ffd.core.events import AnyEvent
 from ffd.core.model import AttemptId, Listing, Node, Rows
 from ffd.core.reports import AnyReport
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.core.spec import Resources, Task
+from ffd.core.storage_format import FORMAT
 
 __all__ = [
     "FORMAT",
@@ -1039,7 +1039,7 @@ class DeclaresSharing(Protocol):
 
 
 class SupportsRanges(Protocol):
-    """A store that can read metadata rows by name, so that records need not fit in memory (`_interfaces.records`)."""
+    """A store that can read metadata rows by name, so that records need not fit in memory (`interfaces.records`)."""
 
     async def read_meta(self, start: str, end: str, limit: int, reverse: bool, /) -> list[tuple[str, bytes]]:
         """Return up to `limit` metadata rows with `start <= name < end`, as (name, row) sorted by UTF-8 bytes.

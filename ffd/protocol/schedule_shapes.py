@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from ffd.core._causes import old_messages as _old_messages
+from ffd.core.causes import old_messages as _old_messages
 
 OVERLAP_POLICIES = ("skip", "allow", "replace")
 DEFAULT_CATCH_UP_MS = 12 * 3_600_000

@@ -1,4 +1,4 @@
-"""The function `ffd.execute`. `_installed.foreground_run` does its work."""
+"""The function `ffd.execute`. `installed.foreground_run` does its work."""
 
 from __future__ import annotations
 

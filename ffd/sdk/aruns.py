@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from ffd.sdk import run_calls
-from ffd.sdk._results.run_results import Results
 from ffd.sdk.calls import Calls, _private_calls, _with_saved_state, calls_to, iterate_async, join
+from ffd.sdk.results.run_results import Results
 from ffd.sdk.run_calls import LOG_BYTES, Outputs, RunCalls, Source
 from ffd.sdk.table import Table, item_row, task_row
 

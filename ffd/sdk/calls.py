@@ -27,13 +27,13 @@ from ffd._portable.addresses import FORMS, split_address
 from ffd._portable.contexts import check_token, resolve
 from ffd._portable.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
-from ffd.sdk._blobs.client import BlobClient
-from ffd.sdk._http.problems import error_of, parse_problem
-from ffd.sdk._http.retry_after import RateLimited, delay_after
-from ffd.sdk.http1 import Answer, BadAnswer, Event, Http
-from ffd.sdk.lines import notice
+from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.http.http1 import Answer, BadAnswer, Event, Http
+from ffd.sdk.http.problems import error_of, parse_problem
+from ffd.sdk.http.retry_after import RateLimited, delay_after
 from ffd.sdk.retry import delays_s, within
 from ffd.sdk.target import Target
+from ffd.sdk.task_api.lines import notice
 from ffd.sdk.thread import LoopThread, _wait_for_result
 
 T = TypeVar("T")
@@ -283,7 +283,7 @@ def _private_calls(state_dir: str | os.PathLike[str], address: str, project: str
         raise Refusal("pass either `address` or `state`, because each of them selects a daemon", field="state")
     if _is_standalone():
         raise Refusal("`state` needs all of ffd, but this is its standalone SDK", code="unsupported", field="state")
-    from ffd.sdk._installed.saved_reads import private_config
+    from ffd.sdk.installed.saved_reads import private_config
 
     return _calls_for(private_config(os.fspath(state_dir), project), "")
 
@@ -292,14 +292,14 @@ def _with_saved_state(calls: Calls) -> Calls:
     """Return a client that reads the saved state while no daemon runs, if that is possible, and otherwise `calls`."""
     if calls._config is None or calls._config.chosen or _is_standalone():
         return calls
-    from ffd.sdk._installed.saved_reads import with_saved_state
+    from ffd.sdk.installed.saved_reads import with_saved_state
 
     return with_saved_state(calls, calls._config)
 
 
 def _is_standalone() -> bool:
     """Return whether this is a copy of the SDK without the rest of ffd."""
-    return not os.path.isdir(os.path.join(os.path.dirname(__file__), "_installed"))
+    return not os.path.isdir(os.path.join(os.path.dirname(__file__), "installed"))
 
 
 def wait(work: Coroutine[Any, Any, T]) -> T:

@@ -18,8 +18,8 @@ from typing import Any
 
 from ffd.errors import FfdError, Refusal
 from ffd.sdk import run_calls
-from ffd.sdk._results.run_results import Results
 from ffd.sdk.calls import Calls, _calls_for, _is_standalone, _private_calls, _with_saved_state, calls_to, iterate, wait
+from ffd.sdk.results.run_results import Results
 from ffd.sdk.run_calls import LOG_BYTES, Outputs, Page, RunCalls, RunFailed, Source
 from ffd.sdk.table import Table, item_row, task_row
 
@@ -160,7 +160,7 @@ class Daemon:
         all_params = {**(params or {}), **more_params}
         if _is_standalone():  # It cannot start a daemon.
             return self.submit(source, params=all_params)._wait_or_cancel()
-        from ffd.sdk._installed.foreground_run import run_to_end
+        from ffd.sdk.installed.foreground_run import run_to_end
 
         config, workflow, handle = run_to_end(self._calls, source, all_params, self._no_cache, self._code)
         run = Run(RunCalls(_with_saved_state(_calls_for(config, "")), workflow, handle))

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 
 from ffd._portable.non_finite import with_nulls
 from ffd.errors import Refusal
-from ffd.sdk._masking import mask_names, mask_output
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
+from ffd.sdk.task_api.masking import mask_names, mask_output
 
 MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's limits may be lower
 MAX_METRICS_COUNT = 64

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from ffd._api.connections.listen import Tls
+from ffd.api.connections.listen import Tls
 
 
 @pytest.fixture(scope="session")

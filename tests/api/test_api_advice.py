@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 from support.api.shared_daemon import ended, shared_daemon
 
-from ffd._api.auth.advice import fit_advice
-from ffd._api.auth.request_context import RequestContext
-from ffd._api.limits import ApiLimits
-from ffd.core._explain.activity import stack_action
+from ffd.api.auth.advice import fit_advice
+from ffd.api.auth.request_context import RequestContext
+from ffd.api.limits import ApiLimits
 from ffd.core.pages import AnswerPage, Explain
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
+from ffd.views.explain.activity import stack_action
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 JOB = b"name: job\ntasks: {t: {run: x, env: {VIRTUAL_EXIT: '1'}}}"

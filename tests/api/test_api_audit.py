@@ -17,13 +17,13 @@ from msgspec.structs import replace
 from support.api.scripted import MemoryRecords
 from support.api.shared_daemon import WAITS, Shared, ended, shared_daemon
 
-from ffd._api.auth import audit
-from ffd._api.auth.permissions import covers
-from ffd._cli.main import main
-from ffd.client._client import Client
+from ffd.api.auth import audit
+from ffd.api.auth.permissions import covers
+from ffd.cli.main import main
+from ffd.client.client import Client
 from ffd.core.commands import AnyCommand
 from ffd.errors import Refusal
-from ffd.plugins._auth.tokens import new_token
+from ffd.plugins.auth.tokens import new_token
 from ffd.protocol.role_shapes import AuditEntry
 from ffd.protocol.shapes import Submission
 

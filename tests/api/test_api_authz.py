@@ -14,12 +14,12 @@ from typing import Any
 import jwt
 import pytest
 
-from ffd._api.auth import peers
-from ffd._api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, Authenticator, TokenMinter, permit, permitted
+from ffd.api.auth import peers
+from ffd.api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, Authenticator, TokenMinter, permit, permitted
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Refusal, Unavailable
-from ffd.plugins._auth.local import LocalAuth
-from ffd.plugins._auth.tokens import TokenAuth, add_token, digest, forbidden_mode_bits, new_token
+from ffd.plugins.auth.local import LocalAuth
+from ffd.plugins.auth.tokens import TokenAuth, add_token, digest, forbidden_mode_bits, new_token
 from ffd.plugins.ports import Principal
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]

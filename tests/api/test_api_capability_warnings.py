@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ffd._api.submit.capability_warnings import capability_mistakes, capability_warnings
-from ffd.core._document import compile_document
+from ffd.api.submit.capability_warnings import capability_mistakes, capability_warnings
+from ffd.compiler import compile_document
 from ffd.plugins.ports import Capabilities
 
 EVERYTHING = Capabilities(runs_images=True, claims=(), secrets=(), templates={})

@@ -18,17 +18,18 @@ import pytest
 import structlog
 from support.api.scripted import HELLO, ScriptedEngine, served
 
-from ffd._api.connections.listen import Tls
-from ffd._api.limits import ApiLimits
-from ffd._api.submit import submission_compiler
-from ffd._cli.session import together
-from ffd._daemon.tls_ca import CaBundle
-from ffd.client import _connection, _history_client
-from ffd.client._client import Client, DocumentRefusal, Submission, SubmitResult
-from ffd.client._connection import Connection
+from ffd.api.connections.listen import Tls
+from ffd.api.limits import ApiLimits
+from ffd.api.submit import submission_compiler
+from ffd.cli.session import together
+from ffd.client import connection as _connection
+from ffd.client import history_client as _history_client
+from ffd.client.client import Client, DocumentRefusal, Submission, SubmitResult
+from ffd.client.connection import Connection
 from ffd.core.pages import DaemonPage
+from ffd.daemon.tls_ca import CaBundle
 from ffd.errors import Refusal, Unanswered, Unavailable
-from ffd.plugins._auth.tokens import TokenAuth, new_token
+from ffd.plugins.auth.tokens import TokenAuth, new_token
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 
@@ -408,7 +409,7 @@ async def test_a_last_try_that_is_cut_short_does_not_hide_the_outage(
 
 
 async def test_tls_connection_ignores_redirects_to_plaintext() -> None:
-    from ffd.protocol._address import parse_address
+    from ffd.protocol.address import parse_address
 
     link = Connection(parse_address("grpcs://a.example:1"), "secret", 1_000)
     link._follow_redirect("grpc://b.example:1")
@@ -506,7 +507,7 @@ async def test_short_reconnect_timeout_applies_only_to_an_unreachable_daemon(
 async def test_calls_that_wait_together_report_each_outage_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ffd.client._connection.NOTIFY_AFTER_S", 0.1)
+    monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.1)
     notifications: list[str] = []
     errors: list[Unavailable] = []
 
@@ -530,7 +531,7 @@ async def test_calls_that_wait_together_report_each_outage_once(
 
 async def test_long_wait_for_a_leader_is_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The notification carries the leader's error, not the standby's redirect."""
-    monkeypatch.setattr("ffd.client._connection.NOTIFY_AFTER_S", 0.1)
+    monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.1)
     notifications: list[tuple[str, float]] = []
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=600_000) as client:
         await client.status()
@@ -549,7 +550,7 @@ async def test_long_wait_for_a_leader_is_reported_once(tmp_path: Path, monkeypat
 
 async def test_streams_can_wait_out_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """While the daemon is reachable but unavailable, streams retry indefinitely and unary calls still time out."""
-    monkeypatch.setattr("ffd.client._connection.NOTIFY_AFTER_S", 0.0)
+    monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.0)
     notified = anyio.Event()
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=400) as client:
         await client.status()

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from ffd.core.model import AttemptId
 from ffd.core.pages import EventPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
-from ffd.protocol import _codec
-from ffd.protocol._codec import MESSAGES, from_proto, to_proto
+from ffd.protocol import codec as _codec
+from ffd.protocol.codec import MESSAGES, from_proto, to_proto
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
 # These have 32 bits on the wire, which is enough for their valid values.

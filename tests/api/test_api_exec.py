@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from support.api.exec_tasks import USER, run, with_tasks
 from support.api.scripted import FixedAuth
 
-from ffd._api import server_context
-from ffd._api.auth import audit
-from ffd._api.limits import ApiLimits
+from ffd.api import server_context
+from ffd.api.auth import audit
+from ffd.api.limits import ApiLimits
 from ffd.errors import FfdError, Refusal
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from support.api.fake_replicas import FakeStream
 from support.api.scripted import Served, served
 
-from ffd._api import server_context
-from ffd.client import _exec_client
+from ffd.api import server_context
+from ffd.client import exec_client as _exec_client
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.ports import Grant, Principal
 from ffd.proto.ffd.v1 import exec_pb2 as pb

@@ -13,18 +13,18 @@ from grpclib.exceptions import GRPCError
 from multidict import CIMultiDict
 from support.api.scripted import channel, served
 
-from ffd._api.auth.forwarding import FORWARDING_HEADERS, TrustedProxies
-from ffd._api.connections.listen import GRPC_SCHEMES, parse_listen_address
-from ffd._api.limits import ApiLimits
-from ffd._config import settings
 from ffd._portable.addresses import canonical_address, endpoint_of, forward_proxy
 from ffd._portable.credentials import LoginFile
-from ffd.client import _connection
-from ffd.client._client import Client
+from ffd.api.auth.forwarding import FORWARDING_HEADERS, TrustedProxies
+from ffd.api.connections.listen import GRPC_SCHEMES, parse_listen_address
+from ffd.api.limits import ApiLimits
+from ffd.client import connection as _connection
+from ffd.client.client import Client
 from ffd.errors import Refusal, Unavailable, WrongSettings
+from ffd.host.config import settings
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
-from ffd.protocol._address import parse_address
+from ffd.protocol.address import parse_address
 from ffd.sdk.context import _check_address
 from ffd.sdk.target import Target
 

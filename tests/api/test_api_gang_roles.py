@@ -16,7 +16,7 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
-from ffd.testing._builders import from_yaml
+from ffd.testing.builders import from_yaml
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 SERVER = """

@@ -20,8 +20,8 @@ from grpclib.health.v1.health_grpc import HealthStub
 from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from support.api.scripted import HELLO, FixedAuth, ScriptedEngine, channel, served
 
-from ffd._api.connections.listen import Tls
-from ffd._api.limits import ApiLimits
+from ffd.api.connections.listen import Tls
+from ffd.api.limits import ApiLimits
 from ffd.core.commands import Cancel, NodesMarked, Retry, SetPriority, Submit
 from ffd.core.model import AttemptId, Rows
 from ffd.errors import FfdError, Refusal, Unavailable
@@ -32,8 +32,8 @@ from ffd.proto.ffd.v1.cluster_grpc import ClusterStub
 from ffd.proto.ffd.v1.cluster_pb2 import SnapshotRequest
 from ffd.proto.ffd.v1.tasks_grpc import TasksStub
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
-from ffd.protocol._address import parse_address
-from ffd.protocol._problem import DocumentRefusal, from_grpc
+from ffd.protocol.address import parse_address
+from ffd.protocol.problem import DocumentRefusal, from_grpc
 from ffd.protocol.shapes import Submission
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

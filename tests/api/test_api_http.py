@@ -19,10 +19,10 @@ from support.api.http_api import YAML, W, http
 from support.api.permission_table import records_of
 from support.api.scripted import HELLO, ScriptedEngine
 
-from ffd._api.auth.authz import REQUIRED_PERMISSIONS
-from ffd._api.http.openapi import describe
-from ffd._api.http.routes import ROUTES
-from ffd._api.limits import ApiLimits
+from ffd.api.auth.authz import REQUIRED_PERMISSIONS
+from ffd.api.http.openapi import describe
+from ffd.api.http.routes import ROUTES
+from ffd.api.limits import ApiLimits
 from ffd.core.commands import Cordon, Drain, Uncordon
 from ffd.core.model import AttemptId
 from ffd.core.pages import DaemonPage

@@ -16,7 +16,7 @@ from support.api.http_api import Http, W, http
 from support.api.scripted import ScriptedEngine
 from support.waiting import eventually_async
 
-from ffd._api.limits import ApiLimits
+from ffd.api.limits import ApiLimits
 from ffd.core.model import AttemptId
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd._api.connections.listen import BoundSocket, Tls, bind
+from ffd.api.connections.listen import BoundSocket, Tls, bind
 from ffd.errors import PluginError, Refusal
-from ffd.protocol._address import Address, default_address, found_address, parse_address
+from ffd.protocol.address import Address, default_address, found_address, parse_address
 
 pytestmark = pytest.mark.process
 

@@ -13,11 +13,11 @@ import msgspec
 import pytest
 from support.api.scripted import FixedAuth, ScriptedEngine, served
 
-from ffd._api.access import Access
-from ffd._api.limits import ApiLimits
-from ffd._api.operations import live_pages
-from ffd._api.operations.live_pages import LivePages, LiveQuery, Metered
-from ffd.client._live_client import LivePage
+from ffd.api.access import Access
+from ffd.api.limits import ApiLimits
+from ffd.api.operations import live_pages
+from ffd.api.operations.live_pages import LivePages, LiveQuery, Metered
+from ffd.client.live_client import LivePage
 from ffd.core.pages import GpuPage, ItemPage, NodePage, QueuePage, SharePage, TaskPage, WorkflowPage
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import Principal
@@ -176,7 +176,7 @@ async def _expect_gap(pages: AsyncIterator[LivePage[Any]]) -> None:
 
 @pytest.mark.safety
 async def test_revoking_a_token_ends_its_live_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd._api.server_context.REAUTH_INTERVAL_S", 0.01)
+    monkeypatch.setattr("ffd.api.server_context.REAUTH_INTERVAL_S", 0.01)
     auth = FixedAuth(Principal("u"))
     async with served(tmp_path, auth=auth) as daemon, daemon.client() as client:
         pages = client.live(WorkflowPage)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd._api.log_cursor import Cursor
+from ffd.api.log_cursor import Cursor
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 

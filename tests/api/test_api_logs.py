@@ -14,10 +14,10 @@ import msgspec
 import pytest
 from support.api.scripted import ScriptedEngine, served
 
-from ffd._api import logs
-from ffd._api.limits import ApiLimits
-from ffd._api.logs import LogQuery
-from ffd.client._client import Client
+from ffd.api import logs
+from ffd.api.limits import ApiLimits
+from ffd.api.logs import LogQuery
+from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.protocol.shapes import LogBatch

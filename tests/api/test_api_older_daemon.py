@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 from support.api.scripted import served
 
-from ffd._api.grpc.series import Metrics
-from ffd.client._shell_client import review_trial
+from ffd.api.grpc.series import Metrics
+from ffd.client.shell_client import review_trial
 from ffd.errors import Refusal
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission

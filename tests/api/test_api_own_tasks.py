@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from support.api.scripted import FixedAuth, served
 from support.api.task_owners import ANA, READER, add_run
 
-from ffd._api import server_context
+from ffd.api import server_context
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal

@@ -22,22 +22,22 @@ from grpclib.exceptions import GRPCError
 from support.api.permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
 from support.api.scripted import ScriptedEngine, Served, channel, served
 
-from ffd._api.access import Access
-from ffd._api.auth import audit
-from ffd._api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
-from ffd._api.auth.blocks import BLOCKED, Block
-from ffd._api.auth.identities import user_key
-from ffd._api.http.route import Route
-from ffd._api.http.routes import ROUTES
-from ffd._api.limits import ApiLimits
-from ffd._api.operations.can import COMMANDS, can
+from ffd.api.access import Access
+from ffd.api.auth import audit
+from ffd.api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
+from ffd.api.auth.blocks import BLOCKED, Block
+from ffd.api.auth.identities import user_key
+from ffd.api.http.route import Route
+from ffd.api.http.routes import ROUTES
+from ffd.api.limits import ApiLimits
+from ffd.api.operations.can import COMMANDS, can
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
-from ffd.plugins._secrets.keys import KeyFile
 from ffd.plugins.event_sink import SinkSettings
 from ffd.plugins.ports import INCLUDED, Grant, Principal
-from ffd.protocol._problem import from_grpc
+from ffd.plugins.secrets.keys import KeyFile
 from ffd.protocol.export_shapes import SinkStatus, _NoticeSink
+from ffd.protocol.problem import from_grpc
 from ffd.protocol.role_shapes import Verdict
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]

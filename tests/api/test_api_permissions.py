@@ -11,9 +11,9 @@ import pytest
 from grpclib.exceptions import GRPCError
 from support.api.scripted import HELLO, FixedAuth, channel, served
 
-from ffd._api import server_context
-from ffd._api.connections.inflight import RequestTracker
-from ffd._api.limits import ApiLimits
+from ffd.api import server_context
+from ffd.api.connections.inflight import RequestTracker
+from ffd.api.limits import ApiLimits
 from ffd.core.pages import HoldPage
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal

@@ -15,16 +15,16 @@ import anyio
 import pytest
 from support.api.shared_daemon import TOKENS, Shared, shared_daemon
 
-from ffd._api.auth.request_context import RequestContext
-from ffd._api.limits import ApiLimits
-from ffd._api.operations import shared_answers
-from ffd._cli.running import progress_text
-from ffd._cli.viewing.show import fetch_pending_reasons
-from ffd._view.workflow_tracker import WorkflowTracker
-from ffd.core._state.dry_run import DryRun
+from ffd.api.auth.request_context import RequestContext
+from ffd.api.limits import ApiLimits
+from ffd.api.operations import shared_answers
+from ffd.cli.running import progress_text
+from ffd.cli.viewing.show import fetch_pending_reasons
+from ffd.core.state.dry_run import DryRun
+from ffd.display.workflow_tracker import WorkflowTracker
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Principal
-from ffd.tui._screens import runs
+from ffd.tui.screens import runs
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 SHARED_PATHS = ("overview", "racks", "queue", "queue?project=research", "queue?project=robotics")

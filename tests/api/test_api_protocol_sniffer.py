@@ -17,9 +17,9 @@ from h2.errors import ErrorCodes
 from h2.events import ConnectionTerminated, ResponseReceived, StreamReset
 from support.api.scripted import ScriptedEngine, Served, served
 
-from ffd._api.connections import protocol_sniffer
-from ffd._api.connections.listen import Tls
-from ffd._api.limits import ApiLimits
+from ffd.api.connections import protocol_sniffer
+from ffd.api.connections.listen import Tls
+from ffd.api.limits import ApiLimits
 from ffd.core.model import AttemptId
 from ffd.errors import Unavailable
 

@@ -16,14 +16,14 @@ from support.api.fake_replicas import FakeStream
 from support.api.scripted import FixedAuth, served
 from support.waiting import eventually_async
 
-from ffd._api.auth.forwarding import Forwarding, TrustedProxies
-from ffd._api.limits import ApiLimits
-from ffd.client._client import Client
+from ffd.api.auth.forwarding import Forwarding, TrustedProxies
+from ffd.api.limits import ApiLimits
+from ffd.client.client import Client
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable
 from ffd.proto.ffd.v1 import exec_pb2
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
-from ffd.protocol import _heartbeats
+from ffd.protocol import heartbeats as _heartbeats
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

@@ -15,7 +15,7 @@ from support.forked_cli import run_ffd
 from support.web.stalled_daemon import stalled_daemon
 from support.web.web_daemon import request
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.overview_pages import OverviewPage, RackPage
 from ffd.core.pages import GpuPage, NodePage
 

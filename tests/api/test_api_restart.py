@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from support.api.shared_daemon import shared_daemon
 
-from ffd._api.auth.permissions import owner_of
+from ffd.api.auth.permissions import owner_of
 from ffd.errors import Refusal
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.plugins.support.simulated_task import Behaviour
 from ffd.protocol.shapes import Submission
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 from support.api.local_daemon import daemon, ended
 
-from ffd.client._code_client import with_snapshot
+from ffd.client.code_client import with_snapshot
 from ffd.protocol.shapes import Submission
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.slow]

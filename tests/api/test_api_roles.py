@@ -14,14 +14,14 @@ from support.api.http_api import http
 from support.api.scripted import HELLO, FixedAuth, MemoryRecords, channel, served
 from support.api.shared_daemon import TOKENS, WAITS, Shared, shared_daemon, write_tokens
 
-from ffd._api import server_context
-from ffd._api.access import Access
-from ffd._api.auth import roles
-from ffd._api.auth.authz import REQUIRED_PERMISSIONS
-from ffd._api.limits import ApiLimits
-from ffd._api.operations import members
+from ffd.api import server_context
+from ffd.api.access import Access
+from ffd.api.auth import roles
+from ffd.api.auth.authz import REQUIRED_PERMISSIONS
+from ffd.api.limits import ApiLimits
+from ffd.api.operations import members
 from ffd.errors import Refusal, Unavailable, WrongSettings
-from ffd.plugins._auth.tokens import TokenAuth
+from ffd.plugins.auth.tokens import TokenAuth
 from ffd.plugins.ports import Grant, Principal
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub

@@ -15,9 +15,9 @@ import pytest
 from msgspec.structs import replace
 from support.api.shared_daemon import Shared, shared_daemon
 
-from ffd._api.http.schedule_routes import IGNORED_BODY_WARNING
-from ffd._api.limits import ApiLimits
-from ffd._api.operations.schedule_contents import schedule_digest
+from ffd.api.http.schedule_routes import IGNORED_BODY_WARNING
+from ffd.api.limits import ApiLimits
+from ffd.api.operations.schedule_contents import schedule_digest
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer
 from ffd.protocol.schedule_shapes import ScheduleSource, Timetable

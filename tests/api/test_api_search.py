@@ -12,15 +12,15 @@ import pytest
 from msgspec.structs import replace
 
 import ffd.aio
-from ffd._cli.session import read_labels
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd._daemon.jobs.retention import Retention
-from ffd._daemon.queries import archive
-from ffd._daemon.queries.history_migration import migrate_history
-from ffd.client._client import Client
+from ffd.cli.session import read_labels
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.daemon.jobs.retention import Retention
+from ffd.daemon.queries import archive
+from ffd.daemon.queries.history_migration import migrate_history
 from ffd.errors import Refusal
-from ffd.plugins._store.sqlite.store import SqliteStore
+from ffd.host.config import settings
+from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.sdk.calls import join
 from ffd.sdk.run_calls import WORKFLOWS
 

@@ -16,17 +16,17 @@ import pytest
 from support.api.local_daemon import daemon, ended
 from support.waiting import eventually_async
 
-from ffd._api.operations import project_secrets
-from ffd._config.settings import Settings
-from ffd._daemon import bootstrap
-from ffd._daemon.execution.launch_secrets import SecretValues
 from ffd._portable.masker import spellings
-from ffd.client._client import Client
+from ffd.api.operations import project_secrets
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.daemon.execution.launch_secrets import SecretValues
 from ffd.errors import Refusal, WrongSettings
-from ffd.plugins._secrets import stored
-from ffd.plugins._secrets.keys import Keyring
-from ffd.plugins._secrets.values import value_warning
+from ffd.host.config.settings import Settings
 from ffd.plugins.ports import Capabilities
+from ffd.plugins.secrets import stored
+from ffd.plugins.secrets.keys import Keyring
+from ffd.plugins.secrets.values import value_warning
 from ffd.protocol.secret_shapes import SECRET_BYTES
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]

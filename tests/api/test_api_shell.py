@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from support.api.scripted import FixedAuth, served
 from support.api.task_owners import ANA, READER, add_run
 
-from ffd._api.auth import audit
-from ffd.client._shell_client import submit_shell
-from ffd.core._packed_env import pack_shell, shell_settings
+from ffd.api.auth import audit
+from ffd.client.shell_client import submit_shell
+from ffd.core.packed_env import pack_shell, shell_settings
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Grant
 from ffd.protocol.shapes import Submission

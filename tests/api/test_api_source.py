@@ -11,9 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd._source import compile_source, compile_worker, name_of, parse_source, source_lines
-from ffd.core._document import DocumentLimits, Given, render
-from ffd.core._repeats.source_files import SourceFiles, source_of, without_source
+from ffd.api.submit import compile_worker
+from ffd.compiler import DocumentLimits, Given, render
+from ffd.compiler.source import compile_source, name_of, parse_source, source_lines
+from ffd.core.repeats.source_files import SourceFiles, source_of, without_source
 
 pytestmark = pytest.mark.process
 

@@ -9,11 +9,11 @@ import anyio
 import anyio.to_thread
 import pytest
 
-from ffd._api.limits import ApiLimits
-from ffd._api.submit import submission_compiler
-from ffd.core._document.tasks import TaskReader
+from ffd.api.limits import ApiLimits
+from ffd.api.submit import submission_compiler
+from ffd.compiler.tasks import TaskReader
 from ffd.plugins.ports import Capabilities
-from ffd.protocol._problem import DocumentRefusal
+from ffd.protocol.problem import DocumentRefusal
 from ffd.protocol.shapes import Submission
 
 SWEEP = Submission(source=b"tasks: {a: {foreach: range(50), use: {tasks: {b: {run: b}, c: {run: c}}}}}")

@@ -17,20 +17,20 @@ import pytest
 from support.api.shared_daemon import Shared, shared_daemon
 from support.daemon.world import leader_term, pages
 
-from ffd._api.connections.listen import ACCEPTS_COUNT, GRPC_SCHEMES, Tls, bind
-from ffd._api.server import ApiServer
-from ffd._config.limits import Limits
 from ffd._runner import daemon_link
-from ffd.client._client import Client
+from ffd.api.connections.listen import ACCEPTS_COUNT, GRPC_SCHEMES, Tls, bind
+from ffd.api.server import ApiServer
+from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk._http.tls import client_context
-from ffd.sdk._reporting.points import PointBuffer
+from ffd.host.config.limits import Limits
 from ffd.sdk.errors import Superseded
-from ffd.sdk.http1 import Http
-from ffd.sdk.json_transport import JsonTransport
-from ffd.sdk.link import Wire
-from ffd.sdk.transport import Transport
+from ffd.sdk.http.http1 import Http
+from ffd.sdk.http.tls import client_context
+from ffd.sdk.reporting.points import PointBuffer
+from ffd.sdk.task_api.json_transport import JsonTransport
+from ffd.sdk.task_api.link import Wire
+from ffd.sdk.task_api.transport import Transport
 from ffd.sdk.values import Progress
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

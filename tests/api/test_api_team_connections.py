@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 from support.api.shared_daemon import shared_daemon
 
-from ffd._api.connections.listen import tcp_descriptors_count
-from ffd._api.connections.team_connections import TeamConnections
-from ffd._api.server import ApiServer
-from ffd._config.limits import Limits
+from ffd.api.connections.listen import tcp_descriptors_count
+from ffd.api.connections.team_connections import TeamConnections
+from ffd.api.server import ApiServer
 from ffd.errors import Unavailable
+from ffd.host.config.limits import Limits
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

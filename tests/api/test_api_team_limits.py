@@ -17,19 +17,19 @@ from h2.errors import ErrorCodes
 from h2.events import ConnectionTerminated
 from support.api.shared_daemon import WAITS, Shared, shared_daemon
 
-from ffd._api.connections import anonymous_connections, protocol_sniffer, rate_limits
-from ffd._api.connections.rate_limits import RateLimits
-from ffd._api.connections.team_slots import TeamSlots
-from ffd._api.operations import live_pages
-from ffd._api.server import ApiServer
-from ffd._config.limits import Limits
-from ffd._daemon.failpoints import Failpoints
-from ffd._daemon.write_path.inbox import Inbox
-from ffd.client._client import Client
+from ffd.api.connections import anonymous_connections, protocol_sniffer, rate_limits
+from ffd.api.connections.rate_limits import RateLimits
+from ffd.api.connections.team_slots import TeamSlots
+from ffd.api.operations import live_pages
+from ffd.api.server import ApiServer
+from ffd.client.client import Client
+from ffd.daemon.failpoints import Failpoints
+from ffd.daemon.write_path.inbox import Inbox
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk._blobs.client import BlobClient
+from ffd.host.config.limits import Limits
+from ffd.sdk.blobs.client import BlobClient
 from ffd.sdk.calls import Calls
-from ffd.testing._builders import from_yaml, submit
+from ffd.testing.builders import from_yaml, submit
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 from support.api.scripted import FixedAuth, served
 
-from ffd.core._resources import parse_amount
 from ffd.core.commands import RemoveTenant, SetQuota, SetTenant, TenantSet
+from ffd.core.resources import parse_amount
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from support.api.scripted import FixedAuth, served
 from support.api.task_owners import ANA, READER, add_run
 
-from ffd._api.submit.shells import shared_places
-from ffd.core._views.shell_source import ShellSource
+from ffd.api.submit.shells import shared_places
 from ffd.core.pages import AnswerPage, Explain
 from ffd.core.spec import Resources, Task, Volume
 from ffd.plugins.ports import Grant
+from ffd.views.shell_source import ShellSource
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 SETTINGS = {"source": "llm.1/train[0]", "env": {}, "checkpoint_path": ""}

@@ -15,15 +15,16 @@ from msgspec.structs import replace
 from support import effort
 from support.api.shared_daemon import Shared, shared_daemon
 
-from ffd._api.http.routes import ROUTES
-from ffd._api.operations import schedule_contents
-from ffd._api.operations.schedules import SUBMISSIONS
-from ffd._policy.schedules import read_schedule, stored_facts, wanted_facts
-from ffd._policy.syntax import RawSchedule
 from ffd._portable.subworkflow_files import used_files
-from ffd._source import compile_source, compile_worker, used_documents
-from ffd.core._document import Given
-from ffd.core._repeats.source_files import source_of
+from ffd.api.http.routes import ROUTES
+from ffd.api.operations import schedule_contents
+from ffd.api.operations.schedules import SUBMISSIONS
+from ffd.api.submit import compile_worker
+from ffd.cli.policy.schedules import read_schedule, stored_facts, wanted_facts
+from ffd.cli.policy.syntax import RawSchedule
+from ffd.compiler import Given
+from ffd.compiler.source import compile_source, used_documents
+from ffd.core.repeats.source_files import source_of
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 

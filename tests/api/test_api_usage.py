@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 from support.api.scripted import FixedAuth, served
 
-from ffd._config.limits import Limits
 from ffd.core.pages import IdleReplica, IdleReport, UsagePage, UsageReport
 from ffd.errors import Refusal
+from ffd.host.config.limits import Limits
 from ffd.plugins.ports import Principal
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

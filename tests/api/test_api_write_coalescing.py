@@ -8,7 +8,7 @@ from typing import Any
 import anyio.lowlevel
 import pytest
 
-from ffd.protocol._write_coalescing import FLUSH_THRESHOLD_BYTES, CoalescingTransport
+from ffd.protocol.write_coalescing import FLUSH_THRESHOLD_BYTES, CoalescingTransport
 
 pytestmark = pytest.mark.anyio
 

@@ -17,15 +17,15 @@ from support.api.blob_api import refusal, running_task, serving
 
 import ffd
 import ffd.aio
-from ffd._cli.main import main
-from ffd._daemon import blob_collector
-from ffd._daemon.blob_collector import UNUSED_COUNT
+from ffd.cli.main import main
+from ffd.daemon import blob_collector
+from ffd.daemon.blob_collector import UNUSED_COUNT
 from ffd.errors import Unavailable
-from ffd.sdk._blobs.client import BlobClient, exchange
-from ffd.sdk._blobs.manifest import Chunk, Entry, Manifest
-from ffd.sdk._blobs.transfer import download, upload
-from ffd.sdk._http import blocking_retries
+from ffd.sdk.blobs.client import BlobClient, exchange
+from ffd.sdk.blobs.manifest import Chunk, Entry, Manifest
+from ffd.sdk.blobs.transfer import download, upload
 from ffd.sdk.errors import Superseded
+from ffd.sdk.http import blocking_retries
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 

@@ -25,18 +25,19 @@ import h2.exceptions
 import pytest
 from support.api.scripted import HELLO, KEY, ScriptedEngine, Served, served
 
-from ffd._api.auth.authz import TokenMinter
 from ffd._runner.daemon_link import DaemonLink
-from ffd.client._client import Client
+from ffd.api.auth.authz import TokenMinter
+from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk import calls, link, run_calls
-from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk import calls, run_calls
+from ffd.sdk.blobs.client import BlobClient
 from ffd.sdk.context import read_env
-from ffd.sdk.json_transport import JsonTransport
 from ffd.sdk.retry import SystemClock
-from ffd.sdk.stop import StopNotice
-from ffd.sdk.transport import Transport
+from ffd.sdk.task_api import link
+from ffd.sdk.task_api.json_transport import JsonTransport
+from ffd.sdk.task_api.stop import StopNotice
+from ffd.sdk.task_api.transport import Transport
 
 LONG_S = 20.0  # a deadline that a passing test never reaches
 SHORT_S = 0.5  # a deadline that the test waits for
@@ -81,7 +82,7 @@ async def task_client(transport: type[link.Wire], address: str, deadline_s: floa
 
 @asynccontextmanager
 async def wrapper_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
-    with patch.dict(os.environ, task_env(address)), patch("ffd.sdk._blobs.client.SILENCE_S", deadline_s):
+    with patch.dict(os.environ, task_env(address)), patch("ffd.sdk.blobs.client.SILENCE_S", deadline_s):
         client = DaemonLink()
         client._retries.patience_s = deadline_s  # a real wrapper waits forever
         yield lambda: asyncio.to_thread(client.post, "outputs", {"outputs": {"loss": 0.5}})
@@ -98,7 +99,7 @@ async def blobs_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
     client = BlobClient(address, "", "default", deadline_s)
     with (
         patch.object(ScriptedEngine, "project_blobs", project_blobs, create=True),
-        patch("ffd.sdk._blobs.client.SILENCE_S", deadline_s),
+        patch("ffd.sdk.blobs.client.SILENCE_S", deadline_s),
     ):
         yield lambda: asyncio.to_thread(client.put, b"data", is_manifest=True)
 

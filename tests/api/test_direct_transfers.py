@@ -18,19 +18,19 @@ import pytest
 from support.api.blob_api import refusal, running_task, serving
 from support.servers.s3 import BUCKET, garage_server, minio_server, s3_server
 
-from ffd._api.http import blob_batch_routes
-from ffd._daemon import blob_collector, project_blobs
-from ffd._daemon.project_blobs import BlobId
-from ffd._daemon.write_path import blob_grants
 from ffd._runner.artifacts.gang_store import TEMPORARY
+from ffd.api.http import blob_batch_routes
+from ffd.daemon import blob_collector, project_blobs
+from ffd.daemon.project_blobs import BlobId
+from ffd.daemon.write_path import blob_grants
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._blobs import signed_uploads
-from ffd.plugins._blobs.s3 import S3BlobStore
-from ffd.plugins._blobs.settings import BlobSettings
-from ffd.sdk._blobs import batches, transfer
-from ffd.sdk._blobs.client import BlobClient, exchange
-from ffd.sdk._blobs.transfer import download, upload
-from ffd.sdk._http.keep_alive import ConnectionPool, Response
+from ffd.plugins.blobs import signed_uploads
+from ffd.plugins.blobs.s3 import S3BlobStore
+from ffd.plugins.blobs.settings import BlobSettings
+from ffd.sdk.blobs import batches, transfer
+from ffd.sdk.blobs.client import BlobClient, exchange
+from ffd.sdk.blobs.transfer import download, upload
+from ffd.sdk.http.keep_alive import ConnectionPool, Response
 
 pytestmark = pytest.mark.process
 
@@ -75,7 +75,7 @@ class Network:
 def network(monkeypatch):
     monkeypatch.setattr(transfer, "CHUNK_BYTES", CHUNK_BYTES)
     monkeypatch.setattr(batches, "MIN_DIRECT_BYTES", 0)
-    monkeypatch.setattr("ffd.sdk._blobs.client.MIN_DIRECT_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr("ffd.sdk.blobs.client.MIN_DIRECT_BYTES", CHUNK_BYTES)
     monkeypatch.setattr(batches, "RETRY_S", 0)
     return Network(monkeypatch)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ffd._api.submit.item_checkpoints import item_checkpoint_doubts
-from ffd.testing._builders import from_yaml
+from ffd.api.submit.item_checkpoints import item_checkpoint_doubts
+from ffd.testing.builders import from_yaml
 
 LIST = "foreach: [a, b], run: x"
 GRID = "matrix: {lr: [1, 2], seed: [1, 2], size: [1]}, run: x"

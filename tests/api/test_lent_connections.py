@@ -11,9 +11,9 @@ from hashlib import sha256
 import pytest
 from support.api.blob_api import refusal, serving
 
-from ffd._api.http import blob_routes
-from ffd._api.http.lent_connection import LentConnection
-from ffd.sdk._http.keep_alive import open_connection
+from ffd.api.http import blob_routes
+from ffd.api.http.lent_connection import LentConnection
+from ffd.sdk.http.keep_alive import open_connection
 
 pytestmark = pytest.mark.process
 

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 from support.api.local_daemon import daemon, ended
 
-from ffd.client._code_client import attach_snapshot
+from ffd.client.code_client import attach_snapshot
 from ffd.errors import Refusal
 from ffd.protocol.shapes import CodeRequest, Submission
 

@@ -29,11 +29,11 @@ from support.servers.lifecycle import free_ports
 from support.servers.nginx import Nginx
 
 import ffd
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._auth.local import LocalAuth
+from ffd.plugins.auth.local import LocalAuth
 from ffd.proto.ffd.v1 import exec_pb2
-from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk.blobs.client import BlobClient
 
 pytestmark = [pytest.mark.anyio, pytest.mark.full]
 

@@ -14,16 +14,16 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 from support.api.local_daemon import daemon, ended
 
-from ffd._api.submit import review
-from ffd._api.submit.python_versions import minor_version
-from ffd._api.submit.start_checks import StartChecks
-from ffd._cli.main import main
 from ffd._portable.program_problems import DiskFiles, NeededFile, ProgramCheck
-from ffd._source import compile_source
-from ffd.client._code_client import with_snapshot
+from ffd.api.submit import review
+from ffd.api.submit.python_versions import minor_version
+from ffd.api.submit.start_checks import StartChecks
+from ffd.cli.main import main
+from ffd.client.code_client import with_snapshot
+from ffd.compiler.source import compile_source
 from ffd.errors import Refusal
-from ffd.plugins._support.local_capabilities import local_capabilities
 from ffd.plugins.ports import Capabilities
+from ffd.plugins.support.local_capabilities import local_capabilities
 from ffd.protocol.shapes import Submission
 
 pytestmark = pytest.mark.process

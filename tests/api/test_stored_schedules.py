@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd._api.operations.schedule_upgrade import changes_of_meaning
+from ffd.api.operations.schedule_upgrade import changes_of_meaning
 from ffd.protocol.shapes import Submission
 
 

@@ -16,12 +16,12 @@ import pytest
 from support.backup.installation import Installation, small_disk, tree
 from support.waiting import eventually
 
-from ffd._backup import database, layout, repository, restore, sources
-from ffd.core._storage_format import FORMAT
-from ffd.plugins._secrets.keys import Keyring
-from ffd.plugins._secrets.stored import StoredSecret
-from ffd.plugins._store.statedir import FileLock
-from ffd.testing._postgres import new_database
+from ffd.core.storage_format import FORMAT
+from ffd.daemon.backup import database, layout, repository, restore, sources
+from ffd.plugins.secrets.keys import Keyring
+from ffd.plugins.secrets.stored import StoredSecret
+from ffd.plugins.store.statedir import FileLock
+from ffd.testing.postgres import new_database
 
 STORED = Path(__file__).parent.parent / "stored"
 SEGMENTS = "blobs/logs/abcd/{}/t.0.1/0"

@@ -13,7 +13,7 @@ from support.servers.cloud_storage import azurite, fake_gcs
 from support.servers.s3 import minio_server
 from support.servers.token_service import forward, http_server, token_service
 
-from ffd.plugins._blobs.s3 import RETRIES
+from ffd.plugins.blobs.s3 import RETRIES
 
 
 @pytest.mark.server

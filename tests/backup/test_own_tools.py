@@ -72,7 +72,7 @@ def test_a_daemon_without_settings_does_not_hide_a_restore(site: Installation, b
     site.state.rename(site.home / "lost")
     copy.rename(site.state)
     for _ in range(4):  # more commits than were lost
-        command = [sys.executable, "-m", "ffd._cli.main", "run", "workflow.json"]
+        command = [sys.executable, "-m", "ffd.cli.main", "run", "workflow.json"]
         subprocess.run(command, env={**os.environ, "FFD_STATE": str(site.state)}, check=True, capture_output=True)
     site.start()
     site.ffd("retry", "w.1/t", "--yes")

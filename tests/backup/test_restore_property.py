@@ -29,7 +29,7 @@ from support.servers.s3 import minio_server
 from support.waiting import eventually
 
 from ffd.plugins._runtime.local.supervisor import LOCK
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 SCRIPT = """
 era=$(cat {home}/era); token=$era-$RANDOM$RANDOM$RANDOM

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from support.backup.installation import Installation
 
-from ffd._cli.main import main
+from ffd.cli.main import main
 
 
 @pytest.mark.slow

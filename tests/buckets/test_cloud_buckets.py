@@ -22,18 +22,18 @@ from support.servers.s3 import BUCKET, GARAGE_KEYS, KEY, REGION, SECRET, garage_
 from support.servers.token_service import forward, http_server, token_service
 
 import ffd
-from ffd._cli.admin.doctor_blobs import check_blobs
-from ffd._config import settings
-from ffd._daemon.bootstrap import _credential_variables
 from ffd._portable.buckets import AMAZON, AZURE, GOOGLE
 from ffd._runner.s3 import credentials
 from ffd._runner.s3.transfers import run_copier
+from ffd.cli.admin.doctor_blobs import check_blobs
+from ffd.daemon.bootstrap import _credential_variables
 from ffd.errors import PluginError, Refusal
-from ffd.plugins._blobs import open_blob_store
-from ffd.plugins._blobs.settings import BlobSettings
-from ffd.sdk._blobs import transfer
-from ffd.sdk._http.keep_alive import ConnectionPool
-from ffd.testing.conformance import _blobs
+from ffd.host.config import settings
+from ffd.plugins.blobs import open_blob_store
+from ffd.plugins.blobs.settings import BlobSettings
+from ffd.sdk.blobs import transfer
+from ffd.sdk.http.keep_alive import ConnectionPool
+from ffd.testing.conformance import blobs as _blobs
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 server, full = (
@@ -48,7 +48,7 @@ MULTIPART = (
 CHUNK_BYTES = 128 << 10
 LATE_THREAD = """
 import asyncio, json, time, obstore
-import ffd.plugins._blobs.s3
+import ffd.plugins.blobs.s3
 
 class Loop(asyncio.SelectorEventLoop):
     def _write_to_self(self):

@@ -11,9 +11,9 @@ import pytest
 from click.testing import CliRunner, Result
 from support.cli.cli_network import NOW_MS, Ffd, Network
 
-from ffd._cli import main
-from ffd._cli.session import Connect, Session
-from ffd._view import terminal
+from ffd.cli import main
+from ffd.cli.session import Connect, Session
+from ffd.display import terminal
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd._cli.cached_sdk import importable_sdk
+from ffd.cli.cached_sdk import importable_sdk
 
 
 @pytest.fixture

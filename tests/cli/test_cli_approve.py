@@ -18,7 +18,7 @@ from ffd.errors import Refusal
 pytestmark = [pytest.mark.full, pytest.mark.process]
 
 ROOT = Path(__file__).parents[2]
-COMMAND = (sys.executable, "-W", "error", "-m", "ffd._cli.main")
+COMMAND = (sys.executable, "-W", "error", "-m", "ffd.cli.main")
 WORKFLOW_YAML = """
 name: llm
 project: research/llm

@@ -11,7 +11,7 @@ import pytest
 from support.forked_cli import run_ffd as ffd
 from support.scripts import PYTHON
 
-from ffd.sdk._results.artifact_download import ProgressBar
+from ffd.sdk.results.artifact_download import ProgressBar
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from ffd._cli import output
-from ffd._cli.viewing import compare
-from ffd._view import terminal
+from ffd.cli import output
+from ffd.cli.viewing import compare
 from ffd.core.pages import WorkflowPage
+from ffd.display import terminal
 
 AWKWARD = ["=1+1", " @x", "-2+3", "＝1", "a\nb", '"q",;\t', "\x1b[2J", "界" * 40, "x" * 500, "", [1, "=2"], {"k": None}]
 

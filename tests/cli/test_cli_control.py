@@ -111,7 +111,7 @@ def test_retry_with_an_updated_workflow_file(ffd: Ffd, running: Network, tmp_pat
 def test_a_confirmed_retry_names_the_run_and_round_that_were_shown(
     ffd: Ffd, running: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ffd._cli.session.Session.may_ask", lambda self: True)
+    monkeypatch.setattr("ffd.cli.session.Session.may_ask", lambda self: True)
     running.retry_page = RetryPage(workflow="hello.2", lost=("a",))
     assert ffd("retry", "hello.2/a", input="y\n").exit_code == 0
     assert running.calls_to("retry") == [{"ref": "2", "key": "", "task": "a", "if_round": 1}]

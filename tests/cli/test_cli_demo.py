@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from ffd._cli import exit_codes
+from ffd.cli import exit_codes
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 DEMO = (*FFD, "demo", "--nodes", "32")
 
 

@@ -145,7 +145,7 @@ def test_runs_of_0_9_are_compared_as_far_as_possible(machine):
     env = machine.env | {"PYTHONPATH": str(machine.home / "site"), "PYTHONDONTWRITEBYTECODE": ""}
 
     def old(*words):
-        subprocess.run([sys.executable, "-m", "ffd._cli.main", *words], env=env, check=True)
+        subprocess.run([sys.executable, "-m", "ffd.cli.main", *words], env=env, check=True)
 
     (machine.work / "train.yaml").write_text(f"fail_fast: true\n{TRAIN}")
     old("daemon", "start", "--pretend", "1x8:H100")

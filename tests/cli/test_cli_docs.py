@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from ffd._cli.manual.pager import show_in_pager
-from ffd._cli.manual.pages import Manual
-from ffd._cli.manual.rendering import render
-from ffd._cli.manual.search import search
+from ffd.cli.manual.pager import show_in_pager
+from ffd.cli.manual.pages import Manual
+from ffd.cli.manual.rendering import render
+from ffd.cli.manual.search import search
 from ffd.errors import Refusal
 
 ROOT = Path(__file__).parents[2]

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import click
 import pytest
 
-from ffd._cli.debugging.exec import Printer, exec_
-from ffd._cli.debugging.port_forward import port_forward
+from ffd.cli.debugging.exec import Printer, exec_
+from ffd.cli.debugging.port_forward import port_forward
 from ffd.proto.ffd.v1.exec_pb2 import ExecResponse
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from support.cli.cli_network import Ffd, Network
 
-from ffd._cli import exit_codes
+from ffd.cli import exit_codes
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
 
@@ -124,7 +124,7 @@ def test_control_characters_in_a_name_are_escaped_in_errors(ffd: Ffd) -> None:
 
 def run_real(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     """Run the CLI in a subprocess."""
-    command = [sys.executable, "-W", "error", "-m", "ffd._cli.main", *arguments]
+    command = [sys.executable, "-W", "error", "-m", "ffd.cli.main", *arguments]
     return subprocess.run(
         command,
         capture_output=True,
@@ -142,7 +142,7 @@ def test_missing_command_prints_usage() -> None:
 
 def test_internal_error_prints_a_traceback_only_in_debug_mode() -> None:
     script = (
-        "import sys; from ffd._cli import main; "
+        "import sys; from ffd.cli import main; "
         "main.COMMANDS['ls'] = main.CommandEntry('Daily', 'admin.about:no_such_command', ''); "
         "sys.argv = ['ffd', 'ls']; main.main()"
     )
@@ -170,7 +170,7 @@ def test_unreadable_subworkflow_file_is_named_in_the_error(
     def fail(text: bytes, filename: str) -> None:
         raise PermissionError(13, "Permission denied", "parts/train.yaml")
 
-    monkeypatch.setattr("ffd._cli.source.used_files", fail)
+    monkeypatch.setattr("ffd.cli.source.used_files", fail)
     (tmp_path / "main.yaml").write_text("tasks: {train: {use: parts/train.yaml}}")
     result = ffd("lint", str(tmp_path / "main.yaml"))
     assert (result.exit_code, result.stderr) == (

@@ -5,14 +5,14 @@ from __future__ import annotations
 import click
 import pytest
 
-from ffd._cli import refs
-from ffd._cli.main import main
-from ffd._cli.viewing.items import columns
-from ffd._view import formatting
-from ffd._view.document import readable
+from ffd.cli import refs
+from ffd.cli.main import main
+from ffd.cli.viewing.items import columns
 from ffd.core.commands import NodesMarked
 from ffd.core.model import Cause
 from ffd.core.pages import ItemPage, TaskPage
+from ffd.display import formatting
+from ffd.display.document import readable
 
 
 @pytest.mark.parametrize(

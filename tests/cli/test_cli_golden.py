@@ -11,7 +11,6 @@ import pytest
 from click.testing import _NamedTextIOWrapper
 from support.cli.cli_network import NOW_MS, EventLog, Ffd, Network
 
-from ffd._view import terminal
 from ffd.core.model import Cause
 from ffd.core.overview_pages import OverviewPage, PendingGroup
 from ffd.core.pages import (
@@ -35,6 +34,7 @@ from ffd.core.pages import (
     WaitPage,
     WorkflowPage,
 )
+from ffd.display import terminal
 
 GOLDEN = Path(__file__).parent / "golden"
 WORKFLOW_YAML = """\

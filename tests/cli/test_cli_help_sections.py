@@ -1,6 +1,6 @@
-"""The sections of `ffd --help` are the packages of `ffd._cli`."""
+"""The sections of `ffd --help` are the packages of `ffd.cli`."""
 
-from ffd._cli import main
+from ffd.cli import main
 
 
 def test_each_command_is_listed_in_the_section_of_its_package():

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from ffd._cli import output
-from ffd._cli.viewing.items import columns, sort_items
+from ffd.cli import output
+from ffd.cli.viewing.items import columns, sort_items
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 
 

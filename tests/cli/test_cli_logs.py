@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 from support.cli.cli_network import Ffd, Network, lines
 
-from ffd._view import terminal
 from ffd.core.model import Cause
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
+from ffd.display import terminal
 
 
 @pytest.fixture

@@ -13,12 +13,12 @@ import pytest
 from support.cli.cli_network import Ffd, Network
 
 from ffd import __version__
-from ffd._cli.daemon_settings import settings_of
-from ffd._cli.session import Session
-from ffd.core import _step
+from ffd.cli.daemon_settings import settings_of
+from ffd.cli.session import Session
+from ffd.core import step as _step
 from ffd.core.pages import DaemonPage
 from ffd.errors import Refusal
-from ffd.plugins._auth.tokens import TokenAuth
+from ffd.plugins.auth.tokens import TokenAuth
 
 
 def findings(ffd: Ffd, *arguments: str) -> dict[str, str]:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ffd._view import plot, terminal
+from ffd.display import plot, terminal
 from ffd.protocol.series_shapes import Series
 
 

@@ -21,7 +21,7 @@ from ffd.errors import Refusal
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[2]
-COMMAND = (sys.executable, "-W", "error", "-m", "ffd._cli.main")
+COMMAND = (sys.executable, "-W", "error", "-m", "ffd.cli.main")
 
 
 @pytest.fixture

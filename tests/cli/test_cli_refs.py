@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd._cli.refs import Target, format_ref, parse
+from ffd.cli.refs import Target, format_ref, parse
 
 
 @pytest.mark.parametrize(

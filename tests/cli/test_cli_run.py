@@ -13,9 +13,9 @@ import msgspec
 import pytest
 from support.cli.cli_network import Client, EventLog, Ffd, Network, lines, public
 
-from ffd._cli.lifecycle import embedded, runner
 from ffd._portable.contexts import Config
-from ffd.core._document import Fault
+from ffd.cli.lifecycle import embedded, runner
+from ffd.compiler import Fault
 from ffd.core.model import Cause
 from ffd.core.pages import DaemonPage, Explain, ItemPage, TaskPage, WorkflowPage
 from ffd.errors import PluginError, Refusal, Unavailable
@@ -257,7 +257,7 @@ def test_ctrl_c_without_a_terminal_cancels_and_waits(
     if is_following:
         network.on["hold"] = interrupt
     else:
-        monkeypatch.setattr("ffd._cli.running.run._review_submission", interrupt_review)
+        monkeypatch.setattr("ffd.cli.running.run._review_submission", interrupt_review)
 
     def cancelled(_: object) -> None:
         end(event_log, "cancelled")
@@ -457,8 +457,8 @@ def test_live_view_orders_tasks_by_relevance(event_log: EventLog, monkeypatch: p
     """The view lists running tasks, then failed tasks, then pending tasks with their reasons, then totals."""
     from rich.console import Console
 
-    from ffd._cli.running.live import Live
-    from ffd._view.workflow_tracker import WorkflowTracker
+    from ffd.cli.running.live import Live
+    from ffd.display.workflow_tracker import WorkflowTracker
 
     network = event_log.network
     network.task_pages["hello.1"] += [
@@ -491,8 +491,8 @@ def test_live_view_orders_tasks_by_relevance(event_log: EventLog, monkeypatch: p
 
 
 def test_progress_is_fetched_for_running_tasks(event_log: EventLog) -> None:
-    from ffd._cli.running.progress_text import steps
-    from ffd._view.workflow_tracker import WorkflowTracker
+    from ffd.cli.running.progress_text import steps
+    from ffd.display.workflow_tracker import WorkflowTracker
 
     network = event_log.network
     for task in ("hi", "many"):
@@ -507,8 +507,8 @@ def test_progress_is_fetched_for_running_tasks(event_log: EventLog) -> None:
 
 
 def test_sweep_shows_the_progress_or_outputs_of_each_item(event_log: EventLog) -> None:
-    from ffd._cli.running.progress_text import sweeps
-    from ffd._view.workflow_tracker import WorkflowTracker
+    from ffd.cli.running.progress_text import sweeps
+    from ffd.display.workflow_tracker import WorkflowTracker
 
     network = event_log.network
     event_log.add("TaskOpened", "many", item_count=3, foreach=None)
@@ -564,7 +564,7 @@ def test_plain_progress_reports_a_slow_step_of_a_launch_once(
     headline = "hi is launching on n1; hi cannot start yet: installing the Python packages"
     network.explains["hello.1", "hi", -1] = Explain(subject="hello.1/hi", state="launching", headline=headline)
     network.hold = hold
-    monkeypatch.setattr("ffd._cli.running.progress.LAUNCH_POLL_SECONDS", 0.001)
+    monkeypatch.setattr("ffd.cli.running.progress.LAUNCH_POLL_SECONDS", 0.001)
 
     def on_why(request: object) -> None:
         polls.append(request)
@@ -585,7 +585,7 @@ def test_full_storage_is_reported_once(
     problem = "storage full: task launches are paused"
     network.daemon = DaemonPage(version=network.daemon.version, role="leader", degraded=problem, lifetime="temporary")
     network.hold = hold
-    monkeypatch.setattr("ffd._cli.running.progress.STORAGE_POLL_SECONDS", 0.001)
+    monkeypatch.setattr("ffd.cli.running.progress.STORAGE_POLL_SECONDS", 0.001)
 
     def on_status(request: object) -> None:
         polls.append(request)
@@ -602,7 +602,7 @@ def test_full_storage_is_reported_once(
 def test_plain_progress_explains_why_tasks_are_pending(
     ffd: Ffd, workflow_file: Path, event_log: EventLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from ffd._cli.running import progress
+    from ffd.cli.running import progress
 
     network = event_log.network
     event_log.add("TaskOpened", "hi", item_count=1, foreach=None)

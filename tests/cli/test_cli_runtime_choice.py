@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from ffd._cli.lifecycle import embedded, runtime_choice
-from ffd._cli.session import Session
 from ffd._portable import contexts
+from ffd.cli.lifecycle import embedded, runtime_choice
+from ffd.cli.session import Session
 from ffd.errors import Unavailable
-from ffd.plugins._store import statedir
+from ffd.plugins.store import statedir
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from support.forked_cli import run_ffd
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 WORKFLOW = 'tasks: {t: {secrets: {A: a/piped, B: a/typed}, run: \'test "${#A} ${#B}" = "11 12"\'}}'
 
 

@@ -11,11 +11,11 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from ffd._api.limits import ApiLimits
-from ffd._cli.main import main
-from ffd._config import extensions, settings
-from ffd.core._limits import Limits as CoreLimits
+from ffd.api.limits import ApiLimits
+from ffd.cli.main import main
+from ffd.core.limits import Limits as CoreLimits
 from ffd.errors import Refusal
+from ffd.host.config import extensions, settings
 
 ROOT = Path(__file__).parents[2]
 FILE = ROOT / "config" / "ffd.toml"

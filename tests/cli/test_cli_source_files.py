@@ -14,8 +14,8 @@ import click
 import pytest
 import yaml
 
-from ffd._cli.source import read_params, read_source
-from ffd._source import compile_source
+from ffd.cli.source import read_params, read_source
+from ffd.compiler.source import compile_source
 from ffd.errors import Refusal
 from ffd.sdk import run_calls
 

@@ -11,10 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from packaging.requirements import Requirement
 
-from ffd._cli.debugging.ssh_proxy import ssh_proxy, target_of
-from ffd._cli.refs import Target
-from ffd._cli.session import Session
-from ffd.core._document.scalars import NAME, WORKFLOW_NAME
+from ffd.cli.debugging.ssh_proxy import ssh_proxy, target_of
+from ffd.cli.refs import Target
+from ffd.cli.session import Session
+from ffd.compiler.scalars import NAME, WORKFLOW_NAME
 from ffd.errors import Refusal
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ffd._view import terminal
-from ffd.protocol._stack_text import format_report
+from ffd.display import terminal
 from ffd.protocol.stack_shapes import StackFrame, StackGroup, StackKind, StackMember, StackReport
+from ffd.protocol.stack_text import format_report
 
 
 def group(ranks: Iterable[int], *lines: int, kind: StackKind = "main", problem: str = "") -> StackGroup:

@@ -21,7 +21,7 @@ HEAVY = {
 CLIENT = {"asyncio", "anyio", "msgspec", "grpclib", "google"}
 SCRIPT = """
 import sys
-from ffd._cli import main
+from ffd.cli import main
 try:
     main.main()
 finally:

@@ -8,7 +8,7 @@ import click
 import pytest
 from support.cli.cli_network import Ffd, Network
 
-from ffd._cli.capacity.tenants import read_changes
+from ffd.cli.capacity.tenants import read_changes
 from ffd.errors import Refusal
 from ffd.protocol.role_shapes import RoleBinding
 

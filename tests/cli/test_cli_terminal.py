@@ -14,11 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.cli.cli_network import Ffd, Network, lines
 
-from ffd._cli import output
-from ffd._cli.viewing import logs
-from ffd._view import terminal
+from ffd.cli import output
+from ffd.cli.viewing import logs
 from ffd.core.model import Cause
 from ffd.core.pages import AnswerPage, Explain, TaskPage, WorkflowPage
+from ffd.display import terminal
 
 CONTROL_CHARACTERS = re.compile(
     "[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"

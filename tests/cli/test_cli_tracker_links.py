@@ -9,8 +9,8 @@ import anyio
 import pytest
 from support.cli import cli_network
 
-from ffd.client import _tracker_links
-from ffd.client._tracker_links import MAX_ITEMS, MAX_LOGS, WINDOW_BYTES, find_links, parse_links
+from ffd.client import tracker_links as _tracker_links
+from ffd.client.tracker_links import MAX_ITEMS, MAX_LOGS, WINDOW_BYTES, find_links, parse_links
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import LogChunk

@@ -7,10 +7,10 @@ import csv
 import click
 import pytest
 
-from ffd._cli.capacity.usage import to_csv
-from ffd._cli.times import TimeType
-from ffd._view import terminal
+from ffd.cli.capacity.usage import to_csv
+from ffd.cli.times import TimeType
 from ffd.core.pages import UsagePage
+from ffd.display import terminal
 
 
 @pytest.mark.parametrize("user", ["=1+1", "+A1", "-1+A1", "@SUM(A1)", " =1", "\t=1", "\r=1", 'a",=1', "a\n=1"])

@@ -10,14 +10,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.cli.cli_network import EventLog, Network, public
 
-from ffd._cli import hints
-from ffd._cli.running.progress_text import describe_change
-from ffd._view.workflow_tracker import MISSES_SHOWN, WARNED, Change, Row, WorkflowTracker
+from ffd.cli import hints
+from ffd.cli.running.progress_text import describe_change
 from ffd.core import events as ev
-from ffd.core._lifecycle import ITEM
-from ffd.core._views.public_events import public_event
+from ffd.core.lifecycle import ITEM
 from ffd.core.model import Origin, Result, _CacheMiss
 from ffd.core.pages import TaskPage
+from ffd.display.workflow_tracker import MISSES_SHOWN, WARNED, Change, Row, WorkflowTracker
+from ffd.views.public_events import public_event
 
 
 def task(name: str, fanout: bool = False, replicas: int = 1, needs: tuple[str, ...] = ()) -> TaskPage:

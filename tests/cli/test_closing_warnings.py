@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 from support.forked_cli import run_ffd
 
-from ffd._cli.running.closing_warnings import SHOWN_COUNT, task_warnings
-from ffd.core._document import compile_document
-from ffd.core._state.apply import State
-from ffd.core._views.workflows import task_pages
-from ffd.core._workflow.doubts import new_doubt
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.cli.running.closing_warnings import SHOWN_COUNT, task_warnings
+from ffd.compiler import compile_document
+from ffd.core.state.apply import State
+from ffd.core.workflow.doubts import new_doubt
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Cluster
+from ffd.views.workflows import task_pages
 
 
 def test_thousands_of_warnings_hide_no_rare_one_and_repeat_no_doubt():

@@ -225,7 +225,7 @@ def test_work_that_version_0_5_hands_over_after_an_upgrade_finishes(machine):
     machine.ffd("daemon", "stop")
     eventually(lambda: not machine.daemons())
     request = {"background": {"state_dir": state_dir, "address": address, "runtime": "local", "containers": False}}
-    command = sys.executable, "-m", "ffd._cli.lifecycle.daemon_process", json.dumps(request)
+    command = sys.executable, "-m", "ffd.cli.lifecycle.daemon_process", json.dumps(request)
     answer = subprocess.run(command, env=machine.env, stdout=subprocess.PIPE, check=True).stdout
     assert json.loads(answer)["address"] == address
     assert_finishes(machine, "a")

@@ -8,13 +8,13 @@ import anyio
 import pytest
 from click.testing import CliRunner
 
-from ffd._cli import main
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
+from ffd.cli import main
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.host.config import settings
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster
-from ffd.plugins._store.sqlite.store import SqliteStore
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.plugins.support.simulated_task import Behaviour
 
 pytestmark = pytest.mark.anyio
 
@@ -49,7 +49,7 @@ async def test_runs_are_listed_by_the_gpus_that_they_hold(site, monkeypatch):
     await hold(client, "a", 0.5)
     await hold(client, "a", 0)
     await hold(client, "a", 8, gang=4)  # waits
-    monkeypatch.setattr("ffd._cli.viewing.show.PAGE_SIZE", 2)
+    monkeypatch.setattr("ffd.cli.viewing.show.PAGE_SIZE", 2)
 
     async def rows(options):
         return [" ".join(line.split()[:3]) for line in (await ffd(f"ls --gpus {options}")).stdout.splitlines()[1:]]
@@ -108,7 +108,7 @@ async def test_nodes_are_ranked_by_their_failures_even_after_they_recover(site, 
     ]
     report = await client.node_failures(0)
     assert (await client.node_failures(report.nodes[1].last_at_ms + 1)).nodes == report.nodes[:1]
-    monkeypatch.setattr("ffd._daemon.backend.node_failures.READ_ENTRIES", 1)
+    monkeypatch.setattr("ffd.daemon.backend.node_failures.READ_ENTRIES", 1)
     assert await client.node_failures(0) == report
     monkeypatch.delattr(SqliteStore, "find_cluster_events")  # as in a plugin's store
     assert await client.node_failures(0) == report

@@ -11,7 +11,7 @@ import pytest
 from support.doc_pages import PageRunner
 from support.servers.lifecycle import free_ports
 
-from ffd.plugins._auth.tokens import add_token
+from ffd.plugins.auth.tokens import add_token
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

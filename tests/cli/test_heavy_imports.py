@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ffd._daemon.backend import deferred
-from ffd._daemon.slow_imports import DAEMON_MODULES, PACKAGES, RARE_MODULES
+from ffd.daemon.backend import deferred
+from ffd.daemon.slow_imports import DAEMON_MODULES, PACKAGES, RARE_MODULES
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 
@@ -19,10 +19,10 @@ NOT_IN_DAEMON = {
     "obstore", "redis", "textual",
 }  # fmt: skip
 NOT_IN_SHORT_COMMAND = NOT_IN_DAEMON | {"cryptography", "jwt", "pygments", "rich", "structlog", *RARE_MODULES}
-NOT_IN_CLIENT = NOT_IN_SHORT_COMMAND | {"ffd._api", "ffd._daemon", "numpy", "prometheus_client", "sqlite3"}
-NOT_IN_QUERY = {"anyio._backends._asyncio", "ffd.core._document"}
+NOT_IN_CLIENT = NOT_IN_SHORT_COMMAND | {"ffd.api", "ffd.daemon", "numpy", "prometheus_client", "sqlite3"}
+NOT_IN_QUERY = {"anyio._backends._asyncio", "ffd.compiler"}
 NOT_IN_READER = NOT_IN_SHORT_COMMAND | {
-    *DAEMON_MODULES, "ffd._source", "ffd.core._scheduler.fit", "ffd.core._step", "ffd.plugins._runtime", "yaml",
+    *DAEMON_MODULES, "ffd.compiler.source", "ffd.core.scheduler.fit", "ffd.core.step", "ffd.plugins._runtime", "yaml",
 }  # fmt: skip
 # A temporary daemon is a fork that ends with `os._exit`. It keeps no pipe of its command, so both write to a file.
 SCRIPT = """
@@ -35,10 +35,10 @@ atexit.register(lambda: report(*sys.modules))
 exit_at_once = os._exit
 os._exit = lambda code: report(*sys.modules) or exit_at_once(code)
 {setup}
-from ffd._cli.main import main
+from ffd.cli.main import main
 main()
 """
-DELAY = "from ffd._daemon import slow_imports; slow_imports.DELAY_S = {}"
+DELAY = "from ffd.daemon import slow_imports; slow_imports.DELAY_S = {}"
 NO_DELAYED_IMPORTS = DELAY.format(3600)  # however slow the machine is
 
 

@@ -9,14 +9,14 @@ from support.doc_pages import PageRunner
 from support.servers.lifecycle import free_ports
 from support.waiting import eventually
 
-from ffd._api.auth.inherited_env import RULE
-from ffd._api.submit.job_scripts import job_scripts
-from ffd._config import settings
-from ffd._daemon.bootstrap import _credential_variables
-from ffd._source import compile_source
+from ffd.api.auth.inherited_env import RULE
+from ffd.api.submit.job_scripts import job_scripts
+from ffd.compiler.source import compile_source
+from ffd.daemon.bootstrap import _credential_variables
 from ffd.errors import Refusal
-from ffd.plugins._auth.tokens import add_token
+from ffd.host.config import settings
 from ffd.plugins._runtime.local.environment import whole_environment
+from ffd.plugins.auth.tokens import add_token
 
 INHERITING = {"run": "true", "inherit_env": True}
 SBATCH = {"sbatch": ["job.sh"]}

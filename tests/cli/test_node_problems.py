@@ -13,15 +13,15 @@ from msgspec.structs import replace
 from support.doc_pages import ROOT
 from support.waiting import eventually_async
 
-from ffd._cli import main
-from ffd._cli.admin import doctor
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
-from ffd.core._row_parts.node_problem import ProblemKind
+from ffd.cli import main
+from ffd.cli.admin import doctor
+from ffd.client.client import Client
+from ffd.core.row_parts.node_problem import ProblemKind
+from ffd.daemon import bootstrap
+from ffd.host.config import settings
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster
 from ffd.plugins.ports import Node, NodeProblem
-from ffd.tui import _lists
+from ffd.tui import lists as _lists
 
 EVIDENCE = "something is wrong"
 HEALTHY = Node("sick", "H100", 8, cpu_millis=64_000, memory_bytes=1 << 40)

@@ -16,8 +16,8 @@ import pytest
 from support.doc_pages import PageRunner
 from support.servers.lifecycle import free_ports
 
-from ffd._source import parse_source
-from ffd.plugins._auth.tokens import add_token
+from ffd.compiler.source import parse_source
+from ffd.plugins.auth.tokens import add_token
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -114,7 +114,7 @@ def test_a_job_that_cannot_fit_ends_with_advice_that_works(user):
 def test_a_workflow_file_and_a_job_with_a_failing_driver_keep_waiting(user, nvidia_smi, line):
     user.install_nvidia_smi(nvidia_smi)
     (user.home / "work/gpu.yaml").write_text("tasks: {a: {run: 'true', resources: {gpus: 1}}}")
-    command = [sys.executable, "-m", "ffd._cli.main", "run", *line.split()]
+    command = [sys.executable, "-m", "ffd.cli.main", "run", *line.split()]
     with subprocess.Popen(command, cwd=user.home / "work", env=user.environment, stderr=subprocess.PIPE) as run:
         assert any(b"workflow running" in printed for printed in run.stderr)
         user.ffd("cancel @latest")

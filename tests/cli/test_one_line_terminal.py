@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from support.doc_pages import PageRunner
 
-from ffd._cli.running.one_line.gpu_note import NOTE
+from ffd.cli.running.one_line.gpu_note import NOTE
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 TRIAL = """set -e

@@ -9,9 +9,9 @@ import pytest
 from support.cli.workstation import workstation
 from support.waiting import eventually
 
-from ffd._cli.daemon_settings import settings_of
-from ffd._cli.lifecycle.embedded import own_settings
-from ffd._cli.session import Session
+from ffd.cli.daemon_settings import settings_of
+from ffd.cli.lifecycle.embedded import own_settings
+from ffd.cli.session import Session
 
 pytestmark = [pytest.mark.process, pytest.mark.safety, pytest.mark.skipif(sys.platform != "linux", reason="uses /proc")]
 

@@ -11,9 +11,9 @@ import pytest
 from support.cli.workstation import workstation
 from support.e2e.releases import install, unpack_release
 
-from ffd._cli.running.submit import submit
-from ffd._source import compile_source
-from ffd.core._document import Given
+from ffd.cli.running.submit import submit
+from ffd.compiler import Given
+from ffd.compiler.source import compile_source
 
 PETS = """
 import ffd, os
@@ -42,7 +42,7 @@ def test_a_python_run_keeps_its_idempotency_key_and_its_order_of_keys(home, vers
         request = ("submit", "pets.py", "--idempotency-key", "k")
         env = machine.env | {"PYTHONPATH": str(home / "site"), "PYTHONDONTWRITEBYTECODE": ""}
         for words, code in ((("daemon", "start"), 0), ((*request, "--wait"), 1), (("daemon", "stop"), 0)):
-            assert subprocess.run([sys.executable, "-m", "ffd._cli.main", *words], env=env).returncode == code
+            assert subprocess.run([sys.executable, "-m", "ffd.cli.main", *words], env=env).returncode == code
 
         machine.ffd("daemon", "start")
         assert machine.ffd(*request).stdout == "pets.1\n"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.doc_pages import PageRunner
 
-from ffd._daemon.checks.checkpoint_links import link_files
+from ffd.daemon.checks.checkpoint_links import link_files
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 

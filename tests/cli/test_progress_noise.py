@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._cli.running.progress import Plain
-from ffd._view.workflow_tracker import WorkflowTracker
+from ffd.cli.running.progress import Plain
 from ffd.core.pages import TaskPage
+from ffd.display.workflow_tracker import WorkflowTracker
 
 
 @pytest.mark.parametrize("names", ["a", "ab"])

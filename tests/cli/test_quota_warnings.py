@@ -6,15 +6,15 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ffd._cli.capacity.quota_checks import fetch_quota_warnings
-from ffd._cli.capacity.tenants import read_changes
-from ffd.core._resources import parse_amount
-from ffd.core._views.cluster import gpu_pages
-from ffd.core._views.quota_warnings import quota_warnings
-from ffd.core._views.tenants import quota_pages, tenant_pages
+from ffd.cli.capacity.quota_checks import fetch_quota_warnings
+from ffd.cli.capacity.tenants import read_changes
 from ffd.core.commands import SetQuota
-from ffd.testing._builders import nodes
-from ffd.testing._cluster import Cluster
+from ffd.core.resources import parse_amount
+from ffd.testing.builders import nodes
+from ffd.testing.cluster import Cluster
+from ffd.views.cluster import gpu_pages
+from ffd.views.quota_warnings import quota_warnings
+from ffd.views.tenants import quota_pages, tenant_pages
 
 
 @pytest.mark.parametrize(

@@ -16,11 +16,11 @@ from support.curves import event_writer
 from support.doc_pages import PageRunner
 from support.waiting import eventually
 
-from ffd._cli.running.remove_files import best_trials
-from ffd._cli.viewing import ranking
+from ffd.cli.running.remove_files import best_trials
+from ffd.cli.viewing import ranking
 from ffd.core.pages import AttemptPage, ItemPage
-from ffd.protocol._ranking.objective import source_metric
-from ffd.protocol._ranking.trials import rank
+from ffd.protocol.ranking.objective import source_metric
+from ffd.protocol.ranking.trials import rank
 
 MAXIMIZE = {"ffd-maximize": "t.x"}
 

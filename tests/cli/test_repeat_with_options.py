@@ -10,11 +10,11 @@ import yaml
 from click.testing import CliRunner
 from support.cli.workstation import workstation
 
-from ffd._cli.main import main
-from ffd._cli.running.one_line import changed_job, workflow
-from ffd._cli.running.one_line.options import job_options
-from ffd._cli.session import Session
-from ffd._source.job_file import read_job
+from ffd.cli.main import main
+from ffd.cli.running.one_line import changed_job, workflow
+from ffd.cli.running.one_line.options import job_options
+from ffd.cli.session import Session
+from ffd.compiler.source.job_file import read_job
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 from support.curves.metric_copies import CASES
 
-from ffd._cli import output
-from ffd._cli.viewing.show import REASONS_COUNT, fetch_pending_reasons, with_description, workflow_columns
-from ffd._view import terminal
-from ffd.core._metric_names import distinct_metrics
+from ffd.cli import output
+from ffd.cli.viewing.show import REASONS_COUNT, fetch_pending_reasons, with_description, workflow_columns
+from ffd.core.metric_names import distinct_metrics
 from ffd.core.model import Cause
 from ffd.core.pages import WorkflowPage
+from ffd.display import terminal
 
 
 @pytest.mark.parametrize(("items", "hidden"), CASES)

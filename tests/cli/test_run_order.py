@@ -8,7 +8,7 @@ from typing import Any
 import anyio
 import pytest
 
-from ffd._cli.viewing import compare, run_order
+from ffd.cli.viewing import compare, run_order
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Refusal
 

@@ -15,7 +15,7 @@ import pytest
 )
 def test_no_internal_error(tmp_path, text, code, expected):
     (tmp_path / "s.toml").write_text(text, encoding="utf-8")
-    command = [sys.executable, "-m", "ffd._cli.main", "config", "daemon", "--config", "s.toml"]
+    command = [sys.executable, "-m", "ffd.cli.main", "config", "daemon", "--config", "s.toml"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == code, done.stderr
     assert expected in done.stdout + done.stderr

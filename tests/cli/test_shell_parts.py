@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ffd._api.submit.shells import fields_of
-from ffd._cli.debugging.shell_project import describe_project
 from ffd._runner.shell import scrollback
 from ffd._runner.shell.activity import connections, open_files
 from ffd._runner.shell.files import copy_checkpoint
 from ffd._runner.shell.scrollback import Scrollback
-from ffd._source import compile_source
+from ffd.api.submit.shells import fields_of
+from ffd.cli.debugging.shell_project import describe_project
+from ffd.compiler.source import compile_source
 from ffd.core.spec import Task
 from ffd.errors import Refusal
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from support.daemon.world import ended
 
-from ffd._cli.settings_file import read_settings
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
+from ffd.cli.settings_file import read_settings
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.host.config import settings
 
 ROOT = Path(__file__).parents[2]
 SPECIAL_VALUE = re.compile(r'(?:# |; )(0|""|\[\]|"auto"|false) (?:= |never |exports )')

@@ -23,7 +23,7 @@ def test_a_run_can_be_repeated_and_a_schedule_keeps_its_digest(home):
         env = machine.env | {"PYTHONPATH": str(home / "site"), "PYTHONDONTWRITEBYTECODE": ""}
 
         def old(*words):
-            return subprocess.check_output([sys.executable, "-m", "ffd._cli.main", *words], env=env)
+            return subprocess.check_output([sys.executable, "-m", "ffd.cli.main", *words], env=env)
 
         for name, text in FILES.items():
             (machine.work / name).write_text(text, encoding="utf-16")

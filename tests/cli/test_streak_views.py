@@ -9,11 +9,11 @@ import pytest
 from click.testing import CliRunner
 from support.waiting import eventually_async
 
-from ffd._cli import main
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
-from ffd.tui import _lists
+from ffd.cli import main
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.host.config import settings
+from ffd.tui import lists as _lists
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.process]
 

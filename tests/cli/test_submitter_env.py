@@ -15,7 +15,7 @@ from support.doc_pages import PageRunner
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-from ffd.plugins._auth.tokens import add_token
+from ffd.plugins.auth.tokens import add_token
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.safety]
 SHOW = ("--", "sh", "-c", 'echo "saw $TAG,$ONLY_FIRST"; test "$TAG" != bad')

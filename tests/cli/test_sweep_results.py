@@ -14,7 +14,7 @@ import pytest
 from support.doc_pages import PageRunner
 from support.e2e.releases import for_releases, since, unpack_release
 
-from ffd._cli.running.one_line.data_code import ENTRIES_COUNT
+from ffd.cli.running.one_line.data_code import ENTRIES_COUNT
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 
@@ -297,7 +297,7 @@ def test_an_idempotency_key_ignores_what_ffd_generates(user: User) -> None:
 @for_releases(*since("0.4.0"))
 def test_a_key_of_an_earlier_release_still_matches(user: User, version: str) -> None:
     release = unpack_release(version, user.home / "release")
-    start = f"import sys; sys.path.insert(0, {str(release)!r}); from ffd._cli.main import main; main()"
+    start = f"import sys; sys.path.insert(0, {str(release)!r}); from ffd.cli.main import main; main()"
     user.write(".env", "A=1")
     sweep = ("--sweep", "s=1,2", "--regex", "(?P<x>.+)", "--minimize", "x")
     jobs = {"echo.1": ("--", "echo", "hi"), "echo.2": (*sweep, "--", "echo", "{s}")}

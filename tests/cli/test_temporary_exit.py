@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from ffd._cli.lifecycle import spawn, temporary
-from ffd._cli.lifecycle.transition import TransitionLock
-from ffd._cli.session import Session
+from ffd.cli.lifecycle import spawn, temporary
+from ffd.cli.lifecycle.transition import TransitionLock
+from ffd.cli.session import Session
 from ffd.errors import Unavailable
 
 

@@ -11,10 +11,10 @@ from support.cli.workstation import workstation
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-from ffd._cli.running.one_line.options import Job
-from ffd._cli.running.one_line.pitfalls import input_warnings
-from ffd.core._state.gpu_numbers import numbers_of
+from ffd.cli.running.one_line.options import Job
+from ffd.cli.running.one_line.pitfalls import input_warnings
 from ffd.core.model import Node
+from ffd.core.state.gpu_numbers import numbers_of
 
 needs_processes = pytest.mark.skipif(sys.platform != "linux", reason="uses /proc")
 

@@ -1,8 +1,8 @@
 """Cache keys must not change between releases: a change silently invalidates every cached result."""
 
 from ffd.core import events
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 WORKFLOW = """
 name: keys

@@ -18,9 +18,9 @@ from support.api.http_api import http
 from support.api.scripted import ScriptedEngine
 
 from ffd import __version__
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core import commands
-from ffd.core._repeats.source_files import SourceFiles, with_source
+from ffd.core.repeats.source_files import SourceFiles, with_source
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 

@@ -18,9 +18,9 @@ import subprocess
 import sys
 
 from ffd.errors import FfdError
-from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import Lease
-from ffd.testing.conformance._store_setup import accepted, added, batch, inventory, progress
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.testing.conformance.store_setup import accepted, added, batch, inventory, progress
 
 TTL_MS = 1_000
 

@@ -16,7 +16,6 @@ from support.conformance.shells import SHELLS, run_shell
 from ffd.core.effects import Artifact
 from ffd.core.spec import Gang
 from ffd.plugins import checksums
-from ffd.plugins._logs.files import FileLogs
 from ffd.plugins._runtime.local.prepare import FINGERPRINT
 from ffd.plugins._runtime.shell_wrapper.artifact_shell import FINGERPRINT_BY_STAT
 from ffd.plugins._runtime.shell_wrapper.artifacts import (
@@ -24,6 +23,7 @@ from ffd.plugins._runtime.shell_wrapper.artifacts import (
     wrap_with_artifacts,
 )
 from ffd.plugins._runtime.wrapper_report import ParsedArtifacts, parse_artifacts
+from ffd.plugins.logs.files import FileLogs
 from ffd.testing.conformance.runtime import opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]

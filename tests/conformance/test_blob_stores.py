@@ -10,14 +10,14 @@ import pytest
 from support.servers.lifecycle import free_ports
 from support.servers.s3 import s3_server
 
-from ffd._cli.admin.doctor_blobs import check_blobs
-from ffd._config import settings
+from ffd.cli.admin.doctor_blobs import check_blobs
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins._blobs import open_blob_store
-from ffd.plugins._blobs.directory import INCOMING, DirectoryBlobStore
-from ffd.plugins._blobs.memory import MemoryBlobStore
-from ffd.plugins._blobs.settings import BlobSettings
-from ffd.testing.conformance._blobs import CHECKS
+from ffd.host.config import settings
+from ffd.plugins.blobs import open_blob_store
+from ffd.plugins.blobs.directory import INCOMING, DirectoryBlobStore
+from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.blobs.settings import BlobSettings
+from ffd.testing.conformance.blobs import CHECKS
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 

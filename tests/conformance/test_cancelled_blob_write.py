@@ -6,7 +6,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from ffd.plugins._blobs.directory import DirectoryBlobStore
+from ffd.plugins.blobs.directory import DirectoryBlobStore
 
 
 @pytest.mark.anyio

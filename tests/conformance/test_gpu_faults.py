@@ -19,7 +19,7 @@ from support.doc_pages import ROOT
 from support.gpus.stand_in_machine import uuid_of
 from support.gpus.stand_in_runtime import built, gpus, last_node, on_gpu
 
-from ffd._cli.admin import doctor
+from ffd.cli.admin import doctor
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported, LaunchFailed
 from ffd.errors import PluginError, Unavailable

@@ -10,12 +10,12 @@ import pytest
 from support.conformance.gpu_machine import ONE, machine  # noqa: F401
 from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of
 
-from ffd.core._cluster.capacity import could_host
+from ffd.core.cluster.capacity import could_host
 from ffd.core.model import Place
 from ffd.core.reports import InventoryReported, LaunchFailed
 from ffd.plugins._runtime.local.gpus.positions import arranged
 from ffd.plugins._runtime.local.host.machine import this_machine
-from ffd.testing._builders import gpus
+from ffd.testing.builders import gpus
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 pytestmark = pytest.mark.process

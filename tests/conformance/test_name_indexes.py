@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from ffd.plugins._store.history.name_indexes import INDEXES
-from ffd.plugins._store.listings import listing_sql
-from ffd.plugins._store.sqlite import history, schema
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.store.history.name_indexes import INDEXES
+from ffd.plugins.store.listings import listing_sql
+from ffd.plugins.store.sqlite import history, schema
 
 
 def steps_to_find_oldest(query: ListQuery, count: int) -> int:

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._causes.program_error import error_line, excerpt, explains, uncaught_exception
+from ffd.core.causes.program_error import error_line, excerpt, explains, uncaught_exception
 from ffd.core.model import AttemptId, Cause, Node
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.exit_report import Exit, exit_report
-from ffd.testing._builders import from_yaml, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 ECC, BUG = "RuntimeError: CUDA error: uncorrectable ECC error encountered", "KeyError: 'lr'"
 LOST_PEER = "RuntimeError: [pair.cc:553] Connection closed by peer"

@@ -18,8 +18,8 @@ from ffd.plugins._runtime.local.host import cgroup
 from ffd.plugins._runtime.local.host.machine import this_machine
 from ffd.plugins._runtime.local.runtime import LocalRuntime
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins._support.pretend import parse_pretend
-from ffd.plugins._support.simulated_task import Behaviour, behavior_from_env
+from ffd.plugins.support.pretend import parse_pretend
+from ffd.plugins.support.simulated_task import Behaviour, behavior_from_env
 from ffd.testing.conformance.runtime import attempt_of
 
 pytestmark = pytest.mark.process

@@ -14,12 +14,12 @@ from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of
 from support.scripts import PYTHON
 
 from ffd._portable.masker import Masker, _url_pattern, _url_spellings, mask_outputs
-from ffd.core._limits import Limits
-from ffd.core._workflow.outputs import SECRET_MASK, read_outputs
+from ffd.core.limits import Limits
 from ffd.core.spec import Resources, Task
+from ffd.core.workflow.outputs import SECRET_MASK, read_outputs
 from ffd.plugins._runtime.exit_report import parse_outputs
 from ffd.plugins._runtime.local.files.secret_files import read_secret, secret_warning
-from ffd.sdk._masking import hide_secrets, restore_secrets
+from ffd.sdk.task_api.masking import hide_secrets, restore_secrets
 from ffd.sdk.values import check_progress, encode_object, encode_output
 from ffd.testing.conformance.runtime import Wish, opened
 

@@ -19,7 +19,7 @@ from ffd.core.effects import Staging
 from ffd.plugins._runtime import stack_hook
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.plugins._runtime.local.sdk_copy import SdkCopy
-from ffd.plugins._support import py_spy
+from ffd.plugins.support import py_spy
 from ffd.testing.conformance.runtime import attempt_of
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"), pytest.mark.process]

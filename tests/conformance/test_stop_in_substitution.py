@@ -24,7 +24,7 @@ from ffd.plugins._runtime.kubernetes.manifest.sidecar import START
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import HOOK_FILES
 from ffd.plugins._runtime.launch import SHELL_WAITS, with_stop_traps
 from ffd.plugins._runtime.local import stops
-from ffd.plugins._support.cut_off_arguments import has_unsafe_rm
+from ffd.plugins.support.cut_off_arguments import has_unsafe_rm
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 

@@ -12,12 +12,12 @@ from hypothesis import HealthCheck, given, settings
 from support import effort
 from support.conformance.stores import postgres, sqlite
 
-from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
 from ffd.plugins.ports import Store
-from ffd.testing._postgres import programs
-from ffd.testing.conformance._store_random import Operation, answers, operations
-from ffd.testing.conformance._store_setup import Check, Opener
+from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.testing.conformance.store import CHECKS
+from ffd.testing.conformance.store_random import Operation, answers, operations
+from ffd.testing.conformance.store_setup import Check, Opener
+from ffd.testing.postgres import programs
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 

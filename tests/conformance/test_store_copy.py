@@ -12,16 +12,15 @@ import msgspec
 import pytest
 from support.conformance.store_sql import sql
 
-from ffd._daemon.clock import SystemClock
-from ffd._daemon.offline import store_copy
-from ffd._daemon.offline.offline_lease import OfflineLease, hold_offline_lease
+from ffd.daemon.clock import SystemClock
+from ffd.daemon.offline import store_copy
+from ffd.daemon.offline.offline_lease import OfflineLease, hold_offline_lease
 from ffd.errors import PluginError, Refusal, Unavailable
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import CopiedStore, Head, ListQuery, Page
-from ffd.testing._postgres import new_database
-from ffd.testing.conformance._store_setup import (
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.testing.conformance.store_setup import (
     AT_MS,
     accepted,
     added,
@@ -35,6 +34,7 @@ from ffd.testing.conformance._store_setup import (
     raises,
     updated,
 )
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
@@ -216,7 +216,7 @@ def test_offline_lease_waits_for_a_dead_holder_and_rejects_a_live_one(
 ) -> None:
     """Check both outcomes of waiting. Only lease renewals show whether a daemon on another machine is alive."""
     monkeypatch.setattr(
-        "ffd._daemon.offline.offline_lease.DEFAULT_TTL_MS", 1_000
+        "ffd.daemon.offline.offline_lease.DEFAULT_TTL_MS", 1_000
     )  # the dead holder's TTL, which is the longer
 
     async def renew(held: OfflineLease) -> None:

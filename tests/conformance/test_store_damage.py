@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from ffd.errors import PluginError
-from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import Lease
-from ffd.testing.conformance._store_setup import (
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.testing.conformance.store_setup import (
     AT_MS,
     accepted,
     added,

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
-from ffd.plugins._store.sqlite.store import SqliteStore
-from ffd.testing.conformance._store_setup import (
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.testing.conformance.store_setup import (
     TTL_MS,
     accepted,
     added,

@@ -19,10 +19,10 @@ from support import effort
 
 import ffd
 from ffd.errors import PluginError
-from ffd.plugins._store.sqlite.store import SqliteStore
-from ffd.plugins._store.statedir import HighWater
 from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery
-from ffd.testing.conformance._store_setup import (
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.plugins.store.statedir import HighWater
+from ffd.testing.conformance.store_setup import (
     TTL_MS,
     accepted,
     added,

@@ -12,22 +12,22 @@ from msgspec.structs import replace
 from support.conformance.store_sql import sql
 from support.conformance.stores import postgres, sqlite
 
-from ffd._api.auth import audit
-from ffd._daemon.queries.archive import Indexed
-from ffd.core._storage_format import FORMAT
+from ffd.api.auth import audit
 from ffd.core.model import REMOVED, Rows
+from ffd.core.storage_format import FORMAT
+from ffd.daemon.queries.archive import Indexed
 from ffd.errors import Fenced, Unavailable, WrongSettings
-from ffd.plugins._store import lease as leases
-from ffd.plugins._store.history import migration, search
-from ffd.plugins._store.history.writes import Writes, writes_of
-from ffd.plugins._store.postgres import retention as postgres_retention
-from ffd.plugins._store.postgres import store as postgres_store
-from ffd.plugins._store.sqlite import schema, writer
-from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import ListQuery
-from ffd.testing.conformance import _store_search as model
+from ffd.plugins.store import lease as leases
+from ffd.plugins.store.history import migration, search
+from ffd.plugins.store.history.writes import Writes, writes_of
+from ffd.plugins.store.postgres import retention as postgres_retention
+from ffd.plugins.store.postgres import store as postgres_store
+from ffd.plugins.store.sqlite import schema, writer
+from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.testing.conformance import store as checks
-from ffd.testing.conformance._store_setup import (
+from ffd.testing.conformance import store_search as model
+from ffd.testing.conformance.store_setup import (
     AT_MS,
     Part,
     accepted,

@@ -15,18 +15,18 @@ from typing import Any
 
 import pytest
 
-from ffd.core._storage_format import FORMAT
+from ffd.core.storage_format import FORMAT
 from ffd.errors import PluginError, Unavailable, WrongSettings
-from ffd.plugins._store.sqlite import retention, schema
-from ffd.plugins._store.sqlite import store as sqlite
-from ffd.plugins._store.sqlite import writer as sqlite_writer
-from ffd.plugins._store.sqlite.store import JOBS_COUNT, SqliteStore
-from ffd.plugins._store.sqlite.writer import WAL_INITIAL_BYTES, Writer
-from ffd.plugins._store.statedir import filesystem_of, refuse_network
-from ffd.plugins._support import file_io
 from ffd.plugins.ports import Lease, LeaseInfo
+from ffd.plugins.store.sqlite import retention, schema
+from ffd.plugins.store.sqlite import store as sqlite
+from ffd.plugins.store.sqlite import writer as sqlite_writer
+from ffd.plugins.store.sqlite.store import JOBS_COUNT, SqliteStore
+from ffd.plugins.store.sqlite.writer import WAL_INITIAL_BYTES, Writer
+from ffd.plugins.store.statedir import filesystem_of, refuse_network
+from ffd.plugins.support import file_io
 from ffd.testing.conformance import store as checks
-from ffd.testing.conformance._store_setup import (
+from ffd.testing.conformance.store_setup import (
     AT_MS,
     TTL_MS,
     Check,

@@ -16,43 +16,43 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ffd._api.auth import audit, identities, roles
-from ffd._api.auth.blocks import block_of
-from ffd._api.operations.schedules import decode_page
-from ffd._api.submit.pinned_locks import resolvers
-from ffd._daemon.clock import SystemEntropy
-from ffd._daemon.export.cursor import Cursor
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.write_path.cleanup import POLICY, Policy
-from ffd._daemon.write_path.records import StoredRecords
-from ffd._daemon.write_path.restores import read_lineage
-from ffd._daemon.write_path.run_numbers import RunNumbers
-from ffd.core._document.scalars import NEVER_MS
-from ffd.core._repeats.source_files import source_of
-from ffd.core._repeats.stored_run import pinned_lock, stored_run
-from ffd.core._state.apply import State
-from ffd.core._step import step
-from ffd.core._storage_format import FORMAT
-from ffd.core._views.tenants import quota_pages
-from ffd.core._views.usage import usage_report
-from ffd.core._views.workflows import attempt_ids
-from ffd.core._workflow.copies.subworkflows import run_subdir
-from ffd.core._workflow.expr_context import output_values
+from ffd.api.auth import audit, identities, roles
+from ffd.api.auth.blocks import block_of
+from ffd.api.operations.schedules import decode_page
+from ffd.api.submit.pinned_locks import resolvers
+from ffd.compiler.scalars import NEVER_MS
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
 from ffd.core.events import AttemptEnded, NodeAwaited, OutputsSet, PriorityChanged, SchedulePaused, WorkflowEnded
 from ffd.core.model import Rows
+from ffd.core.repeats.source_files import source_of
+from ffd.core.repeats.stored_run import pinned_lock, stored_run
 from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CommitsLost
-from ffd.plugins._secrets import run_secrets
-from ffd.plugins._secrets import stored as stored_secrets
-from ffd.plugins._secrets.keys import KeyFile, Keyring, Sealed
-from ffd.plugins._store.lease import Claim
-from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
-from ffd.plugins._store.sqlite.store import SqliteStore
-from ffd.plugins._store.sqlite.writer import Writer
-from ffd.plugins._support.trigger_records import TRIGGERS, triggers_on
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.core.storage_format import FORMAT
+from ffd.core.workflow.copies.subworkflows import run_subdir
+from ffd.core.workflow.expr_context import output_values
+from ffd.daemon.clock import SystemEntropy
+from ffd.daemon.export.cursor import Cursor
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.write_path.cleanup import POLICY, Policy
+from ffd.daemon.write_path.records import StoredRecords
+from ffd.daemon.write_path.restores import read_lineage
+from ffd.daemon.write_path.run_numbers import RunNumbers
 from ffd.plugins.ports import Batch, Lease, ListQuery, Principal, Store
+from ffd.plugins.secrets import run_secrets
+from ffd.plugins.secrets import stored as stored_secrets
+from ffd.plugins.secrets.keys import KeyFile, Keyring, Sealed
+from ffd.plugins.store.lease import Claim
+from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.plugins.store.sqlite.writer import Writer
+from ffd.plugins.support.trigger_records import TRIGGERS, triggers_on
 from ffd.protocol.shapes import Submission
+from ffd.views.tenants import quota_pages
+from ffd.views.usage import usage_report
+from ffd.views.workflows import attempt_ids
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 

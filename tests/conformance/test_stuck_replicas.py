@@ -12,7 +12,7 @@ from support.conformance.runtime_worlds import A, LocalWorld, launch_of
 from support.freezer import frozen, needs_freezer
 from support.waiting import eventually_async
 
-from ffd.core._cluster.node_capacity import NodeCapacity
+from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.model import Place
 from ffd.core.reports import AnyReport, InventoryReported
 from ffd.core.spec import Resources

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of, run
 
-from ffd._api.auth.authz import TokenMinter
 from ffd._portable.masker import TokenMasker, log_masker
+from ffd.api.auth.authz import TokenMinter
 from ffd.plugins._runtime.local import supervisor_client
 from ffd.testing.conformance import runtime
 from ffd.testing.conformance.runtime import attempt_of

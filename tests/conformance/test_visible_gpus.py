@@ -9,7 +9,7 @@ import pytest
 from support.conformance.gpu_machine import NONE, OMITTED, ONE, PRINT, machine
 from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of
 
-from ffd.core._document.compile import compile_document
+from ffd.compiler.compile import compile_document
 from ffd.core.model import Place
 from ffd.plugins._runtime.local.host.machine import this_machine
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened

@@ -9,8 +9,8 @@ import msgspec
 from ffd.core.commands import Cancel, Resume, Retry, SetPriority, SetQuota, SetTenant, Suspend
 from ffd.core.events import AttemptStopping
 from ffd.core.spec import Gang, Resources
-from ffd.testing._builders import gpus, rack, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, rack, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 INVENTORY = (*rack("r1", ["a", "b", "c"], gpu_count=4, cpu_millis=8_000), *rack("r2", ["d", "e"], gpu_count=2))
 SPEC = spec(

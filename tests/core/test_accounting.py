@@ -7,18 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from ffd._simulate.inventory import read_nodes
-from ffd._simulate.result import result_of
-from ffd._simulate.scenario import Scenario, read_workload, start
-from ffd.core._quota import accounting
-from ffd.core._quota.accounting import DAY_MS, HOUR_MS, UsageLedger
-from ffd.core._views.usage import DIMENSIONS, grouped, usage_report, with_gpu_hours
-from ffd.core._views.workflows import workflow_page
 from ffd.core.commands import Cancel, Drain
 from ffd.core.model import Attempt, Node, Place
+from ffd.core.quota import accounting
+from ffd.core.quota.accounting import DAY_MS, HOUR_MS, UsageLedger
 from ffd.core.spec import Checkpoint, Resources
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.simulate.inventory import read_nodes
+from ffd.simulate.result import result_of
+from ffd.simulate.scenario import Scenario, read_workload, start
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.usage import DIMENSIONS, grouped, usage_report, with_gpu_hours
+from ffd.views.workflows import workflow_page
 
 NOON_MS = 20_000 * DAY_MS + 12 * HOUR_MS
 WORKLOAD = """\

@@ -6,19 +6,19 @@ from typing import Any
 
 import pytest
 
-from ffd._simulate.engine import World
-from ffd._simulate.live import Change, changes_of
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
-from ffd.core._limits import Limits
-from ffd.core._views.why import explain
-from ffd.core._views.workflows import task_pages, workflow_page
 from ffd.core.commands import Approve, Cancel, Done, Resume, Retry, SetPriority, Suspend
+from ffd.core.limits import Limits
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
-from ffd.plugins._support import simulated_task
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.plugins.support import simulated_task
+from ffd.simulate.engine import World
+from ffd.simulate.live import Change, changes_of
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
+from ffd.views.workflows import task_pages, workflow_page
 
 
 def compile_spec(text: str) -> Spec:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ffd.core._views.attempts import Histories
-from ffd.core._views.workflows import item_pages
 from ffd.core.events import AttemptEnded
 from ffd.core.pages import ItemPage
-from ffd.testing._builders import nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.attempts import Histories
+from ffd.views.workflows import item_pages
 
 
 def with_history(cluster: Cluster, name: str, items: range = range(10)) -> list[ItemPage]:

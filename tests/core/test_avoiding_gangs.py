@@ -8,11 +8,11 @@ import pytest
 from support import effort
 from support.core.faulty_cluster import BUG, GOOD, HOUR_MS, MINUTE_MS, FaultyCluster, with_one_free_node
 
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Drain, Restart, SetPriority
 from ffd.core.spec import Timeouts
-from ffd.testing._builders import nodes
-from ffd.testing._cluster import Behaviour
+from ffd.testing.builders import nodes
+from ffd.testing.cluster import Behaviour
+from ffd.views.why import explain
 
 
 def nodes_of(cluster, workflow):

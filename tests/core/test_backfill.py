@@ -6,13 +6,13 @@ The test cluster checks invariant L2 after every step: if no scheduling cycle is
 from __future__ import annotations
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._scheduler.end_times import FOREVER_MS
 from ffd.core.commands import Cancel
 from ffd.core.model import Node
+from ffd.core.policy import Policy
+from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.spec import Gang
-from ffd.testing._builders import gpus, nodes, rack, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, rack, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 def admitted(cluster: Cluster) -> list[int]:

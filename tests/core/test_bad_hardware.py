@@ -10,15 +10,15 @@ import pytest
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._views.cluster import gpu_pages, node_detail
-from ffd.core._views.why import explain
 from ffd.core.commands import Uncordon
 from ffd.core.model import AttemptId, Node, Place
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Retry
-from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.cluster import gpu_pages, node_detail
+from ffd.views.why import explain
 
 ECC = "CUDA error: uncorrectable ECC error encountered"
 TEN_GPUS = (Node("n0", "H100", 4), Node("n1", "H100", 2), Node("n2", "H100", 2), Node("n3", "H100", 2))

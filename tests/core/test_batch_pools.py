@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ffd._cli.authoring.fit_check import verdict
-from ffd.core._scheduler.demand import demand
-from ffd.core._views.why import explain
+from ffd.cli.authoring.fit_check import verdict
 from ffd.core.commands import Accepted, Cordon
 from ffd.core.model import Node, _BatchPool
 from ffd.core.reports import InventoryReported, _BatchPoolsReported
+from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Checkpoint, Gang, Resources, Timeouts
 from ffd.errors import Refusal
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Cluster
+from ffd.views.why import explain
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 GPU_NODE = Node("", "H100", 8, cpu_millis=32_000, slot_count=32)

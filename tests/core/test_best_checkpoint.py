@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 from support.core.kept_training import KeptTraining
 
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
-from ffd.core._views import workflows
 from ffd.core.commands import CancelItem, Retry
 from ffd.core.reports import ReplicaExited, _CheckpointFound
+from ffd.views import workflows
 
 pytestmark = pytest.mark.safety
 

@@ -12,20 +12,20 @@ from support.core.busy_cluster import HOUR, MINUTE, SECOND, Busy
 from support.daemon.world import World, ended, failing, run
 
 from ffd.core import events as ev
-from ffd.core._quota import accounting
-from ffd.core._quota.budgets import MONTHLY, WEEKLY, period_of
-from ffd.core._views.cluster import drain_page
-from ffd.core._views.pending import pending_groups
-from ffd.core._views.tenants import quota_pages
-from ffd.core._views.usage import usage_report
-from ffd.core._workflow.retries.retry_rules import window_left_ms
 from ffd.core.commands import Drain, Restart, SetQuota, SetTenant
 from ffd.core.model import AttemptId
+from ffd.core.quota import accounting
+from ffd.core.quota.budgets import MONTHLY, WEEKLY, period_of
 from ffd.core.reports import CheckpointReported, ReplicaStarted
 from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
+from ffd.core.workflow.retries.retry_rules import window_left_ms
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour
+from ffd.testing.builders import from_yaml, gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour
+from ffd.views.cluster import drain_page
+from ffd.views.pending import pending_groups
+from ffd.views.tenants import quota_pages
+from ffd.views.usage import usage_report
 
 DAY = 24 * HOUR
 POLICIES = [{}, {"order": "fifo"}, {"order": "sjf"}, {"backfill": False}, {"order": "fifo", "backfill": False}]
@@ -360,7 +360,7 @@ def test_a_new_leader_frees_a_budget_that_an_earlier_release_spent_on_waits():
     cluster = Busy(1)
     budget(cluster, 1)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ffd.core._state.gpu_time.budgeted_since_ms", lambda attempt, _: attempt.admitted_at_ms)
+        patch.setattr("ffd.core.state.gpu_time.budgeted_since_ms", lambda attempt, _: attempt.admitted_at_ms)
         cluster.train(1, behavior=Behaviour(start_ms=DAY))
         cluster.run(HOUR)
     if not reached(cluster):

@@ -9,14 +9,14 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._cache.cache_key import HASHED_FIELDS
-from ffd.core._limits import Limits
+from ffd.core.cache.cache_key import HASHED_FIELDS
 from ffd.core.commands import Cancel, Resume, Retry, Suspend
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import InputsRead
 from ffd.core.spec import Cache, Spec, Task
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 def script_with_output(value: Any) -> Callable[[AttemptId, int], Behaviour]:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 HEADER = "name: w\nparams: {x: 1, y: 1}\ntasks:\n"
 X = '"${{ params.x }}"'

@@ -9,14 +9,14 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._cache.misses import MISSES_COUNT, NOTED_ITEMS_COUNT
-from ffd.core._explain.cache_misses import SHOWN_COUNT, UNCACHEABLE, miss_lines
-from ffd.core._state.apply import State
+from ffd.core.cache.misses import MISSES_COUNT, NOTED_ITEMS_COUNT
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.reports import InputsRead
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.explain.cache_misses import SHOWN_COUNT, UNCACHEABLE, miss_lines
 
 # What the explanation names -> the task's fields, in which VALUE changes between two runs.
 CHANGES = {

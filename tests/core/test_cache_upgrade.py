@@ -14,8 +14,8 @@ import pytest
 from ffd.core import events as ev
 from ffd.core.model import AttemptId, Origin, Result
 from ffd.core.reports import InputsRead
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 ENTRIES_FILE = Path(__file__).with_name("cache_entries_d9722ce.json")
 SUB = (

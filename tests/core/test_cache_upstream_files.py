@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from ffd.core import events as ev
 from ffd.core.commands import Restart, Restarted
 from ffd.core.model import AttemptId
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

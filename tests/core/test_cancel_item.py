@@ -8,8 +8,8 @@ import pytest
 
 from ffd.core import events as ev
 from ffd.core.commands import CancelItem, Done, Drain, Retry
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 SWEEP = """
 tasks:

@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from support import effort
 from support.core.placement_strategies import clusters, gangs, requests
 
-from ffd.core._cluster.capacity import ClusterCapacity
-from ffd.core._cluster.node_capacity import mismatch_reason
-from ffd.core._scheduler.fit.placement import find_places
+from ffd.core.cluster.capacity import ClusterCapacity
+from ffd.core.cluster.node_capacity import mismatch_reason
 from ffd.core.model import Node, Place
+from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources
-from ffd.testing._builders import gpus, nodes
+from ffd.testing.builders import gpus, nodes
 
 Allocations = list[tuple[tuple[Place, ...], Resources]]
 property_test = settings(max_examples=effort.examples(100))

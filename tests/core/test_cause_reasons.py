@@ -6,15 +6,15 @@ from typing import get_args
 import msgspec
 import pytest
 
-from ffd._view.formatting import cause_line
-from ffd.core._causes.reasons import KnownReason
-from ffd.core._event_text import cause_text
-from ffd.core._views.public_events import _cause
-from ffd.core._workflow.attention import NOTHING_SAVED
+from ffd.core.causes.reasons import KnownReason
+from ffd.core.event_text import cause_text
 from ffd.core.model import AttemptId, Cause
 from ffd.core.reports import ReplicaExited
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.workflow.attention import NOTHING_SAVED
+from ffd.display.formatting import cause_line
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.public_events import _cause
 
 # Causes as 0.5.0 stored them: kind, message, rank, and the reason that they must get.
 STORED = [

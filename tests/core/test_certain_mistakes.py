@@ -10,7 +10,7 @@ import textwrap
 import pytest
 
 from ffd._portable.script_endings import find_unended_heredoc
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 
 MPI = "gang: {replicas: 2, launcher: mpi}"
 RAY = "gang: {replicas: 2, launcher: ray}"

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ffd._source import compile_source
-from ffd.core._workflow.retries.spec_diff import diff_spec
+from ffd.compiler.source import compile_source
 from ffd.core.effects import Launch
 from ffd.core.spec import Checkpoint, Spec
+from ffd.core.workflow.retries.spec_diff import diff_spec
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import checkpoint_path
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Cluster
 
 
 def workflow(path: str) -> str:

@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._limits import Limits
-from ffd.core._views import why, workflows
+from ffd.compiler.source import compile_source
 from ffd.core.commands import Cancel, Restart, Resume, Retry, Suspend
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node, _KeptCheckpoint
 from ffd.core.reports import ReplicaExited, _CheckpointsScanned
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
-from ffd.testing._builders import submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import why, workflows
 
 pytestmark = pytest.mark.safety
 

@@ -5,19 +5,19 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from ffd._cli.authoring.fit_check import verdict
+from ffd.cli.authoring.fit_check import verdict
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._views import cluster as cluster_views
-from ffd.core._views.cluster import drain_page, gpu_pages, node_detail, node_pages, queue_pages
-from ffd.core._views.why import explain
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
 from ffd.core.pages import GpuPage, GpuPhases
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Checkpoint, Timeouts
 from ffd.errors import Refusal
-from ffd.testing._builders import gpus, rack, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, rack, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import cluster as cluster_views
+from ffd.views.cluster import drain_page, gpu_pages, node_detail, node_pages, queue_pages
+from ffd.views.why import explain
 
 INVENTORY = (
     *rack("r1", ("a1", "a2"), gpu_type="A100", gpu_count=4),

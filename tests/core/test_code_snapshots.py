@@ -7,18 +7,18 @@ from typing import Any
 
 import pytest
 
-from ffd._api.submit.local_files import local_files
-from ffd._source import compile_source
+from ffd.api.submit.local_files import local_files
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
-from ffd.core._state.apply import State
-from ffd.core._views.why import explain
-from ffd.core._views.workflows import retry_preview
 from ffd.core.commands import Approve, Done, Retry
 from ffd.core.model import AttemptId
 from ffd.core.spec import Code
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
+from ffd.views.workflows import retry_preview
 
 FAILS, SUCCEEDS = Behaviour(exit_code=1), Behaviour()
 TASK = "tasks: {t: {run: a}}"

@@ -14,15 +14,15 @@ from typing import Any
 import pytest
 from support import effort
 
-from ffd._source import compile_source
-from ffd.core._limits import Limits
+from ffd.compiler.source import compile_source
 from ffd.core.commands import Cancel, Restart, Retry
 from ffd.core.events import AttemptEnded, AttemptLaunching
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId
 from ffd.core.spec import Spec
 from ffd.errors import FfdError
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

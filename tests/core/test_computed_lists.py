@@ -10,15 +10,15 @@ from typing import Any
 
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._limits import Limits
-from ffd.core._views import why, workflows
+from ffd.compiler.source import compile_source
 from ffd.core.commands import Approve, Restart, Retry
 from ffd.core.events import AttemptEnded, AttemptLaunching, CopiesAdded, ResultKept, TaskEnded
+from ffd.core.limits import Limits
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import why, workflows
 
 FAILS = Behaviour(exit_code=1)
 PLAN = {"run": "plan", "outputs": {"ks": "json"}}

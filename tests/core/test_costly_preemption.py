@@ -8,8 +8,8 @@ import pytest
 from support import effort
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
-from ffd.core._policy import Policy
-from ffd.core._views.why import explain
+from ffd.core.policy import Policy
+from ffd.views.why import explain
 
 PATIENCE = Policy().patience_ms
 COSTLY = Policy(costly_patience_ms=4 * HOUR)

@@ -11,7 +11,7 @@ import pytest
 
 from ffd._portable.cut_off_commands import find_cut_offs, script_file_warnings
 from ffd._portable.shell_commands import ShellScript
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 
 
 def warnings(script: str, style: str = "|", fields: str = "") -> list[tuple[int, str]]:

@@ -8,16 +8,16 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._invariants import check
-from ffd.core._limits import Limits
-from ffd.core._state.apply import State
-from ffd.core._state.reload import load_ended
-from ffd.core._step import step
 from ffd.core.commands import Cancel, Resume, Retry, Suspend
+from ffd.core.invariants import check
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Item
 from ffd.core.reports import InventoryReported, Poke, Recovered, ReplicaExited
-from ffd.testing._builders import nodes, spec, submit, task
-from ffd.testing._ledger import Ledger
+from ffd.core.state.apply import State
+from ffd.core.state.reload import load_ended
+from ffd.core.step import step
+from ffd.testing.builders import nodes, spec, submit, task
+from ffd.testing.ledger import Ledger
 
 BATCH_SIZE = 5
 Failing = Callable[[AttemptId], bool]
@@ -259,7 +259,7 @@ def test_large_spec_is_decoded_task_by_task(monkeypatch: pytest.MonkeyPatch) -> 
     world.end_all()
     rows = world.ledger.rows_of(1)
     whole = load_ended(msgspec.structs.replace(rows, items=dict(rows.items)), LIMITS).workflows[1]
-    monkeypatch.setattr("ffd.core._state.reload.LARGE_BYTES", 0)
+    monkeypatch.setattr("ffd.core.state.reload.LARGE_BYTES", 0)
     pieces = load_ended(rows, LIMITS).workflows[1]
     assert pieces.dag.spec == whole.dag.spec and pieces.dag.names == ("a", "b", "c")
 

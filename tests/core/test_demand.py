@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ffd.core._scheduler.demand import demand
 from ffd.core.commands import SetQuota, Suspend
 from ffd.core.effects import Waiting
+from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Gang, Timeouts
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Cluster
 
 
 def test_demand_lists_pending_gangs_in_queue_order() -> None:

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.core._document import Compiled, DocumentLimits, compile_document
-from ffd.core._document.scalars import InvalidScalar, cpu_millis, duration_ms, gpu_request, gpus, size_bytes
+from ffd.compiler import Compiled, DocumentLimits, compile_document
+from ffd.compiler.scalars import InvalidScalar, cpu_millis, duration_ms, gpu_request, gpus, size_bytes
 from ffd.core.spec import SEMANTICS_VERSION, Checkpoint, Gang, Need, Resources, Retry, Spec, Task, Template, Timeouts
 
 

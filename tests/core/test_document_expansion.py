@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._document import Compiled, DocumentLimits, Given
-from ffd.core._document.tasks import TaskReader
+from ffd.compiler import Compiled, DocumentLimits, Given
+from ffd.compiler.source import compile_source
+from ffd.compiler.tasks import TaskReader
 
 TRUE = {"run": "true"}
 TEXT = "x" * 100_000

@@ -15,10 +15,10 @@ from jsonschema import Draft7Validator
 from msgspec.structs import replace
 from support.core.document_levels import EXCLUDES, LEVELS, NESTED_FIELDS
 
-from ffd._source import compile_source
-from ffd.core._document import Given, compile_document, json_schema
-from ffd.core._document.raw import RawDocument, RawTask
-from ffd.core._document.submit_time_fields import DOCUMENT_FIELDS, ROLE_FIELDS, TASK_FIELDS
+from ffd.compiler import Given, compile_document, json_schema
+from ffd.compiler.raw import RawDocument, RawTask
+from ffd.compiler.source import compile_source
+from ffd.compiler.submit_time_fields import DOCUMENT_FIELDS, ROLE_FIELDS, TASK_FIELDS
 from ffd.core.spec import Spec
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/parts/document.md").read_text()

@@ -15,9 +15,9 @@ from support.core.document_levels import (
     NESTED_FIELDS,
 )
 
-from ffd.core._document import compile_document
-from ffd.core._document.artifacts import PATH_CHARS
-from ffd.core._document.raw import RawDocument, RawTask
+from ffd.compiler import compile_document
+from ffd.compiler.artifacts import PATH_CHARS
+from ffd.compiler.raw import RawDocument, RawTask
 from ffd.core.spec import Spec, Task
 
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from ffd._source import compile_source, source_lines
-from ffd.core._document import render
+from ffd.compiler import render
+from ffd.compiler.source import compile_source, source_lines
 
 GOLDEN_DIR = Path(__file__).parent.parent / "golden" / "document"
 FILES = sorted(GOLDEN_DIR.glob("*.txt"))

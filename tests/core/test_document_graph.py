@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ffd.core._document import compile_document, render_graph, summary
+from ffd.compiler import compile_document, render_graph, summary
 from ffd.core.spec import Spec
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.core._document.compile import compile_document
-from ffd.core._document.limits import DocumentLimits
-from ffd.core._document.staging import uri_error
+from ffd.compiler.compile import compile_document
+from ffd.compiler.limits import DocumentLimits
+from ffd.compiler.staging import uri_error
 
 
 @pytest.mark.parametrize("secret", ["${{ params.name }}/key", {"name": "${{ params.name }}"}])

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ffd.core._document import DocumentLimits, compile_document, resolve_params
+from ffd.compiler import DocumentLimits, compile_document, resolve_params
 from ffd.core.spec import Param, Spec
 from ffd.errors import Refusal
 

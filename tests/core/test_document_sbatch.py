@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
+from ffd.compiler.compile import compile_document
 from ffd.core import events as ev
-from ffd.core._cluster.batch_pools import SBATCH_POOL
-from ffd.core._document.compile import compile_document
-from ffd.core._workflow.same_work import program
+from ffd.core.cluster.batch_pools import SBATCH_POOL
 from ffd.core.spec import _SBATCH_RESOURCES, Template, Timeouts
-from ffd.testing._builders import spec, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.workflow.same_work import program
+from ffd.testing.builders import spec, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 def compiled_task(fields, **workflow):

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from jsonschema import Draft7Validator
 
-from ffd._source import compile_source, parse_source
-from ffd.core._document import compile_document, json_schema
-from ffd.core._document.field_docs import FIELD_DOCS
+from ffd.compiler import compile_document, json_schema
+from ffd.compiler.field_docs import FIELD_DOCS
+from ffd.compiler.source import compile_source, parse_source
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "config" / "examples").glob("*.yaml"))
 VALIDATOR = Draft7Validator(json_schema())

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd.core._document.script import compile_script
+from ffd.compiler.script import compile_script
 
 
 @pytest.mark.parametrize(

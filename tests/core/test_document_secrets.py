@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ffd.core._document import compile_document
+from ffd.compiler import compile_document
 
 
 def compiled(secrets: dict[str, Any], **more: Any) -> Any:

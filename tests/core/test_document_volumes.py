@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd.core._document import compile_document
-from ffd.core._views.readable import readable
+from ffd.compiler import compile_document
 from ffd.core.spec import Volume
+from ffd.views.readable import readable
 
 DATA = {"claim": "data", "mount": "/data"}
 SCRATCH = {"mount": "/work", "scratch": True}

@@ -7,9 +7,9 @@ from random import Random
 import pytest
 import yaml
 
-from ffd._source import compile_source
-from ffd.core._document.params import number_warnings
-from ffd.testing._builders import from_yaml
+from ffd.compiler.params import number_warnings
+from ffd.compiler.source import compile_source
+from ffd.testing.builders import from_yaml
 
 
 def warnings_of(text: str) -> list[str]:

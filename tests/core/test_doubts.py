@@ -9,14 +9,14 @@ import pytest
 from ffd._portable.report_lines import Doubt
 from ffd.core import events as ev
 from ffd.core import reports
-from ffd.core._views.workflows import item_pages, task_pages, workflow_page
-from ffd.core._workflow.attention import nan_warning
-from ffd.core._workflow.doubts import MAX_ITEMS_COUNT, new_doubt
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId, _Doubt
+from ffd.core.workflow.attention import nan_warning
+from ffd.core.workflow.doubts import MAX_ITEMS_COUNT, new_doubt
 from ffd.plugins._runtime.exit_report import parse_outputs
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.workflows import item_pages, task_pages, workflow_page
 
 pytestmark = pytest.mark.safety
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.core._cluster.node_problems import with_problems
-from ffd.core._row_parts.node_problem import NodeProblem
-from ffd.core._text import DRIVER_PROBLEM
+from ffd.core.cluster.node_problems import with_problems
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.row_parts.node_problem import NodeProblem
+from ffd.core.text import DRIVER_PROBLEM
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 HEALTHY = Node("n", "H100", 4)
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.core._workflow.duration_estimates import MIN_SAMPLE_MS, SMOOTHING_SAMPLES, DurationEstimates
 from ffd.core.spec import Timeouts
-from ffd.testing._builders import task
+from ffd.core.workflow.duration_estimates import MIN_SAMPLE_MS, SMOOTHING_SAMPLES, DurationEstimates
+from ffd.testing.builders import task
 
 HOUR_MS = 3_600_000
 

@@ -10,19 +10,19 @@ from itertools import permutations
 import pytest
 from msgspec.structs import replace
 
-from ffd.core._cluster.capacity import ClusterCapacity, could_host
-from ffd.core._role_request import ask_of
-from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._views.cluster import gpu_pages
-from ffd.core._views.why import explain
+from ffd.core.cluster.capacity import ClusterCapacity, could_host
 from ffd.core.commands import SetQuota
 from ffd.core.events import ItemAdmitted
 from ffd.core.model import Node, Place, Use
 from ffd.core.reports import InventoryReported
+from ffd.core.role_request import ask_of
+from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources, Task
-from ffd.testing._builders import attempt, gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import roles_task
+from ffd.testing.builders import attempt, gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import roles_task
+from ffd.views.cluster import gpu_pages
+from ffd.views.why import explain
 
 # Each row is a name for the hardware ("" if it is not fully known), and the model, product and MiB that a node reports.
 HARDWARE = (

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.core._expr import ExprError, Scope, compile_expr, evaluate, references
+from ffd.core.expr import ExprError, Scope, compile_expr, evaluate, references
 
 SCOPE = Scope(
     params={"n": "int", "x": "float", "s": "string", "flag": "bool", "l": "list<dyn>", "m": "map", "j": "dyn"},
@@ -286,7 +286,7 @@ def test_any_source_evaluates_or_raises_expr_error(source: str) -> None:
 
 def test_results_do_not_depend_on_the_process() -> None:
     code = (
-        "from ffd.core._expr import *\n"
+        "from ffd.core.expr import *\n"
         "p = compile_expr('{\"z\": 1, \"y\": params.m, \"a\": [params.m]}', Scope(params={'m': 'map'}))\n"
         "print(list(evaluate(p, {'params.m': {k: 1 for k in 'qwertyuiop'}}).items()))"
     )

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ffd.core._expr import ExprError, ExprLimits, Meter, Scope, compile_expr, evaluate
+from ffd.core.expr import ExprError, ExprLimits, Meter, Scope, compile_expr, evaluate
 
 SCOPE = Scope(params={"l": "list<dyn>", "s": "string", "j": "dyn"}, tasks={"a": {"rows": "list<int>"}})
 
@@ -137,7 +137,7 @@ def test_strings_with_nul_or_surrogates_are_rejected(text: str) -> None:
 
 NULLS = """
 import gc, sys
-from ffd.core._expr import Scope, compile_expr, evaluate
+from ffd.core.expr import Scope, compile_expr, evaluate
 scope = Scope(params={"j": "dyn", "l": "list<dyn>"})
 sources = ["null", "[null, null]", "{'a': null}", "params.j", "[params.j]", "params.l.map(x, x)", "size(params.l)"]
 programs = [compile_expr(source, scope) for source in sources]
@@ -163,7 +163,7 @@ def test_null_values_do_not_drain_the_refcount_of_none() -> None:
 
 LEAK = """
 import resource
-from ffd.core._expr import Scope, compile_expr, evaluate
+from ffd.core.expr import Scope, compile_expr, evaluate
 program = compile_expr("sum(params.l) > 0 && params.l.all(x, x >= 0)", Scope(params={"l": "list<dyn>"}))
 def grow(count):
     for _ in range(count):

@@ -10,10 +10,10 @@ import pytest
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core._expr import LIMITS, ExprError, parse_text, render_content, render_text
-from ffd.core._state.apply import State
-from ffd.core._step import step
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
+from ffd.core.expr import LIMITS, ExprError, parse_text, render_content, render_text
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
 
 LARGE = ["x" * 100] * 2_000  # Too large for a command-line argument.
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ffd.core._expr import ExprError, Scope, compile_expr, evaluate
+from ffd.core.expr import ExprError, Scope, compile_expr, evaluate
 
 SCOPE = Scope(params={"model": "string", "n": "int", "rows": "list<dyn>"}, item="dyn")
 VALUES = {"params.model": "org/big.v1", "params.n": 2, "params.rows": [{"name": "a/b"}, {"name": 3}], "item": "é/x"}

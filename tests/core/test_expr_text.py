@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.core._expr import ExprError, parse_text, render_string, render_text
+from ffd.core.expr import ExprError, parse_text, render_string, render_text
 from ffd.core.spec import Template
 
 

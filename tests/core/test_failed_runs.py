@@ -13,8 +13,8 @@ from ffd.core import events as ev
 from ffd.core.commands import Approve, Restart, Retry
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 HOUR_MS = 3_600_000
 TRAIN_AND_PLOT = """

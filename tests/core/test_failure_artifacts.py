@@ -9,16 +9,16 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from ffd._view.document import readable
 from ffd.core import events as ev
-from ffd.core._views.public_events import public_event
-from ffd.core._views.workflows import item_pages
-from ffd.core._workflow.same_work import program
 from ffd.core.commands import Cancel, Drain
 from ffd.core.model import Timer
 from ffd.core.reports import ReplicaExited, ReplicaStarted, TimerFired, _FailureArtifactsStored, _ProgramFailed
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.workflow.same_work import program
+from ffd.display.document import readable
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.public_events import public_event
+from ffd.views.workflows import item_pages
 
 T = attempt("t")
 SILENT = {"t": Behaviour(start_ms=None, run_ms=10**9, stop_ms=10**9)}  # The tests send all reports themselves.

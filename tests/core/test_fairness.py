@@ -17,12 +17,12 @@ from hypothesis import HealthCheck, Phase, given, settings
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
 from ffd.core.commands import Cordon, SetQuota, SetTenant
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.spec import Checkpoint, Gang, Resources, Task, Timeouts
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 NODES_COUNT, GPUS = 4, 4
 PHASES = [Phase.explicit, Phase.generate]  # Skip shrinking, which takes minutes for these tests.

@@ -7,14 +7,14 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ffd.core._views.cluster import gpu_pages
-from ffd.core._views.why import explain
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Gang, Resources
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import roles_task
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import roles_task
+from ffd.views.cluster import gpu_pages
+from ffd.views.why import explain
 
 HALF = Resources(gpu_count=1, gpu_millis=500)
 JOBS = (  # each with the number of GPUs that it needs

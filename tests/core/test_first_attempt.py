@@ -7,17 +7,17 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from ffd._view import formatting
 from ffd.core import events as ev
-from ffd.core._state.apply import State
-from ffd.core._views import workflows
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel
 from ffd.core.commands import Retry as RetryWorkflow
 from ffd.core.spec import Retry
+from ffd.core.state.apply import State
+from ffd.display import formatting
 from ffd.errors import Refusal
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import workflows
+from ffd.views.why import explain
 
 
 def stored_pages(cluster, workflow):

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._document import Fault, compile_document, raw
-from ffd.core._document.mistakes import foreign_fields
+from ffd.compiler import Fault, compile_document, raw
+from ffd.compiler.mistakes import foreign_fields
+from ffd.compiler.source import compile_source
 
 JOB = "apiVersion: kubeflow.org/v1\nkind: PyTorchJob\nmetadata: {name: a}\nspec: {x: 1}\n"
 SERVICE = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n"

@@ -9,22 +9,22 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ffd._api.submit.capability_warnings import capability_warnings
-from ffd._api.submit.python_files import variables_of_users
-from ffd._source import compile_source
+from ffd.api.submit.capability_warnings import capability_warnings
+from ffd.api.submit.python_files import variables_of_users
+from ffd.compiler import render_graph, summary
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
-from ffd.core._document import render_graph, summary
-from ffd.core._packed_env import python_lock
-from ffd.core._roles import role_tasks
-from ffd.core._views.shell_source import shell_source
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
+from ffd.core.packed_env import python_lock
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
+from ffd.core.roles import role_tasks
 from ffd.core.spec import Resources, Task
-from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import Capabilities, Offer
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.plugins.support import tenant_policy
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.shell_source import shell_source
 
 T = attempt("t")
 RESTART = "restart"

@@ -8,20 +8,20 @@ from random import Random
 import msgspec
 import pytest
 
-from ffd._view.time_split import time_facts
 from ffd.core import events as ev
-from ffd.core._limits import Limits
-from ffd.core._state.apply import State
-from ffd.core._views.usage import grouped, usage_report, with_gpu_hours
-from ffd.core._views.workflows import item_pages, task_pages, workflow_page
 from ffd.core.commands import Cancel, Drain, Resume, Retry, Suspend, Uncordon
+from ffd.core.limits import Limits
 from ffd.core.model import Item
 from ffd.core.pages import TimePage
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Checkpoint, Timeouts
 from ffd.core.spec import Retry as RetryPolicy
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.display.time_split import time_facts
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.usage import grouped, usage_report, with_gpu_hours
+from ffd.views.workflows import item_pages, task_pages, workflow_page
 
 MINUTE = 60_000
 HOUR = 60 * MINUTE

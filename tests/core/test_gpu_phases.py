@@ -7,13 +7,13 @@ import random
 import pytest
 from msgspec.structs import astuple
 
-from ffd.core._views import pending
-from ffd.core._views.cluster import gpu_pages
-from ffd.core._views.overview import overview_page
 from ffd.core.commands import Cancel, SetQuota
 from ffd.core.spec import Gang
-from ffd.testing._builders import gpus, rack, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, rack, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import pending
+from ffd.views.cluster import gpu_pages
+from ffd.views.overview import overview_page
 
 NODES = (
     *rack("r1", ("a1", "a2"), gpu_type="A100", gpu_count=8),

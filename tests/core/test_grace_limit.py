@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
-from ffd.core._policy import Policy
 from ffd.core.commands import Cancel, Drain, SetTenant, Uncordon
+from ffd.core.policy import Policy
 
 LIMIT_MS = 5 * MINUTE
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from support.core.guarantee_worlds import HOUR, MINUTE, Job, SharedCluster, pool
 
-from ffd._cli.viewing.why import text
-from ffd.core._policy import Policy
-from ffd.core._views.why import explain
+from ffd.cli.viewing.why import text
+from ffd.core.policy import Policy
 from ffd.core.spec import Retry
+from ffd.views.why import explain
 
 BEGIN = 20 * HOUR  # By then, a guest may take five hours if it can be stopped, and otherwise 37 minutes.
 

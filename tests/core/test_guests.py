@@ -11,16 +11,16 @@ from support import effort
 from support.core.busy_cluster import Busy
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, Quotas, Reference, SharedCluster, ancestry, pool
 
-from ffd._cli.viewing.why import text
+from ffd.cli.viewing.why import text
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._scheduler import backfill
-from ffd.core._views.why import explain
-from ffd.core._views.workflows import event_page
 from ffd.core.commands import Cancel, Restart, SetPriority, SetQuota
+from ffd.core.policy import Policy
+from ffd.core.scheduler import backfill
 from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour
+from ffd.views.why import explain
+from ffd.views.workflows import event_page
 
 RETRY = {"retry": Retry(max_count=1)}
 GUEST_STOP = "stopped to give reserved nodes back to the gang that waited for them"

@@ -9,13 +9,13 @@ from typing import Any, get_args
 import pytest
 from support.doc_pages import FENCE, ROOT
 
-from ffd._api.submit.job_scripts import job_scripts
-from ffd._source import compile_source
-from ffd.core._document import Given, compile_document, roles, tasks
-from ffd.core._document import compile as compiler
-from ffd.core._document.mistakes.states import RUN_STATES, TASK_STATES
-from ffd.core._roles import all_role_tasks
+from ffd.api.submit.job_scripts import job_scripts
+from ffd.compiler import Given, compile_document, roles, tasks
+from ffd.compiler import compile as compiler
+from ffd.compiler.mistakes.states import RUN_STATES, TASK_STATES
+from ffd.compiler.source import compile_source
 from ffd.core.model import Outcome, TaskState
+from ffd.core.roles import all_role_tasks
 
 RAY = {"replicas": 2, "launcher": "ray"}
 GPUS = {"resources": {"gpus": 8}}

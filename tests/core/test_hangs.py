@@ -7,18 +7,18 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ffd._view import formatting, refs
 from ffd.core import events as ev
-from ffd.core._hangs.dump_rule import judge_dumps
-from ffd.core._hangs.stack_rule import RankStack, judge_stacks
-from ffd.core._row_parts.rank_states import RankState, ReplicaDumps
 from ffd.core.commands import Restart
+from ffd.core.hangs.dump_rule import judge_dumps
+from ffd.core.hangs.stack_rule import RankStack, judge_stacks
 from ffd.core.model import Cause, Hang
 from ffd.core.pages import AttemptPage, ItemPage
 from ffd.core.reports import ReplicaExited, ReplicaStarted, _CheckpointFound, _DumpsRead, _StacksJudged
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.tui._screens.describe import Describe
+from ffd.core.row_parts.rank_states import RankState, ReplicaDumps
+from ffd.display import formatting, refs
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.tui.screens.describe import Describe
 
 NODES = [f"n{number}" for number in range(1, 513)]
 TIMED_OUT = "RuntimeError: Timed out waiting 6000ms for recv operation"

@@ -7,7 +7,7 @@ from support.core.busy_cluster import FOREVER, HOUR, MINUTE, SECOND, Busy
 
 from ffd.core import events as ev
 from ffd.core.spec import Retry, Timeouts
-from ffd.testing._cluster import Behaviour
+from ffd.testing.cluster import Behaviour
 
 NO_IMAGE = Behaviour(start_ms=2 * MINUTE, refuse="image-pull")
 

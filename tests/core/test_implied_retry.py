@@ -8,17 +8,17 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from ffd._daemon.backend.reused_keys import _typed_parts
 from ffd.core import events as ev
-from ffd.core._explain.answers import ended_answer
-from ffd.core._workflow.run_defaults import with_defaults_of
 from ffd.core.model import AttemptId
 from ffd.core.reports import _CheckpointFound
 from ffd.core.spec import Retry, Spec
-from ffd.plugins._support.tenant_policy import with_unwatched_checkpoints
+from ffd.core.workflow.run_defaults import with_defaults_of
+from ffd.daemon.backend.reused_keys import _typed_parts
 from ffd.plugins.ports import Capabilities
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.plugins.support.tenant_policy import with_unwatched_checkpoints
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.explain.answers import ended_answer
 
 MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000
 HOST = Capabilities(stages_tasks=True)

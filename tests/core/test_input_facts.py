@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from ffd.core._workflow.files.input_artifacts import producers_of_lost_inputs
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.workflow.files.input_artifacts import producers_of_lost_inputs
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 NEVER_ENDS = Behaviour(run_ms=3_600_000)
 BLOB = f"ffd://default/{'a' * 64}"

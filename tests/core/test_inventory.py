@@ -8,15 +8,15 @@ from msgspec.structs import replace
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._handlers.cluster.inventory import FEW_NODES_COUNT
-from ffd.core._invariants import check
-from ffd.core._state.apply import State
-from ffd.core._step import step
+from ffd.core.handlers.cluster.inventory import FEW_NODES_COUNT
+from ffd.core.invariants import check
 from ffd.core.model import Node, Rows, Use
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Resources
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 NODES = nodes(20, gpu_count=8, gpu_type="H100", cpu_millis=16_000, memory_bytes=64 << 30)
 

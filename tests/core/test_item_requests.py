@@ -12,16 +12,16 @@ import pytest
 from msgspec.structs import replace
 from support import effort
 
+from ffd.compiler import compile_document
+from ffd.compiler.params import Given
 from ffd.core import events as ev
-from ffd.core._document import compile_document
-from ffd.core._document.params import Given
-from ffd.core._limits import Limits
 from ffd.core.commands import Resume, Retry, SetPriority, SetQuota, Suspend
+from ffd.core.limits import Limits
 from ffd.core.reports import InventoryReported
-from ffd.plugins._support.tenant_policy import with_adjusted_resources
 from ffd.plugins.ports import Capabilities
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.plugins.support.tenant_policy import with_adjusted_resources
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 GIB = 1 << 30
 OOM = Behaviour(kind="oom", exit_code=137)

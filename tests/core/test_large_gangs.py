@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._queue.groups import ENTRY_WORKFLOW, Shape
-from ffd.core._scheduler.reservation_slots import is_multi_node
 from ffd.core.commands import Resume, SetQuota, Suspend
+from ffd.core.policy import Policy
+from ffd.core.queue.groups import ENTRY_WORKFLOW, Shape
+from ffd.core.scheduler.reservation_slots import is_multi_node
 from ffd.core.spec import Gang, Timeouts
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 HOUR = 3_600_000
 SCRIPT = {f"h{hours}": Behaviour(run_ms=hours * HOUR - 1_000) for hours in (1, 2, 3, 9)}

@@ -7,15 +7,15 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ffd._daemon.queries.unfinished_work import can_advance
-from ffd.core._views.cluster import gpu_pages
-from ffd.core._views.why import explain
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Resources
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import roles_task
+from ffd.daemon.queries.unfinished_work import can_advance
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import roles_task
+from ffd.views.cluster import gpu_pages
+from ffd.views.why import explain
 
 HEALTHY = Node("n", "H100", 4)
 JOBS = (  # each with the number of GPUs that it needs

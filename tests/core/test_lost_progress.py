@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from support.core.running_gang import FIRST, running, shown
 
-from ffd.core._step import step
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, ReplicaExited, _ProgressUnsaved
+from ffd.core.step import step
 
 UNSAVED, WARNING = _ProgressUnsaved(FIRST, "text"), "a restart loses progress: text"
 

@@ -25,15 +25,6 @@ from support.core.core_strategies import INVENTORY, NAMES, inventories, specs
 
 from ffd.core import effects as ef
 from ffd.core import reports as rp
-from ffd.core._decision import Decision
-from ffd.core._invariants import check
-from ffd.core._limits import Limits
-from ffd.core._policy import Policy
-from ffd.core._row_parts.awaited_run import AwaitedRun
-from ffd.core._state.apply import State
-from ffd.core._step import step
-from ffd.core._workflow.attention import nan_warning
-from ffd.core._workflow.doubts import new_doubt
 from ffd.core.commands import (
     Accepted,
     Approve,
@@ -52,11 +43,20 @@ from ffd.core.commands import (
     TenantSet,
     Uncordon,
 )
+from ffd.core.decision import Decision
+from ffd.core.invariants import check
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Timer, Workflow
+from ffd.core.policy import Policy
+from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.core.spec import SEMANTICS_VERSION, Spec
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.core.workflow.attention import nan_warning
+from ffd.core.workflow.doubts import new_doubt
 from ffd.errors import FfdError
-from ffd.testing._builders import submit
-from ffd.testing._ledger import Ledger
+from ffd.testing.builders import submit
+from ffd.testing.ledger import Ledger
 
 LIMITS = Limits(
     live_workflows_count=4, infrastructure_retries_count=2, fanout_items_count=6, idempotency_keys_count=5,

@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._document.compile import compile_document
-from ffd.core._document.limits import DocumentLimits
-from ffd.core._document.params import Given
+from ffd.compiler.compile import compile_document
+from ffd.compiler.limits import DocumentLimits
+from ffd.compiler.params import Given
+from ffd.compiler.source import compile_source
 
 LRS = "${{ params.lrs }}"
 RUN = {"run": 'echo "${{ matrix.lr }}"'}

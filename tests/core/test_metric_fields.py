@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd._view.document import readable
-from ffd.core._document import compile_document
-from ffd.core._limits import Limits
-from ffd.core._workflow.metric_outputs import MetricValues, outputs_from_metrics, split_metric_values
+from ffd.compiler import compile_document
+from ffd.core.limits import Limits
 from ffd.core.spec import Task
+from ffd.core.workflow.metric_outputs import MetricValues, outputs_from_metrics, split_metric_values
+from ffd.display.document import readable
 
 
 def compiled(metrics: Any, code: str = "", **fields: Any):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from support import effort
 
-from ffd.testing._mixes import play
+from ffd.testing.mixes import play
 
 
 def check_mixes(seeds: list[int]) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from support.core.faulty_cluster import HOUR_MS, MINUTE_MS, FaultyCluster
 
-from ffd.testing._builders import gpus, nodes
-from ffd.testing._cluster import Behaviour
+from ffd.testing.builders import gpus, nodes
+from ffd.testing.cluster import Behaviour
 
 
 @pytest.mark.parametrize("order", ["fifo", "fair"])

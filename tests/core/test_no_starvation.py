@@ -21,7 +21,7 @@ from support.core.guarantee_worlds import (
     pool,
 )
 
-from ffd.core._policy import Policy
+from ffd.core.policy import Policy
 
 STARVATION = 6 * HOUR
 RUN = HOUR  # the longest run time of the small jobs

@@ -5,13 +5,13 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._views.why import explain
 from ffd.core.commands import SetQuota
 from ffd.core.model import Use
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Task, Timeouts
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
 
 HOUR_MS = 3_600_000
 TWO_NODES = nodes(2, gpu_count=8, gpu_type="H100")

@@ -8,16 +8,16 @@ import pytest
 
 from ffd.core import effects
 from ffd.core import events as ev
-from ffd.core._cluster import node_health
-from ffd.core._cluster.node_health import UNMARKED, Health, NodeMark
-from ffd.core._handlers.cluster.drain import victims
-from ffd.core._policy import Policy
-from ffd.core._scheduler.proposal import Proposal, verify
+from ffd.core.cluster import node_health
+from ffd.core.cluster.node_health import UNMARKED, Health, NodeMark
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
+from ffd.core.handlers.cluster.drain import victims
 from ffd.core.model import Attempt, AttemptId, Cause, Place
+from ffd.core.policy import Policy
+from ffd.core.scheduler.proposal import Proposal, verify
 from ffd.errors import Refusal
-from ffd.testing._builders import gpus, nodes, rack, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, rack, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 POLICY = Policy(quarantine_failures_count=3, quarantine_window_ms=100, quarantine_ms=10, quarantine_max_ms=35)
 NODES = ("n1", "n2", "n3", "n4")

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ffd.core._scheduler.demand import demand
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Cordon, Resume, SetQuota, Suspend
 from ffd.core.model import Node, NodePool
 from ffd.core.reports import InventoryReported, NodePoolsReported
+from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Gang, Resources
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Cluster
+from ffd.views.why import explain
 
 
 def pool(name: str = "h100", most: int = 8, model: str = "H100", **labels: str) -> NodePool:

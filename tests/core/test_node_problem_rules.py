@@ -6,15 +6,15 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._scheduler.fit.feasibility import gpu_problems_for, missing_gpus_reason
-from ffd.core._workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.core.commands import Cordon, Uncordon
 from ffd.core.model import Place
 from ffd.core.reports import InventoryReported, ReplicaExited
+from ffd.core.scheduler.fit.feasibility import gpu_problems_for, missing_gpus_reason
 from ffd.core.spec import Checkpoint, Resources
+from ffd.core.workflow.checkpoints.stuck_replicas import stuck_warnings
 from ffd.plugins.ports import Node, NodeProblem
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 HEALTHY = Node("n", "H100", 4, mig={"1g.10gb": 2})
 CUDA = NodeProblem("cuda-failed", "error 803")

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._document.params import resolve_params
+from ffd.compiler.params import resolve_params
+from ffd.compiler.source import compile_source
 from ffd.errors import Refusal
 
 OPTIONAL = {"resume": {"type": "string", "default": None}, "steps": {"type": "int", "required": False, "min": 1}}

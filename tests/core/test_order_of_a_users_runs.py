@@ -9,8 +9,8 @@ from support import effort
 from support.core.faulty_cluster import BUG, HOUR_MS, FaultyCluster
 
 from ffd.core.commands import Cordon, SetQuota
-from ffd.testing._builders import nodes
-from ffd.testing._cluster import Behaviour
+from ffd.testing.builders import nodes
+from ffd.testing.cluster import Behaviour
 
 WORKS = Behaviour(run_ms=5_000)
 

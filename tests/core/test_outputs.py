@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd.core._limits import Limits
-from ffd.core._workflow.outputs import OutputError, missing_output_warnings, read_outputs
-from ffd.testing._builders import task
+from ffd.core.limits import Limits
+from ffd.core.workflow.outputs import OutputError, missing_output_warnings, read_outputs
+from ffd.testing.builders import task
 
 DECLARED = task("t", outputs={"s": "string", "i": "int", "f": "float", "b": "bool", "j": "json", "u": "uri"})
 

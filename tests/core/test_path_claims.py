@@ -12,9 +12,9 @@ from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._support.tenant_policy import with_adjusted_resources
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.plugins.support.tenant_policy import with_adjusted_resources
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 VOLUME = "volumes: [{claim: data, mount: /data}], workdir: /data"
 

@@ -9,8 +9,8 @@ from support.core.faulty_cluster import HOUR_MS, MINUTE_MS, FaultyCluster
 
 from ffd.core.commands import Resume, SetQuota, Suspend
 from ffd.core.spec import Timeouts
-from ffd.testing._builders import nodes
-from ffd.testing._cluster import Behaviour
+from ffd.testing.builders import nodes
+from ffd.testing.cluster import Behaviour
 
 LONGEST_MS = 10 * MINUTE_MS + 2_000  # the default patience, and the time to stop a victim
 

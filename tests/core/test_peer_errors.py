@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._causes.program_error import excerpt
-from ffd.core._views.why import explain
+from ffd.core.causes.program_error import excerpt
 from ffd.core.model import Cause, Hang, Timer
 from ffd.core.reports import ReplicaExited, ReplicaStarted, TimerFired, _StacksJudged
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
 
 T = attempt("t")
 BUG = "KeyError: 'labels'"

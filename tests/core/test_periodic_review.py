@@ -8,10 +8,10 @@ import pytest
 from support import effort
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, Quotas, SharedCluster, pool
 
-from ffd.core._policy import Policy
-from ffd.core._scheduler.review import next_check_ms
-from ffd.core._views.cluster import queue_pages
+from ffd.core.policy import Policy
 from ffd.core.reports import Poke
+from ffd.core.scheduler.review import next_check_ms
+from ffd.views.cluster import queue_pages
 
 QUOTAS: dict[str, Quotas] = {
     "none": {},

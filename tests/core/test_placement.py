@@ -17,16 +17,16 @@ from hypothesis import strategies as st
 from support import effort
 from support.core.placement_strategies import MODELS, clusters, gangs, requests
 
-from ffd.core._cluster.capacity import ClusterCapacity, could_host
-from ffd.core._cluster.request_mix import Mix, Shape, shape_of
-from ffd.core._policy import Policy
-from ffd.core._scheduler.fit.fit_index import FitIndex, fit_index_of
-from ffd.core._scheduler.fit.fragmentation import Fragments
-from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._scheduler.fit.scoring import Gradient
+from ffd.core.cluster.capacity import ClusterCapacity, could_host
+from ffd.core.cluster.request_mix import Mix, Shape, shape_of
 from ffd.core.model import Node, Place
+from ffd.core.policy import Policy
+from ffd.core.scheduler.fit.fit_index import FitIndex, fit_index_of
+from ffd.core.scheduler.fit.fragmentation import Fragments
+from ffd.core.scheduler.fit.placement import find_places
+from ffd.core.scheduler.fit.scoring import Gradient
 from ffd.core.spec import Gang, Resources
-from ffd.testing._builders import gpus, nodes, rack
+from ffd.testing.builders import gpus, nodes, rack
 
 PLACEMENTS = ("default", "fgd", "bestfit")
 MIXES: tuple[dict[Shape, float], ...] = (

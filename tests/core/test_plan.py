@@ -15,20 +15,20 @@ from support.core.core_strategies import INVENTORY, inventories, specs
 from support.core.scheduler_strategies import NODES, PROJECTS, gang_specs, policies, quotas, tenants
 
 from ffd.core import events as ev
-from ffd.core._handlers.queue_timeouts import recheck_feasibility
-from ffd.core._handlers.step_context import StepContext
-from ffd.core._invariants import check
-from ffd.core._policy import Policy
-from ffd.core._scheduler.backfill import Reservation, register_preemption
-from ffd.core._scheduler.cycle import Cycle, plan
-from ffd.core._scheduler.proposal import verify
-from ffd.core._state.apply import State
-from ffd.core._step import step
+from ffd.core.handlers.queue_timeouts import recheck_feasibility
+from ffd.core.handlers.step_context import StepContext
+from ffd.core.invariants import check
 from ffd.core.model import Cause, Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
+from ffd.core.scheduler.backfill import Reservation, register_preemption
+from ffd.core.scheduler.cycle import Cycle, plan
+from ffd.core.scheduler.proposal import verify
 from ffd.core.spec import Spec
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 SCENARIO = Path(__file__).parent / "hash_seed_scenario.py"
 

@@ -8,11 +8,11 @@ import pytest
 from support import effort
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
-from ffd._config.settings import load
-from ffd.core._policy import Policy
-from ffd.core._views.why import explain
 from ffd.core.commands import SetTenant
+from ffd.core.policy import Policy
 from ffd.errors import Refusal
+from ffd.host.config.settings import load
+from ffd.views.why import explain
 
 PROTECTED = {"preemptible": False}
 

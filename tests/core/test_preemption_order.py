@@ -8,9 +8,9 @@ import pytest
 from support import effort
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
-from ffd.core._policy import Policy
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel
+from ffd.core.policy import Policy
+from ffd.views.why import explain
 
 
 def timed(project: str, run_ms: int, gpus: int = 8, **fields: object) -> Job:

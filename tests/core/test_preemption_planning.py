@@ -11,13 +11,13 @@ import pytest
 from support.core.preemption_timeline import quota, timeline
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
 from ffd.core.commands import Cordon, SetPriority, SetQuota, SetTenant, Suspend, Uncordon
 from ffd.core.model import Node
+from ffd.core.policy import Policy
 from ffd.core.reports import Poke
 from ffd.core.spec import Gang, Resources
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 @pytest.mark.parametrize("stop_ms", [200, 10_000, 60_000])

@@ -6,19 +6,19 @@ from random import Random
 
 import pytest
 
-from ffd._view.workflow_tracker import WARNED, WorkflowTracker
-from ffd.core._document.scalars import NEVER_MS
-from ffd.core._policy import Policy
-from ffd.core._state.persistence import listing
-from ffd.core._state.reload import load_ended
-from ffd.core._views.public_events import public_event
-from ffd.core._views.why import explain
-from ffd.core._views.workflows import retry_preview
-from ffd.core._workflow.retention_periods import effective_ms, own_period_ms
+from ffd.compiler.scalars import NEVER_MS
 from ffd.core.commands import Cancel, Done, Restart, Retry, SetPriority, SetQuota, SetTtl
 from ffd.core.events import AttemptStopping, subject_of
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.policy import Policy
+from ffd.core.state.persistence import listing
+from ffd.core.state.reload import load_ended
+from ffd.core.workflow.retention_periods import effective_ms, own_period_ms
+from ffd.display.workflow_tracker import WARNED, WorkflowTracker
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.public_events import public_event
+from ffd.views.why import explain
+from ffd.views.workflows import retry_preview
 
 pytestmark = pytest.mark.safety
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
-from ffd.core._views.why import explain
 from ffd.core.commands import Drain, SetTenant
 from ffd.errors import Refusal
+from ffd.views.why import explain
 
 
 def with_reservation() -> tuple[SharedCluster, Job]:

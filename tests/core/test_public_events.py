@@ -1,6 +1,6 @@
 """Compare the public format of every event with a golden file.
 
-Changing an existing line breaks event consumers. Add a new version in `ffd/core/_views/public_events.py` instead. After
+Changing an existing line breaks event consumers. Add a new version in `ffd/views/public_events.py` instead. After
 adding a type or field, regenerate the file with `FFD_GOLDEN=write`.
 """
 
@@ -12,9 +12,9 @@ from typing import get_args
 
 import msgspec
 
-from ffd.core._views.public_events import FORMS, public_event
 from ffd.core.events import AnyEvent, subject_of
-from ffd.testing.conformance._store_setup import SAMPLES
+from ffd.testing.conformance.store_setup import SAMPLES
+from ffd.views.public_events import FORMS, public_event
 
 GOLDEN = Path(__file__).parents[1] / "golden" / "events.jsonl"
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._views.why import explain
 from ffd.core.commands import Resume, SetQuota, Suspend
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.reports import QuotaAwaited
 from ffd.core.spec import Retry, Spec, Timeouts
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
 
 HOUR_MS = 3_600_000
 

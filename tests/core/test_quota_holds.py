@@ -10,10 +10,10 @@ from support import effort
 from support.core.busy_cluster import HOUR, MINUTE, SECOND, Busy
 
 from ffd.core import events as ev
-from ffd.core._scheduler.recovery_holds import stopping_to_recover
 from ffd.core.commands import Restart
 from ffd.core.model import AttemptId, _BatchPool
 from ffd.core.reports import _BatchPoolsReported, _CheckpointFound
+from ffd.core.scheduler.recovery_holds import stopping_to_recover
 from ffd.core.spec import Gang, Retry
 
 RECOVERY_MS = 2 * HOUR

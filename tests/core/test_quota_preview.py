@@ -9,11 +9,11 @@ import pytest
 from support import effort
 from support.core.busy_cluster import MINUTE, Busy
 
-from ffd.core._views import quota_preview
-from ffd.core._views.quota_preview import preemption_warnings
 from ffd.core.commands import SetQuota
 from ffd.core.spec import Checkpoint
 from ffd.errors import Refusal
+from ffd.views import quota_preview
+from ffd.views.quota_preview import preemption_warnings
 
 
 def nominal(tenant: str, gpu_count: int) -> SetQuota:

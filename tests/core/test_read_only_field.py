@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from ffd._view.document import readable
-from ffd.core._document.compile import compile_document
+from ffd.compiler.compile import compile_document
+from ffd.display.document import readable
 
 URI = "ffd://default/" + "0" * 64
 

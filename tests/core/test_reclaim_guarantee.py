@@ -21,7 +21,7 @@ from support.core.reclaim_check import (
     check_reclaim,
 )
 
-from ffd.core._policy import Policy
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from ffd.core.commands import SetQuota
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 HOUR_MS = 3_600_000
 

@@ -8,18 +8,18 @@ from support.core.busy_cluster import FOREVER, HOUR, MINUTE, SECOND, Busy
 from support.core.faulty_cluster import FaultyCluster
 
 from ffd.core import events as ev
-from ffd.core._cluster.gpu_assignment import assign
-from ffd.core._cluster.node_capacity import NodeCapacity
-from ffd.core._scheduler import victim_search
-from ffd.core._views.cluster import drain_page, gpu_pages, node_pages, queue_pages
-from ffd.core._views.gpu_map import rack_pages
-from ffd.core._views.pending import pending_groups
+from ffd.core.cluster.gpu_assignment import assign
+from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.commands import Cancel, Cordon, Drain, Resume, SetTenant, Suspend
 from ffd.core.model import Node
 from ffd.core.reports import InventoryReported, ReplicaExited
+from ffd.core.scheduler import victim_search
 from ffd.core.spec import Gang, Resources, Retry, Timeouts
-from ffd.testing._builders import attempt, gpus, nodes
-from ffd.testing._cluster import Behaviour
+from ffd.testing.builders import attempt, gpus, nodes
+from ffd.testing.cluster import Behaviour
+from ffd.views.cluster import drain_page, gpu_pages, node_pages, queue_pages
+from ffd.views.gpu_map import rack_pages
+from ffd.views.pending import pending_groups
 
 
 def waiting_gang(job_ms=FOREVER, **policy):

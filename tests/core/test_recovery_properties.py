@@ -11,18 +11,18 @@ from msgspec.structs import replace
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._scheduler.cycle import Cycle
-from ffd.core._scheduler.retry_placement import suspect_to_avoid
-from ffd.core._views.cluster import queue_pages
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Drain, Restart, Resume, SetPriority, SetQuota, Suspend, Uncordon
 from ffd.core.model import Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited, _CheckpointFound
+from ffd.core.scheduler.cycle import Cycle
+from ffd.core.scheduler.retry_placement import suspect_to_avoid
 from ffd.core.spec import Checkpoint, Gang, Resources, Retry
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import with_roles
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import with_roles
+from ffd.views.cluster import queue_pages
+from ffd.views.why import explain
 
 MINUTE = 60_000
 NODES = tuple(

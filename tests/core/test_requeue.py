@@ -9,12 +9,12 @@ import pytest
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._limits import Limits
-from ffd.core._views.workflows import retry_preview
-from ffd.core._workflow.retries import requeue_plan
 from ffd.core.commands import Approve, CancelItem, Restart, Resume, Retry, Suspend
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.limits import Limits
+from ffd.core.workflow.retries import requeue_plan
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.workflows import retry_preview
 
 HOUR_MS = 3_600_000
 EVAL = "eval: {run: a, foreach: [0, 1, 2]}"

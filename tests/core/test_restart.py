@@ -7,14 +7,14 @@ from random import Random
 import pytest
 from support import effort
 
+from ffd.compiler import compile_document
 from ffd.core import events as ev
-from ffd.core._document import compile_document
-from ffd.core._views import why
 from ffd.core.commands import Approve, Cancel, Restart, Restarted, Resume, SetTenant
 from ffd.core.reports import CheckpointReported, InputsRead
 from ffd.errors import Refusal
-from ffd.testing._builders import attempt, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import attempt, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import why
 
 MINUTE, HOUR = 60_000, 3_600_000
 OLD, NEW = "a" * 64, "b" * 64

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from support.core.faulty_cluster import HOUR_MS, MINUTE_MS, USERS, FaultyCluster
 
-from ffd.core._scheduler.demand import demand
-from ffd.core._scheduler.resting import nodes_of_resting_hosts
 from ffd.core.commands import Cordon
 from ffd.core.model import Node, _BatchPool
 from ffd.core.reports import InventoryReported, _BatchPoolsReported
+from ffd.core.scheduler.demand import demand
+from ffd.core.scheduler.resting import nodes_of_resting_hosts
 from ffd.core.spec import Gang, Timeouts
 
 

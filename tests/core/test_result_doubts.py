@@ -13,8 +13,8 @@ from ffd.core.commands import Restart, Restarted, Retry
 from ffd.core.events import AttemptLaunching, DoubtRaised
 from ffd.core.model import AttemptId
 from ffd.plugins._runtime.wrapper_report import parse_artifacts
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._limits import Limits
-from ffd.core._state.apply import State
-from ffd.core._views.workflows import retry_preview
 from ffd.core.commands import Approve, Cancel, Done, Retry
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.workflows import retry_preview
 
 pytestmark = pytest.mark.safety
 

@@ -6,10 +6,10 @@ import pytest
 
 from ffd.core import commands
 from ffd.core import events as ev
-from ffd.core._limits import Limits
+from ffd.core.limits import Limits
 from ffd.core.spec import Checkpoint, Retry
-from ffd.testing._builders import nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 MINUTE = 60_000
 LONG, SHORT = Behaviour(run_ms=11 * MINUTE, kind="evicted"), Behaviour(run_ms=9 * MINUTE, kind="evicted")

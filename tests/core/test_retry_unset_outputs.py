@@ -12,8 +12,8 @@ from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

@@ -10,15 +10,15 @@ from random import Random
 import pytest
 from support import effort
 
-from ffd.core._cluster.capacity import ClusterCapacity
-from ffd.core._role_request import ModelLimits, RoleRequest, ask_of
-from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._scheduler.fit.role_feasibility import impossible_reason
-from ffd.core._scheduler.fit.role_placement import RolePlacement
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.model import Node, Place
+from ffd.core.role_request import ModelLimits, RoleRequest, ask_of
+from ffd.core.scheduler.fit.placement import find_places
+from ffd.core.scheduler.fit.role_feasibility import impossible_reason
+from ffd.core.scheduler.fit.role_placement import RolePlacement
 from ffd.core.spec import Gang, Resources, Task
-from ffd.testing._builders import gpus, nodes
-from ffd.testing._role_builders import roles_task
+from ffd.testing.builders import gpus, nodes
+from ffd.testing.role_builders import roles_task
 
 MIG = "1g.10gb"
 Held = list[tuple[Place, Resources]]  # replicas that are already running
@@ -187,7 +187,7 @@ def test_search_that_gives_up_proves_nothing(monkeypatch) -> None:
     space = cluster_of(nodes(5, gpu_type="H100", gpu_count=8))
     gang = roles_task((4, gpus(7)), (5, gpus(2))).gang
     assert impossible_reason(space, gang) == "gang roles a and b do not fit together, although each fits alone"
-    monkeypatch.setattr("ffd.core._scheduler.fit.role_search.MAX_WORK", 3)
+    monkeypatch.setattr("ffd.core.scheduler.fit.role_search.MAX_WORK", 3)
     assert impossible_reason(space, gang) == ""
 
 

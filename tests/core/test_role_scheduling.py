@@ -6,19 +6,19 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._quota.accounting import gpu_millis_by_model
-from ffd.core._scheduler.demand import demand, scale_up_text
-from ffd.core._scheduler.pending_item import subject_of
-from ffd.core._views.cluster import drain_page
 from ffd.core.commands import Accepted, Cordon, Drain, SetQuota
 from ffd.core.model import Node, NodePool, Place, RuntimeQuota
+from ffd.core.policy import Policy
+from ffd.core.quota.accounting import gpu_millis_by_model
 from ffd.core.reports import InventoryReported, NodePoolsReported, ReplicaExited, ReplicaStarted
+from ffd.core.scheduler.demand import demand, scale_up_text
+from ffd.core.scheduler.pending_item import subject_of
 from ffd.core.spec import Need, Resources, Retry, Task, Timeouts
 from ffd.errors import Refusal
-from ffd.testing._builders import attempt, gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import roles_task
+from ffd.testing.builders import attempt, gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import roles_task
+from ffd.views.cluster import drain_page
 
 MINUTE, HOUR = 60_000, 3_600_000
 CPUS, SLICE = Resources(cpu_millis=4_000), Resources(mig_profile="1g.10gb", mig_count=1)

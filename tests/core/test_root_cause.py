@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ffd._view import formatting, refs
 from ffd.core import events as ev
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel
 from ffd.core.model import Timer
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted, TimerFired
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.display import formatting, refs
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
 
 T = attempt("t")
 RESTART = "restart"

@@ -8,17 +8,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ffd._source import compile_source
-from ffd.core._state.apply import State
-from ffd.core._trials.best_trial import best_trial
-from ffd.core._trials.run_results import RunResults, run_results
-from ffd.core._views.why import explain
-from ffd.core._views.workflows import item_pages, task_pages, workflow_page
+from ffd.compiler.source import compile_source
 from ffd.core.model import AttemptId
 from ffd.core.spec import Spec
+from ffd.core.state.apply import State
+from ffd.core.trials.best_trial import best_trial
+from ffd.core.trials.run_results import RunResults, run_results
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
+from ffd.views.workflows import item_pages, task_pages, workflow_page
 
 pytestmark = pytest.mark.safety
 

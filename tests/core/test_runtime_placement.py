@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from ffd.core import events as ev
-from ffd.core._views.attempts import Histories
 from ffd.core.model import AttemptId, Place
 from ffd.core.pages import ItemPage
 from ffd.core.reports import InventoryReported, ReplicaExited, ReplicaStarted
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.attempts import Histories
 
 A = AttemptId(1, "a", 0, 1)
 SILENT = Behaviour(start_ms=None, run_ms=1_000_000)

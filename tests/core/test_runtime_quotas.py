@@ -6,12 +6,12 @@ import random
 
 import pytest
 
-from ffd.core._scheduler.demand import demand
-from ffd.core._views.why import explain
 from ffd.core.model import Node, NodePool, RuntimeQuota
 from ffd.core.reports import NodePoolsReported
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Cluster
+from ffd.core.scheduler.demand import demand
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Cluster
+from ffd.views.why import explain
 
 POOL = NodePool("h100", Node("", "H100", 8, cpu_millis=8_000, labels={"pool": "h100"}), 8, {"pool": "h100"})
 

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._workflow.same_work import EXECUTION_FIELDS, GRAPH_FIELDS, PROGRAM_FIELDS, TEMPLATE_FIELDS
 from ffd.core.commands import Done, Retry
 from ffd.core.reports import InputsRead
 from ffd.core.spec import Task
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.workflow.same_work import EXECUTION_FIELDS, GRAPH_FIELDS, PROGRAM_FIELDS, TEMPLATE_FIELDS
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 def new_cluster(value: Any = 1) -> Cluster:

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._views.cluster import node_detail, queue_pages
 from ffd.core.commands import Drain, Uncordon
 from ffd.core.spec import Timeouts
 from ffd.errors import Refusal
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.cluster import node_detail, queue_pages
 
 HOUR_MS = 3_600_000
 NOW_MS = 1_000 * HOUR_MS

@@ -7,23 +7,23 @@ from typing import Any
 
 import pytest
 
-from ffd.core import _step as core_step
 from ffd.core import effects as ef
 from ffd.core import reports as rp
-from ffd.core._cluster.capacity import ClusterCapacity, mismatch_reason
-from ffd.core._limits import Limits
-from ffd.core._scheduler import gang_admission
-from ffd.core._scheduler.cycle import ADMISSION_UNITS, Cycle
-from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._scheduler.proposal import Proposal, verify
-from ffd.core._state.apply import State
-from ffd.core._step import step
+from ffd.core import step as core_step
+from ffd.core.cluster.capacity import ClusterCapacity, mismatch_reason
 from ffd.core.commands import Cordon, Suspend, Uncordon
 from ffd.core.events import ItemAdmitted, NodesChanged
+from ffd.core.limits import Limits
 from ffd.core.model import Node, Place
+from ffd.core.scheduler import gang_admission
+from ffd.core.scheduler.cycle import ADMISSION_UNITS, Cycle
+from ffd.core.scheduler.fit.placement import find_places
+from ffd.core.scheduler.proposal import Proposal, verify
 from ffd.core.spec import Gang, Resources, Task
-from ffd.testing._builders import attempt, gpus, nodes, rack, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import attempt, gpus, nodes, rack, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 NEEDS_PYTHON = pytest.mark.skipif(
     not core_step.__file__.endswith(".py"), reason="compiled modules cannot be monkeypatched"

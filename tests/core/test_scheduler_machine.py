@@ -1,6 +1,6 @@
 """Test the scheduler on a small simulated cluster with random user commands, operator commands and hardware failures.
 
-Every step is checked against the state invariants (`core._invariants`) and the ledger's history invariants (S6, S8, S9,
+Every step is checked against the state invariants (`core.invariants`) and the ledger's history invariants (S6, S8, S9,
 S17). This module also checks that no preemption is futile (L7) and that every workflow eventually ends (L6, L8).
 """
 
@@ -25,12 +25,6 @@ from support.core.scheduler_strategies import NODES, PROJECTS, TENANTS, behave, 
 
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core._limits import Limits
-from ffd.core._policy import Policy
-from ffd.core._queue.groups import Lane
-from ffd.core._scheduler.queue_order import head_of, path_of
-from ffd.core._views.cluster import queue_pages
-from ffd.core._views.quota_preview import preemption_warnings
 from ffd.core.commands import (
     Accepted,
     Cancel,
@@ -44,11 +38,17 @@ from ffd.core.commands import (
     Suspend,
     Uncordon,
 )
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
+from ffd.core.queue.groups import Lane
+from ffd.core.scheduler.queue_order import head_of, path_of
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
-from ffd.testing._builders import submit
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import submit
+from ffd.testing.cluster import Cluster
+from ffd.views.cluster import queue_pages
+from ffd.views.quota_preview import preemption_warnings
 
 PHASES = [Phase.explicit, Phase.generate]  # Shrinking is disabled because it takes minutes.
 LIMITS = Limits(stop_grace_ms=2_000)

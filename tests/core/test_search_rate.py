@@ -12,16 +12,16 @@ from support.core.preemption_timeline import quota, timeline
 from support.core.reclaim_check import allowed_misses_count, check_fixed_seeds, check_miss_rate, check_reclaim
 
 from ffd.core import events as ev
-from ffd.core._limits import Limits
-from ffd.core._policy import Policy
-from ffd.core._queue import search_rate
-from ffd.core._queue.search_rate import BACKLOG_INTERVAL_MS, BURST_COUNT, SEARCH_INTERVAL_MS, SearchRate
-from ffd.core._scheduler import cycle
-from ffd.core._step import step
 from ffd.core.effects import Again
+from ffd.core.limits import Limits
+from ffd.core.policy import Policy
+from ffd.core.queue import search_rate
+from ffd.core.queue.search_rate import BACKLOG_INTERVAL_MS, BURST_COUNT, SEARCH_INTERVAL_MS, SearchRate
 from ffd.core.reports import Poke
-from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.scheduler import cycle
+from ffd.core.step import step
+from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 FUTILE_COUNT, CHURN_MS = 12, 20
 TURN_MS = (FUTILE_COUNT + 2) * SEARCH_INTERVAL_MS  # one search for each lane
@@ -89,7 +89,7 @@ def test_backlog_slows_even_successful_searches_down_but_does_not_stop_them(monk
     sweep = spec(task("long", resources=gpus(1), foreach=tuple(range(8))))
     cluster.send(quota("owner", 8), submit(sweep, project="lent"))
     cluster.run(1_000)
-    monkeypatch.setattr("ffd.testing._cluster.step", partial(step, _has_backlog=True))
+    monkeypatch.setattr("ffd.testing.cluster.step", partial(step, _has_backlog=True))
     cluster.send(submit(sweep, project="owner"))
     cluster.run(BACKLOG_INTERVAL_MS - 1)
     assert 1 <= len(owner_starts(cluster)) <= 2

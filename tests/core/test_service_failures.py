@@ -10,22 +10,22 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from ffd._cli.running.closing_warnings import task_warnings
-from ffd._daemon.backend.diff.attempt_log import AttemptLog
-from ffd._view.formatting import exit_description, why_task
-from ffd._view.workflow_tracker import RESTARTS_SHOWN, WARNED, WorkflowTracker
+from ffd.cli.running.closing_warnings import task_warnings
 from ffd.core import events as ev
-from ffd.core._state.reload import load_ended
-from ffd.core._views.public_events import public_event
-from ffd.core._views.service_warnings import run_restarts, running_restart
-from ffd.core._views.why import explain
-from ffd.core._views.workflows import task_pages
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId, Cause
 from ffd.core.pages import TaskPage
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted, _ServiceLost, _ServiceRestarted
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.reload import load_ended
+from ffd.daemon.backend.diff.attempt_log import AttemptLog
+from ffd.display.formatting import exit_description, why_task
+from ffd.display.workflow_tracker import RESTARTS_SHOWN, WARNED, WorkflowTracker
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.public_events import public_event
+from ffd.views.service_warnings import run_restarts, running_restart
+from ffd.views.why import explain
+from ffd.views.workflows import task_pages
 
 MINUTE_MS = 60_000
 FIRST, SECOND = AttemptId(1, "t", 0, 1), AttemptId(1, "t", 0, 2)

@@ -11,8 +11,8 @@ from ffd.core import events as ev
 from ffd.core.commands import SetTenant
 from ffd.core.model import Cause
 from ffd.core.reports import ReplicaExited, ReplicaStarted
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 MINUTE_MS = 60_000
 WORKFLOW = """

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from ffd._daemon.backend.task_calls import stop_reason
 from ffd.core import events as ev
 from ffd.core.commands import Cancel
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.daemon.backend.task_calls import stop_reason
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 GRACE_MS, STOP_AT_MS = 60_000, 10_000
 WORKFLOW = """

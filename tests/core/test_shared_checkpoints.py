@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from ffd.core._row_parts.awaited_run import AwaitedRun
 from ffd.core.commands import Accepted, Cancel
+from ffd.core.row_parts.awaited_run import AwaitedRun
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

@@ -10,14 +10,14 @@ from random import Random
 
 import pytest
 
+from ffd.compiler.arithmetic import arithmetic_error
+from ffd.compiler.script import compile_script
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core._document.arithmetic import arithmetic_error
-from ffd.core._document.script import compile_script
-from ffd.core._state.apply import State
-from ffd.core._step import step
-from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import from_yaml, nodes, submit
 
 HIDDEN_COMMAND = "PATH[$(touch ran)1]"
 ARITHMETIC = [

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from ffd.core._workflow.retries.retry_plan import plan_retry
-from ffd.core._workflow.retries.spec_diff import diff_spec
 from ffd.core.commands import Done, Retry
 from ffd.core.spec import Spec
+from ffd.core.workflow.retries.retry_plan import plan_retry
+from ffd.core.workflow.retries.spec_diff import diff_spec
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 BEFORE = """
 params: {lr: 1, seed: 7, data: {type: string}}

@@ -8,10 +8,10 @@ from random import Random
 import msgspec
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._workflow import spec_rows
-from ffd.core._workflow.spec_rows import MARK, compact_row, decode_spec
-from ffd.testing._builders import from_yaml
+from ffd.compiler.source import compile_source
+from ffd.core.workflow import spec_rows
+from ffd.core.workflow.spec_rows import MARK, compact_row, decode_spec
+from ffd.testing.builders import from_yaml
 
 encode = msgspec.msgpack.encode
 EXAMPLES = sorted((Path(__file__).parents[2] / "config" / "examples").rglob("*.yaml"))

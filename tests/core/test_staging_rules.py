@@ -7,19 +7,19 @@ from typing import Any
 import anyio
 import pytest
 
-from ffd._api.submit.capability_warnings import capability_warnings
-from ffd._api.submit.staging_checks import check_staging, staging_needs
-from ffd._source import compile_source
+from ffd.api.submit.capability_warnings import capability_warnings
+from ffd.api.submit.staging_checks import check_staging, staging_needs
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
 from ffd.core.effects import Staging
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaSetUp, ReplicaStarted
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins._support.simulated_task import behavior_from_env
 from ffd.plugins.ports import Capabilities
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.plugins.support.simulated_task import behavior_from_env
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 URI = f"ffd://default/{'a' * 64}"
 PRODUCER = "p: {run: a, artifacts: {kept: {path: k, store: true}, plain: {path: /p}}}"

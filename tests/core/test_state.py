@@ -8,18 +8,18 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._cluster.capacity import NodeCapacity
-from ffd.core._invariants import check
-from ffd.core._lifecycle import ITEM, TASK, WORKFLOW, IllegalTransition
-from ffd.core._limits import Limits
-from ffd.core._state.apply import State
-from ffd.core._step import step
+from ffd.core.cluster.capacity import NodeCapacity
 from ffd.core.commands import Cancel, Retry, SetPriority, Submit, Suspend
+from ffd.core.invariants import check
+from ffd.core.lifecycle import ITEM, TASK, WORKFLOW, IllegalTransition
+from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, Cause, Item, Node, Place, Rows, Task
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.core.spec import Resources
-from ffd.testing._builders import attempt, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import attempt, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 def test_illegal_transition_error_names_state_and_event() -> None:

@@ -10,17 +10,17 @@ from msgspec.structs import replace
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core._handlers.completion import backoff_ms
-from ffd.core._limits import Limits
-from ffd.core._state.apply import State
-from ffd.core._step import step
 from ffd.core.commands import Accepted, Cancel, Done, Resume, Retry, SetPriority, Suspend
+from ffd.core.handlers.completion import backoff_ms
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Cause, Timer
 from ffd.core.spec import Checkpoint, Gang, Timeouts
 from ffd.core.spec import Retry as RetryRule
+from ffd.core.state.apply import State
+from ffd.core.step import step
 from ffd.errors import Refusal, Unavailable
-from ffd.testing._builders import attempt, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import attempt, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 ONE_TASK = spec(task("a"))
 

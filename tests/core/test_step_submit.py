@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ffd.core._state.apply import State
-from ffd.core._step import step
 from ffd.core.commands import Accepted
 from ffd.core.events import TaskEnded
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Gang, Resources
-from ffd.testing._builders import nodes, spec, submit, task
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import nodes, spec, submit, task
 
 
 def warnings_of(*tasks: object) -> tuple[str, ...]:

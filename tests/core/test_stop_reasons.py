@@ -11,18 +11,18 @@ import pytest
 from msgspec.structs import replace
 
 import ffd.core
-from ffd._cli.viewing.why import text
+from ffd.cli.viewing.why import text
 from ffd.core import commands, reports
-from ffd.core._explain.earlier_stops import interrupted_items, with_stops
-from ffd.core._policy import Policy
-from ffd.core._row_parts.item_progress import Attention
-from ffd.core._state.reload import load_ended
-from ffd.core._views.attempts import Histories
-from ffd.core._views.why import explain
 from ffd.core.events import AttemptStopping
 from ffd.core.model import AttemptId, Timer, _KeptCheckpoint
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.policy import Policy
+from ffd.core.row_parts.item_progress import Attention
+from ffd.core.state.reload import load_ended
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.attempts import Histories
+from ffd.views.explain.earlier_stops import interrupted_items, with_stops
+from ffd.views.why import explain
 
 pytestmark = pytest.mark.safety
 
@@ -228,9 +228,9 @@ def test_why_names_a_superseded_checkpoint() -> None:
 def test_a_new_way_to_stop_a_task_joins_the_list() -> None:
     """If this fails, add the new reason to `REASONS` and to the page, and then update the count."""
     core = Path(ffd.core.__file__).parent
-    sources = {path.stem: path.read_text() for path in (core / "_step.py", *core.glob("_handlers/**/*.py"))}
+    sources = {path.stem: path.read_text() for path in (core / "step.py", *core.glob("handlers/**/*.py"))}
     counts = {name: len(re.findall(r"emit\((?:ev\.)?AttemptStopping\(", source)) for name, source in sources.items()}
-    running = {"_step": 1, "attention": 1, "cancel_item": 2, "readers": 1, "completion": 1, "drain": 1, "budgets": 1}
+    running = {"step": 1, "attention": 1, "cancel_item": 2, "readers": 1, "completion": 1, "drain": 1, "budgets": 1}
     running |= {"failure_artifacts": 1, "idle_gpus": 1, "report_handlers": 3, "restart": 1, "restore": 1, "timers": 1}
     running |= {"service_failures": 1, "work_queue": 1}
     not_started = {"daemon_restart": 1, "path_waits": 1, "queue_timeouts": 1}

@@ -6,14 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
-from ffd.core._scheduler.demand import demand
+from ffd.core.cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core.commands import SetQuota
 from ffd.core.model import AttemptId, Node, _BatchPool
 from ffd.core.reports import InventoryReported, ReplicaExited, _BatchPoolsReported
+from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Gang, Resources, Timeouts
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Cluster
 
 DAY_MS = 86_400_000
 USUAL = Node("usual", "H100", 8, gpu_memory_bytes=80 << 30, cpu_millis=32_000, slot_count=32)

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._document import Compiled, DocumentLimits, Given, resolve_params
-from ffd.core._views import workflows
+from ffd.compiler import Compiled, DocumentLimits, Given, resolve_params
+from ffd.compiler.source import compile_source
 from ffd.core.effects import Launch
 from ffd.core.spec import Spec
-from ffd.testing._builders import attempt, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import attempt, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import workflows
 
 TRAIN = """
 params: {lr: 0.1, gpus: 0, conf: {type: map, default: {}}}

@@ -7,19 +7,19 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ffd._api.submit.capability_warnings import capability_warnings
-from ffd._source import compile_source
-from ffd.core._state.apply import State
-from ffd.core._views import why, workflows
-from ffd.core._views.public_events import FORMS
+from ffd.api.submit.capability_warnings import capability_warnings
+from ffd.compiler.source import compile_source
 from ffd.core.commands import Cancel, Retry
 from ffd.core.events import TaskEnded
 from ffd.core.spec import Spec
+from ffd.core.state.apply import State
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.testing._builders import attempt, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import attempt, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import why, workflows
+from ffd.views.public_events import FORMS
 
 FAILS = Behaviour(exit_code=1)
 DOCUMENTS = {

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
-from ffd.core._workflow.expr_context import output_values
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.spec import Spec
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.workflow.expr_context import output_values
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

@@ -10,10 +10,10 @@ import pytest
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core._expr import ExprError, Scope, compile_expr, evaluate
-from ffd.core._state.apply import State
-from ffd.core._step import step
-from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.core.expr import ExprError, Scope, compile_expr, evaluate
+from ffd.core.state.apply import State
+from ffd.core.step import step
+from ffd.testing.builders import from_yaml, nodes, submit
 
 TRIAL = {"run": "work", "outputs": {"loss": "float", "tag": "string"}, "allow_failure": True}
 LISTS = ("index", "item", "matrix.seed", "outputs.loss", "outputs.tag")

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._limits import Limits
-from ffd.core._quota.teams import OVERDRAFT_FACTOR, TeamUsage
 from ffd.core.commands import Accepted
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId
+from ffd.core.quota.teams import OVERDRAFT_FACTOR, TeamUsage
 from ffd.core.reports import CheckpointReported
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 def send(cluster: Cluster, project: str, fields: str = "", **options: Any) -> Any:

@@ -10,12 +10,12 @@ import pytest
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._views.cluster import queue_pages
 from ffd.core.commands import Accepted, Cancel, Retry, SetPriority, SetQuota, SetTenant
 from ffd.core.spec import Timeouts
 from ffd.errors import Refusal
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.cluster import queue_pages
 
 HOUR_MS = 3_600_000
 

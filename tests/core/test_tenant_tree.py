@@ -9,12 +9,12 @@ from hypothesis import given, settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 from support import effort
 
-from ffd.core._quota.admission import allowed_models, check_gang, check_quota, permanent_quota_block
-from ffd.core._quota.fair_share import dominant_resource, share_billionths
-from ffd.core._quota.tenant_tree import TenantTree
-from ffd.core._quota.usage_decay import TICKS
-from ffd.core._resources import amounts, amounts_on
 from ffd.core.model import Node, Quota, TenantRow
+from ffd.core.quota.admission import allowed_models, check_gang, check_quota, permanent_quota_block
+from ffd.core.quota.fair_share import dominant_resource, share_billionths
+from ffd.core.quota.tenant_tree import TenantTree
+from ffd.core.quota.usage_decay import TICKS
+from ffd.core.resources import amounts, amounts_on
 from ffd.core.spec import Resources
 
 PATHS = ("a", "a/x", "a/x/deep", "a/y", "b", "b/z")

@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
-from ffd.core._event_text import event_text
-from ffd.core._limits import Limits
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
-from ffd.core._views import cluster as cluster_views
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, RemoveTenant, Restart, Retry, SetQuota, SetTenant, TenantSet
+from ffd.core.event_text import event_text
+from ffd.core.limits import Limits
 from ffd.core.model import Quota
+from ffd.core.policy import Policy
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import cluster as cluster_views
+from ffd.views.why import explain
 
 LONG = {"a": Behaviour(run_ms=10_000)}
 

@@ -1,6 +1,6 @@
 """Test the shared text formatting functions."""
 
-from ffd.core._text import did_you_mean, short_duration, some
+from ffd.core.text import did_you_mean, short_duration, some
 
 
 def test_short_duration_changes_units_at_each_boundary() -> None:

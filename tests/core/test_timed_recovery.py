@@ -9,15 +9,15 @@ from msgspec.structs import replace
 from support import effort
 from support.core.busy_cluster import HOUR, MINUTE, SECOND, Busy
 
-from ffd._view.time_split import time_facts
 from ffd.core import events as ev
-from ffd.core._quota.goodput import time_page
-from ffd.core._workflow.progress import stalled_ms
 from ffd.core.commands import Cancel, Cordon, Restart, Resume, Suspend
 from ffd.core.model import AttemptId
+from ffd.core.quota.goodput import time_page
 from ffd.core.reports import CheckpointReported, _CheckpointFound
 from ffd.core.spec import Gang, Retry, Timeouts
-from ffd.testing._builders import from_yaml
+from ffd.core.workflow.progress import stalled_ms
+from ffd.display.time_split import time_facts
+from ffd.testing.builders import from_yaml
 
 WINDOW = Retry(window_ms=2 * HOUR, jitter=0.0)
 

@@ -9,19 +9,19 @@ import pytest
 from msgspec.structs import replace
 from support.core.stalled_cluster import NAMES, OVERTAKES, submissions
 
-from ffd.core._policy import Policy
-from ffd.core._resources import capacity_of
-from ffd.core._views.cluster import gpu_pages, node_detail, node_pages
-from ffd.core._views.gpu_map import rack_pages
-from ffd.core._views.overview import overview_page
-from ffd.core._views.unallocated_gpus import GpuLevels, classify_gpus
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Cordon, SetQuota, Suspend, Uncordon
 from ffd.core.model import Node, Use
 from ffd.core.pages import ReservationPage
+from ffd.core.policy import Policy
+from ffd.core.resources import capacity_of
 from ffd.core.spec import Resources, Timeouts
-from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.cluster import gpu_pages, node_detail, node_pages
+from ffd.views.gpu_map import rack_pages
+from ffd.views.overview import overview_page
+from ffd.views.unallocated_gpus import GpuLevels, classify_gpus
+from ffd.views.why import explain
 
 HOUR_MS = 3_600_000
 FOUR_NODES = nodes(4, gpu_count=8, gpu_type="H100")

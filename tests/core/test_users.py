@@ -9,19 +9,19 @@ from typing import Any
 import pytest
 from support import effort
 
-from ffd._cli.viewing.why import text
+from ffd.cli.viewing.why import text
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._scheduler.demand import demand
-from ffd.core._views.cluster import queue_pages
-from ffd.core._views.tenants import quota_pages
-from ffd.core._views.why import explain
 from ffd.core.commands import SetQuota
 from ffd.core.pages import Explain
+from ffd.core.policy import Policy
 from ffd.core.reports import _CheckpointFound
+from ffd.core.scheduler.demand import demand
 from ffd.core.spec import Checkpoint, Timeouts
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.cluster import queue_pages
+from ffd.views.tenants import quota_pages
+from ffd.views.why import explain
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS

@@ -15,12 +15,12 @@ import pytest
 import yaml
 from msgspec.structs import replace
 
-from ffd._cli.viewing.compare import FORMULA_STARTS, csv_text
-from ffd._source import compile_source
-from ffd.core._expr import ExprError, parse_text, render_content
+from ffd.cli.viewing.compare import FORMULA_STARTS, csv_text
+from ffd.compiler.source import compile_source
 from ffd.core.events import AttemptLaunching
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.expr import ExprError, parse_text, render_content
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

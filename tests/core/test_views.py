@@ -7,19 +7,19 @@ from typing import Any, get_args
 import pytest
 
 from ffd.core import events as ev
-from ffd.core._event_text import EVENT_FORMATTERS, cause_text
-from ffd.core._handlers.preconditions import no_task
-from ffd.core._state.apply import State
-from ffd.core._text import duration_text
-from ffd.core._views import cluster, workflows
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Suspend
 from ffd.core.commands import Retry as RetryWorkflow
+from ffd.core.event_text import EVENT_FORMATTERS, cause_text
+from ffd.core.handlers.preconditions import no_task
 from ffd.core.model import STATE_PRECEDENCE, AttemptId, Cause, ItemState
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Gang, Retry, Timeouts
-from ffd.testing._builders import attempt, gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.core.text import duration_text
+from ffd.testing.builders import attempt, gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import cluster, workflows
+from ffd.views.why import explain
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from ffd.core.commands import Retry
 from ffd.core.events import AttemptLaunching, WorkflowEnded
 from ffd.core.model import AttemptId, _Doubt
 from ffd.plugins._runtime.exit_report import read_outputs
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 pytestmark = pytest.mark.safety
 

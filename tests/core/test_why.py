@@ -13,18 +13,18 @@ from hypothesis import strategies as st
 from support import effort
 from support.core.why_worlds import NODES, PROJECTS, Recipe, apply_what_if, pending_items, recipes, run_until_idle
 
-from ffd.core._explain.checks import BRIEF_REASONS
-from ffd.core._state.apply import State
-from ffd.core._views.cluster import queue_pages
-from ffd.core._views.tenants import quota_pages
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Resume, SetQuota, SetTenant
 from ffd.core.pages import Explain
 from ffd.core.spec import Resources, Timeouts
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import with_roles
+from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import with_roles
+from ffd.views.cluster import queue_pages
+from ffd.views.explain.checks import BRIEF_REASONS
+from ffd.views.tenants import quota_pages
+from ffd.views.why import explain
 
 property_test = settings(max_examples=effort.examples(120), suppress_health_check=list(HealthCheck))
 

@@ -17,20 +17,20 @@ from support.core.explain_world import DIRECTORY, NAMES, SEPARATOR, World
 from support.core.faulty_cluster import BUG, MINUTE_MS, FaultyCluster
 from support.core.why_worlds import Recipe, recipes
 
-from ffd._cli.viewing.why import text
-from ffd._view import terminal
-from ffd.core._explain.answers import CAUSE_TEXTS, ended_answer
-from ffd.core._explain.checks import CheckResults, examine
-from ffd.core._explain.queued_answer import BLOCKERS
-from ffd.core._explain.sentences import clauses, sentence
-from ffd.core._state.apply import State
-from ffd.core._views import why
-from ffd.core._views.why import explain
+from ffd.cli.viewing.why import text
 from ffd.core.commands import Cancel, Restart
 from ffd.core.model import Cause, CauseKind
 from ffd.core.pages import AnswerPage, Explain
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.display import terminal
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views import why
+from ffd.views.explain.answers import CAUSE_TEXTS, ended_answer
+from ffd.views.explain.checks import CheckResults, examine
+from ffd.views.explain.queued_answer import BLOCKERS
+from ffd.views.explain.sentences import clauses, sentence
+from ffd.views.why import explain
 
 
 def check_form(page: Explain) -> None:
@@ -210,7 +210,7 @@ do:
 
 
 def test_a_skipped_search_for_victims_is_not_reported_as_a_lack_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd.core._explain.preemption_check.MAX_ACTIVE_ATTEMPTS", 0)
+    monkeypatch.setattr("ffd.views.explain.preemption_check.MAX_ACTIVE_ATTEMPTS", 0)
     cluster = Cluster(nodes(1, gpu_count=8))
     for priority in (100, 900):
         task = "{run: a, resources: {gpus: 8}, timeout: 1m}"  # The first ends too soon to be preempted.

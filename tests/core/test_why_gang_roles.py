@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.core._views.cluster import drain_page
-from ffd.core._views.pending import pending_groups
-from ffd.core._views.why import explain
 from ffd.core.model import Node
 from ffd.core.pages import Explain
 from ffd.errors import Refusal
-from ffd.testing._builders import from_yaml, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.cluster import drain_page
+from ffd.views.pending import pending_groups
+from ffd.views.why import explain
 
 RL = """
 name: rl

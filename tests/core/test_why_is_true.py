@@ -13,17 +13,17 @@ from msgspec.structs import replace
 from support import effort
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._views.why import explain
 from ffd.core.commands import Drain, Restart, SetQuota, SetTenant
 from ffd.core.model import AttemptId, Node
 from ffd.core.pages import Explain
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited
+from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources, Timeouts
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import with_roles
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import with_roles
+from ffd.views.why import explain
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 MIG = "1g.10gb"

@@ -11,13 +11,13 @@ from support import effort
 from support.core.busy_cluster import MINUTE, Busy
 from support.core.why_worlds import PROJECTS, Recipe, pending_items, recipes
 
-from ffd.core._explain.suggestion_search import SuggestionSearch
-from ffd.core._state.dry_run import DryRun
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Cordon
 from ffd.core.pages import Explain
 from ffd.core.reports import InventoryReported
-from ffd.testing._cluster import Cluster
+from ffd.core.state.dry_run import DryRun
+from ffd.testing.cluster import Cluster
+from ffd.views.explain.suggestion_search import SuggestionSearch
+from ffd.views.why import explain
 
 property_test = settings(max_examples=effort.examples(60), suppress_health_check=list(HealthCheck))
 

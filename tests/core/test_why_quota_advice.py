@@ -10,18 +10,18 @@ from support import effort
 from support.core.busy_cluster import FOREVER, HOUR, MINUTE, SECOND, Busy
 
 from ffd.core import events as ev
-from ffd.core._explain.quota_advice import UNLESS_OVERTAKEN
-from ffd.core._invariants import check
-from ffd.core._policy import Policy
-from ffd.core._quota.parsing import quota_changes
-from ffd.core._resources import parse_amount
-from ffd.core._views.why import explain
 from ffd.core.commands import SetQuota, SetTenant, TenantSet
+from ffd.core.invariants import check
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
+from ffd.core.quota.parsing import quota_changes
 from ffd.core.reports import Poke, ReplicaExited
+from ffd.core.resources import parse_amount
 from ffd.core.spec import Gang, Retry, Timeouts
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.explain.quota_advice import UNLESS_OVERTAKEN
+from ffd.views.why import explain
 
 GANG = 1  # the first workflow
 PROJECTS = ("lab/llm", "lab/vision", "lab", "others", "others", "others", "etl/daily")

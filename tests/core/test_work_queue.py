@@ -9,14 +9,14 @@ import pytest
 from support import effort
 from support.core.work_queue_run import NEW, Run, disturb, workflow
 
-from ffd._simulate.live import load_snapshot
 from ffd.core import events as ev
-from ffd.core._step import step
-from ffd.core._views.workflows import task_pages
-from ffd.core._workflow.retries.retry_review import review_retry
 from ffd.core.commands import Cancel, RemoveFiles, Restart, Retry
 from ffd.core.reports import ReplicaExited, _CommitsLost, _ValueRequested
+from ffd.core.step import step
+from ffd.core.workflow.retries.retry_review import review_retry
 from ffd.errors import Refusal
+from ffd.simulate.live import load_snapshot
+from ffd.views.workflows import task_pages
 
 pytestmark = pytest.mark.safety
 

@@ -12,11 +12,11 @@ from support.core.work_queue_run import Run, disturb
 from support.e2e.inference_scenario import FILES
 
 from ffd.core import events as ev
-from ffd.core._cluster.failure_history import PASSED_OVER
+from ffd.core.cluster.failure_history import PASSED_OVER
 from ffd.core.commands import CancelItem, Retry
 from ffd.core.reports import CheckpointReported, InventoryReported, _ProgressUnsaved
 from ffd.core.spec import _MAXIMIZE_LABEL
-from ffd.testing._builders import nodes
+from ffd.testing.builders import nodes
 
 pytestmark = pytest.mark.safety
 WINDOW = {"window": "1m", "backoff": "1s"}

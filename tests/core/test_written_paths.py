@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from ffd._source import compile_source
-from ffd.core._workflow.dag import Dag
-from ffd.core._workflow.files.written_paths import collisions, written_paths
+from ffd.compiler.source import compile_source
 from ffd.core.model import Workflow
+from ffd.core.workflow.dag import Dag
+from ffd.core.workflow.files.written_paths import collisions, written_paths
 
 pytestmark = pytest.mark.safety
 

@@ -9,8 +9,8 @@ from statistics import fmean
 
 import pytest
 
-from ffd._daemon.series.curves import Curve, bucket_starts
-from ffd._daemon.series.smoothing import bucket_means, smooth
+from ffd.daemon.series.curves import Curve, bucket_starts
+from ffd.daemon.series.smoothing import bucket_means, smooth
 
 SKEWED = {
     "successes": lambda random: random.random() < 0.05,

@@ -7,7 +7,7 @@ import pytest
 from support.daemon.fake_broker import HOUR_S, Broker, daemon_of, finish, status
 from support.daemon.world import World, failing, run
 
-from ffd._config.settings import Retention
+from ffd.host.config.settings import Retention
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,13 @@ from support.daemon.archive_site import ARCHIVE, Site, finished, without_threads
 from support.daemon.world import ended as wait_until_ended
 from support.daemon.world import failing, lasting, run, submit, submit_of
 
-from ffd._daemon.jobs import retention
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.queries.unfinished_work import can_advance
-from ffd.core._invariants import check as check_state
-from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Resume, Retry, SetAfter, SetDescription, SetTtl, Suspend
+from ffd.core.invariants import check as check_state
+from ffd.daemon.jobs import retention
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.queries.unfinished_work import can_advance
 from ffd.errors import Refusal
+from ffd.views.why import explain
 
 pytestmark = pytest.mark.safety
 

@@ -15,24 +15,24 @@ import pytest
 from support.daemon.archive_site import ARCHIVE, HOUR_MS, Blobs, Site, answers, finished, without_threads
 from support.daemon.world import World, ended, failing, lasting, leader_term, run, submit, task
 
-from ffd._api import logs as api_logs
-from ffd._api.limits import ApiLimits
-from ffd._api.logs import LogQuery
-from ffd._config import settings
-from ffd._daemon.jobs import archiver
-from ffd._daemon.jobs.long_term import open_logs
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.queries import archive_format
-from ffd._daemon.queries.archive import Indexed
-from ffd._source import compile_source
+from ffd.api import logs as api_logs
+from ffd.api.limits import ApiLimits
+from ffd.api.logs import LogQuery
+from ffd.compiler.source import compile_source
 from ffd.core.commands import Approve, Cancel, Retry, SetPriority, Suspend
 from ffd.core.model import AttemptId
+from ffd.daemon.jobs import archiver
+from ffd.daemon.jobs.long_term import open_logs
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.queries import archive_format
+from ffd.daemon.queries.archive import Indexed
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins._logs import tiered
-from ffd.plugins._logs.files import FileLogs
-from ffd.plugins._store.memory import MemoryStore
+from ffd.host.config import settings
+from ffd.plugins.logs import tiered
+from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import ListQuery
-from ffd.testing import _builders
+from ffd.plugins.store.memory import MemoryStore
+from ffd.testing import builders as _builders
 
 __all__ = ["without_threads"]  # fixtures
 

@@ -10,19 +10,19 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, ended, leader_term, run, submit, task
 
-from ffd._cli.viewing.show import workflow_columns
-from ffd._daemon.execution.metric_watch import MetricWatch
-from ffd._daemon.offline.fsck import check
-from ffd.core._row_parts.item_progress import Attention
+from ffd.cli.viewing.show import workflow_columns
 from ffd.core.commands import Restart, Resume
 from ffd.core.events import AttentionNeeded
 from ffd.core.model import AttemptId, Cause, Item
 from ffd.core.reports import _AttentionChecked
+from ffd.core.row_parts.item_progress import Attention
 from ffd.core.spec import Checkpoint, Retry, Timeouts
-from ffd.plugins._store.memory import MemoryStore
+from ffd.daemon.execution.metric_watch import MetricWatch
+from ffd.daemon.offline.fsck import check
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.series_shapes import PointBatch
-from ffd.tui import _lists
+from ffd.tui import lists as _lists
 
 NANS = ["nan"] * 5
 LONG_RUN = {"checkpoint": Checkpoint(), "retry": Retry(window_ms=6 * 3_600_000, max_backoff_ms=5_000)}

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import FaultyStore, World
 
-from ffd._api.auth import audit, refusal_log
-from ffd.testing._simloop import simulate
+from ffd.api.auth import audit, refusal_log
+from ffd.testing.simloop import simulate
 
 DAY_MS = 86_400_000
 

@@ -8,10 +8,10 @@ import anyio
 import pytest
 from support.daemon.world import World, leader_term, run
 
-from ffd._daemon.clock import SystemClock, cpu_clock
-from ffd._daemon.write_path.controller import BatchSizer
-from ffd.core import _step
+from ffd.core import step as _step
 from ffd.core.reports import RecordsQueued
+from ffd.daemon.clock import SystemClock, cpu_clock
+from ffd.daemon.write_path.controller import BatchSizer
 
 
 def settled(input_ms: float, scheduler_ms: float = 0, limit_count: int = 1_000) -> BatchSizer:

@@ -12,18 +12,18 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, ended, failing, leader_term, submit, submit_of, task
 
-from ffd._daemon import blob_collector
-from ffd._daemon.blob_collector import EVERY_MS, RECORD_ROOTS, marks_in
-from ffd._daemon.project_blobs import UNUSED_RECORDS, BlobId
 from ffd.core.commands import DropResults, Retry
 from ffd.core.model import Origin, Result
 from ffd.core.spec import Cache, RunInput
+from ffd.daemon import blob_collector
+from ffd.daemon.blob_collector import EVERY_MS, RECORD_ROOTS, marks_in
+from ffd.daemon.project_blobs import UNUSED_RECORDS, BlobId
 from ffd.errors import PluginError, Refusal
-from ffd.plugins._blobs.memory import MemoryBlobStore
-from ffd.plugins._blobs.settings import BlobSettings
-from ffd.plugins._store.memory import MemoryStore
-from ffd.sdk._blobs.manifest import Chunk, Entry, Manifest
-from ffd.testing._simloop import simulate
+from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.blobs.settings import BlobSettings
+from ffd.plugins.store.memory import MemoryStore
+from ffd.sdk.blobs.manifest import Chunk, Entry, Manifest
+from ffd.testing.simloop import simulate
 
 PROJECT = "default"
 

@@ -11,11 +11,11 @@ from support.daemon.world import leader_term
 from support.servers.s3 import minio_server
 
 import ffd
-from ffd._config.settings import build
-from ffd._daemon import blob_collector
-from ffd._daemon.bootstrap import running
-from ffd._daemon.project_blobs import UNUSED_RECORDS, BlobId
-from ffd.testing._postgres import new_database
+from ffd.daemon import blob_collector
+from ffd.daemon.bootstrap import running
+from ffd.daemon.project_blobs import UNUSED_RECORDS, BlobId
+from ffd.host.config.settings import build
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 

@@ -18,8 +18,8 @@ from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
 from support.servers.lifecycle import free_ports
 
-from ffd._config.settings import DaemonSettings
-from ffd._daemon.backend.certificate_warnings import expiry_warnings
+from ffd.daemon.backend.certificate_warnings import expiry_warnings
+from ffd.host.config.settings import DaemonSettings
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 

@@ -9,9 +9,9 @@ import pytest
 from support.daemon.archive_site import Site, without_threads  # noqa: F401
 from support.daemon.world import ended, failing, lasting, run, submit
 
-from ffd._daemon.offline.fsck import check
-from ffd.core._invariants import check as check_state
 from ffd.core.commands import Cancel, Retry, SetAfter, SetDescription
+from ffd.core.invariants import check as check_state
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
 
 pytestmark = pytest.mark.safety

@@ -6,11 +6,11 @@ import anyio
 import pytest
 from support.daemon.world import World, lasting, leader_term, run, submit
 
-from ffd._daemon.offline.fsck import check
 from ffd.core.model import AttemptId
 from ffd.core.spec import Checkpoint, Timeouts
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
-from ffd.plugins._store.memory import MemoryStore
+from ffd.plugins.store.memory import MemoryStore
 
 ATTEMPT = AttemptId(1, "train", 0, 1)
 FOUND = {"id": "a", "name": "c-5", "step": "5", "saved_at_ms": "1", "path": "/kept/a/c-5", "size_bytes": "9"}

@@ -11,12 +11,12 @@ import pytest
 from support.daemon.archive_site import ARCHIVE, HOUR_MS, Blobs, Site, finished, without_threads  # noqa: F401
 from support.daemon.world import FaultyStore, lasting, leader_term, run, submit
 
-from ffd._config.settings import Settings
-from ffd._daemon.jobs import archiver
-from ffd._daemon.project_blobs import CONTENT, PREFIX
-from ffd.core._document.scalars import NEVER_MS
+from ffd.compiler.scalars import NEVER_MS
 from ffd.core.model import AttemptId
+from ffd.daemon.jobs import archiver
+from ffd.daemon.project_blobs import CONTENT, PREFIX
 from ffd.errors import PluginError, Refusal
+from ffd.host.config.settings import Settings
 from ffd.plugins.ports import ListQuery
 
 DAY_H = 24

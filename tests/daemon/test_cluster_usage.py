@@ -12,16 +12,16 @@ from msgspec.structs import asdict, replace
 from support.core.stalled_cluster import NAMES, OVERTAKES, submissions
 from support.daemon.world import FaultyStore, World, lasting, leader_term, run, submit, task
 
-from ffd._config.settings import DaemonSettings, Scheduling
-from ffd._daemon.app import Daemon
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.queries import cluster_usage, gpu_sampler
 from ffd.core.commands import Cancel, Drain, Uncordon
 from ffd.core.model import Node
 from ffd.core.pages import ClusterUsage
 from ffd.core.spec import Gang, Resources, Retry
-from ffd.plugins._store.memory import MemoryStore
-from ffd.testing._simloop import simulate
+from ffd.daemon.app import Daemon
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.queries import cluster_usage, gpu_sampler
+from ffd.host.config.settings import DaemonSettings, Scheduling
+from ffd.plugins.store.memory import MemoryStore
+from ffd.testing.simloop import simulate
 
 HOUR_MS, HOUR_S = 3_600_000, 3_600
 

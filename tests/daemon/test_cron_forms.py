@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from ffd._api.operations.timetables import check, times_after
+from ffd.api.operations.timetables import check, times_after
 from ffd.protocol.schedule_shapes import Timetable
 
 NOW_MS = 1_767_225_600_000

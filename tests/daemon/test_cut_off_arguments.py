@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from ffd._api.submit.job_scripts import job_scripts
-from ffd._source import compile_source
-from ffd.plugins._support.cut_off_arguments import cut_off_warnings
+from ffd.api.submit.job_scripts import job_scripts
+from ffd.compiler.source import compile_source
+from ffd.plugins.support.cut_off_arguments import cut_off_warnings
 
 UNSAFE = "#!/bin/sh\nrm -r out/$(slow)"
 

@@ -22,18 +22,18 @@ import pytest
 from support.daemon.world import submit_of, task
 from support.forked_cli import run_ffd
 
-from ffd._config.settings import DaemonSettings, LocalSettings, Settings, Telemetry
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.commands import Accepted
 from ffd.core.model import AttemptId
+from ffd.daemon import bootstrap
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins import _registry
-from ffd.plugins._logs.memory import MemoryLogs
+from ffd.host.config.settings import DaemonSettings, LocalSettings, Settings, Telemetry
+from ffd.plugins import registry as _registry
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins._runtime.virtual.settings import VirtualSettings
-from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
+from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Capabilities, Head
+from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 
 pytestmark = pytest.mark.process
 
@@ -435,7 +435,7 @@ def test_sigterm_stops_the_daemon_cleanly_and_leaves_tasks_running(state: Path) 
 
     for phase in (begin, finish):
         process = subprocess.Popen(
-            [sys.executable, "-m", "ffd._cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
+            [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
             stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2], umask=0o002,
         )  # fmt: skip
         assert process.stderr is not None
@@ -464,7 +464,7 @@ async def _with_client(state: Path, phase) -> None:  # type: ignore[no-untyped-d
 @pytest.mark.full
 def test_sigterm_during_startup_stops_the_daemon_cleanly(state: Path) -> None:
     process = subprocess.Popen(
-        [sys.executable, "-m", "ffd._cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
+        [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
         stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2],
     )  # fmt: skip
     assert process.stderr is not None

@@ -7,12 +7,12 @@ import anyio.lowlevel
 from msgspec.structs import replace
 from support.daemon.world import run, submit_of
 
-from ffd._daemon.failpoints import Failpoints
-from ffd._daemon.write_path.commit_size import BATCH_BYTES
-from ffd._daemon.write_path.inbox import Inbox
-from ffd.core._workflow.prebuilt import PrebuiltWorkflow
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
+from ffd.core.workflow.prebuilt import PrebuiltWorkflow
+from ffd.daemon.failpoints import Failpoints
+from ffd.daemon.write_path.commit_size import BATCH_BYTES
+from ffd.daemon.write_path.inbox import Inbox
 
 
 @run

@@ -20,24 +20,25 @@ import pytest
 import structlog
 from support.daemon.world import SimClock, SimEntropy, World, ended, run, submit, task
 
-import ffd._daemon
-from ffd._config.settings import Retention as Policy
-from ffd._config.settings import Settings
-from ffd._daemon import telemetry
-from ffd._daemon.clock import Backoff, SystemClock, SystemEntropy
-from ffd._daemon.failpoints import NAMES, Failpoints
-from ffd._daemon.jobs.retention import Retention
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.telemetry import LagSampler, LazyLog, LibraryLogHandler, Metrics, make_log
-from ffd._daemon.write_path.controller import MIN_BATCH_SIZE, BatchSizer
-from ffd.core._cluster.node_health import UNMARKED
+import ffd.daemon
+from ffd.core.cluster.node_health import UNMARKED
 from ffd.core.commands import Cordon, Retry, SetQuota
 from ffd.core.model import AttemptId, Item, Node, Task, TenantRow, Workflow
+from ffd.daemon import telemetry
+from ffd.daemon.clock import Backoff, SystemClock, SystemEntropy
+from ffd.daemon.failpoints import NAMES, Failpoints
+from ffd.daemon.jobs.retention import Retention
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.telemetry import LagSampler, LazyLog, LibraryLogHandler, Metrics, make_log
+from ffd.daemon.write_path.controller import MIN_BATCH_SIZE, BatchSizer
 from ffd.errors import Refusal
-from ffd.plugins._store.memory import MemoryStore
+from ffd.host.config.settings import Retention as Policy
+from ffd.host.config.settings import Settings
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.store.memory import MemoryStore
 
-SOURCES = sorted(Path(ffd._daemon.__file__).parent.rglob("*.py"))
+SOURCES = sorted(Path(ffd.daemon.__file__).parent.rglob("*.py"))
+SOURCES = [path for path in SOURCES if path.parent.name != "backup"]  # Backups run outside the daemon's process.
 
 
 def test_declared_failpoints_match_their_call_sites() -> None:

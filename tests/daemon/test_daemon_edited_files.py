@@ -10,14 +10,14 @@ from pathlib import Path
 import anyio
 import pytest
 
-from ffd._config.settings import Limits
-from ffd._daemon.checks import edited_files
-from ffd._daemon.checks.edited_files import EditedFilesCheck
-from ffd._daemon.checks.file_digests import digests_of
 from ffd.core.reports import ReplicaExited
+from ffd.daemon.checks import edited_files
+from ffd.daemon.checks.edited_files import EditedFilesCheck
+from ffd.daemon.checks.file_digests import digests_of
 from ffd.errors import Refusal
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.host.config.settings import Limits
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Cluster
 
 WORKFLOW = from_yaml("tasks: {t: {run: sh src/a.sh, gang: 2, cache: {files: [src]}}, plain: {run: b}}")
 

@@ -13,12 +13,12 @@ from support import effort
 from support.daemon.fake_broker import HOUR_S, URL, Broker, daemon_of, finish, nothing, status
 from support.daemon.world import FaultyStore, World, failing, lasting, run, submit, task
 
-from ffd._config.settings import Retention
-from ffd._daemon.export.relay import FINAL_SAVE_S, FLUSH_S, Relay
 from ffd.core.commands import Retry
+from ffd.daemon.export.relay import FINAL_SAVE_S, FLUSH_S, Relay
 from ffd.errors import Refusal
-from ffd.plugins._sinks.spans import spans_of_run
+from ffd.host.config.settings import Retention
 from ffd.plugins.event_sink import RetryLater, SinkContext
+from ffd.plugins.sinks.spans import spans_of_run
 
 
 async def down(*args):

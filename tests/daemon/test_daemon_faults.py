@@ -25,18 +25,18 @@ from support.daemon.world import (
     task,
 )
 
-from ffd._daemon.app import Daemon
-from ffd._daemon.failpoints import NAMES, Crash
-from ffd._daemon.offline.fsck import check
-from ffd.core import _step as core_step
+from ffd.core import step as core_step
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaStarted
+from ffd.daemon.app import Daemon
+from ffd.daemon.failpoints import NAMES, Crash
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
-from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import Batch, Found, Lease
-from ffd.testing._simloop import simulate
+from ffd.plugins.store.memory import MemoryStore
+from ffd.testing.simloop import simulate
 
 
 def raising(error: Exception) -> Callable[[Batch], Awaitable[None]]:

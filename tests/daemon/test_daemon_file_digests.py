@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ffd._config.settings import Limits
-from ffd._daemon.checks.file_digests import digests_of
+from ffd.daemon.checks.file_digests import digests_of
 from ffd.errors import Refusal
+from ffd.host.config.settings import Limits
 
 
 @pytest.fixture

@@ -10,16 +10,16 @@ import anyio.to_thread
 import pytest
 from support.daemon.world import World, ended, failing, lasting, leader_term, pages, run, submit, submit_of, task
 
-from ffd._daemon.app import Daemon
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.queries import reads
-from ffd._daemon.write_path import controller
 from ffd.core.commands import Accepted, Cancel, Done, Retry
 from ffd.core.model import AttemptId, Rows
 from ffd.core.spec import Resources
+from ffd.daemon.app import Daemon
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.queries import reads
+from ffd.daemon.write_path import controller
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.store.memory import MemoryStore
 
 
 @run
@@ -114,7 +114,7 @@ def test_a_large_workflow_is_retried_like_a_small_one(monkeypatch: pytest.Monkey
         return call(*args)
 
     monkeypatch.setattr(anyio.to_thread, "run_sync", run_inline)
-    monkeypatch.setattr("ffd._daemon.backend.command_sender.MAX_INLINE_ROWS", 0)
+    monkeypatch.setattr("ffd.daemon.backend.command_sender.MAX_INLINE_ROWS", 0)
     monkeypatch.setattr(controller, "MAX_INLINE_RETRY_TASKS", 0)
     test_a_retry_reads_the_rows_of_the_ended_workflow()
 

@@ -7,11 +7,11 @@ import anyio.lowlevel
 import pytest
 from support.daemon.world import run, submit_of
 
-from ffd._daemon.failpoints import Failpoints
-from ffd._daemon.write_path.inbox import Inbox, resolve_waiter
 from ffd.core.commands import Done, Submit
 from ffd.core.model import AttemptId
 from ffd.core.reports import Poke, ReplicaStarted
+from ffd.daemon.failpoints import Failpoints
+from ffd.daemon.write_path.inbox import Inbox, resolve_waiter
 from ffd.errors import Refusal, Unavailable
 
 

@@ -9,13 +9,13 @@ import anyio
 import anyio.lowlevel
 from support.daemon.world import World, run
 
-from ffd._config.settings import Limits
-from ffd._daemon.execution.launcher import Launcher
-from ffd._daemon.lease_guard import LeaseGuard
-from ffd._daemon.telemetry import Metrics
 from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId, Place
+from ffd.daemon.execution.launcher import Launcher
+from ffd.daemon.lease_guard import LeaseGuard
+from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable
+from ffd.host.config.settings import Limits
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.ports import Credentials, Lease
 

@@ -7,13 +7,13 @@ from contextlib import aclosing
 import pytest
 from support.daemon.world import World, ended, lasting, run, submit
 
-from ffd._config.settings import Scheduling
-from ffd._daemon.app import Daemon
-from ffd._daemon.offline.fsck import check
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
 from ffd.core.model import Node
+from ffd.daemon.app import Daemon
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
-from ffd.plugins._store.memory import MemoryStore
+from ffd.host.config.settings import Scheduling
+from ffd.plugins.store.memory import MemoryStore
 
 
 async def wait_for_event(daemon: Daemon, kind: str, workflow: int = 0) -> None:

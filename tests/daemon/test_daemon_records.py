@@ -8,10 +8,10 @@ import anyio
 import pytest
 from support.daemon.world import World, run
 
-from ffd._daemon.offline.fsck import check
 from ffd.core.commands import Cancel, SetTenant
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
-from ffd.plugins._store.memory import MemoryStore
+from ffd.plugins.store.memory import MemoryStore
 
 
 class StoreWithoutRanges(MemoryStore):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from support.daemon.world import World, ended, lasting, run, submit
 
-from ffd._daemon.app import Daemon
+from ffd.daemon.app import Daemon
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
-from ffd.testing._builders import task
+from ffd.testing.builders import task
 
 
 async def resolve_error(daemon: Daemon, text: str, *projects: str, to_change: bool = False) -> Refusal:

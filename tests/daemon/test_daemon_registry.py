@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from ffd._config import extensions
 from ffd.errors import PluginError, WrongSettings
-from ffd.plugins import _registry
-from ffd.plugins._store.memory import MemoryStore
+from ffd.host.config import extensions
+from ffd.plugins import registry as _registry
+from ffd.plugins.store.memory import MemoryStore
 
 
 def test_every_builtin_plugin_can_be_found_and_imported() -> None:

@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, ended, run, submit, task
 
-from ffd._config.settings import Retention, Settings
 from ffd.errors import Refusal
+from ffd.host.config.settings import Retention, Settings
 
 FIRST = {"key": "k", "payload_digest": "first", "base_dir": "/a", "params": {"lr": 1, "seed": 1}}
 CHANGES = [

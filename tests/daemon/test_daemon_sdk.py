@@ -7,15 +7,15 @@ import pytest
 from support.daemon.running_task import running
 from support.daemon.world import World, ended, lasting, leader_term, run, submit, task
 
-from ffd._daemon.app import Daemon
-from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd.core.commands import Cancel
 from ffd.core.events import AttemptEnded
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Checkpoint, Gang
+from ffd.daemon.app import Daemon
+from ffd.daemon.execution.ephemeral import Ephemeral
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._store.memory import MemoryStore
+from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.shapes import BarrierState
 
 

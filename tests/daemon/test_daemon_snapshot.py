@@ -14,19 +14,19 @@ import msgspec
 import pytest
 from support.daemon.world import World, ended, failing, lasting, run, submit
 
-from ffd._config.settings import Scheduling
-from ffd._daemon.app import Daemon
-from ffd._simulate.live import Change, Snapshot, snapshot_of
-from ffd._simulate.result import result_of
-from ffd._simulate.scenario import Run, Scenario, limits_of, policy_of, start
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota, Submit
 from ffd.core.model import Node, Rows
 from ffd.core.spec import Checkpoint, Gang, Resources, Task, Timeouts
+from ffd.daemon.app import Daemon
 from ffd.errors import Refusal
-from ffd.plugins._support.simulated_task import behavior_from_env
-from ffd.protocol._snapshot import join, pieces
+from ffd.host.config.settings import Scheduling
+from ffd.plugins.support.simulated_task import behavior_from_env
+from ffd.protocol.snapshot import join, pieces
+from ffd.simulate.live import Change, Snapshot, snapshot_of
+from ffd.simulate.result import result_of
+from ffd.simulate.scenario import Run, Scenario, limits_of, policy_of, start
 
 TIMED = Timeouts(run_ms=7_200_000)
 Admission = tuple[int, int, str, int, int]  # at_ms, workflow, task, item, attempt

@@ -11,9 +11,9 @@ import msgspec
 import pytest
 from support.waiting import eventually
 
-from ffd._daemon.backend import stale_artifacts
-from ffd._daemon.backend.stale_artifacts import lost_artifacts
 from ffd.core.model import Origin, Result
+from ffd.daemon.backend import stale_artifacts
+from ffd.daemon.backend.stale_artifacts import lost_artifacts
 
 
 def row(path: Path, at_ms: int, task: str = "t") -> bytes:

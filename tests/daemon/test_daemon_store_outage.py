@@ -8,7 +8,7 @@ from support.daemon.world import FaultyStore, World, ended, lasting, run, submit
 
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import Batch
-from ffd.testing._simloop import simulate
+from ffd.testing.simloop import simulate
 
 
 @pytest.mark.parametrize(("hangs", "reason"), [(False, "the table is locked"), (True, "has not responded")])

@@ -17,18 +17,18 @@ from anyio.abc import TaskGroup
 from support import effort
 from support.daemon.world import TTL_MS, World, ended, lasting, run, submit
 
-from ffd._config.settings import DaemonSettings
-from ffd._daemon import lease_guard
-from ffd._daemon.app import Daemon
 from ffd.core.effects import Launch
+from ffd.daemon import lease_guard
+from ffd.daemon.app import Daemon
 from ffd.errors import Unavailable
+from ffd.host.config.settings import DaemonSettings
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
-from ffd.plugins._store import lease
-from ffd.plugins._store.lease import Candidate, Claim
-from ffd.plugins._store.memory import MemoryStore
-from ffd.plugins._store.postgres.store import NoLock
 from ffd.plugins.ports import Credentials, Lease, LeaseInfo
-from ffd.testing._simloop import simulate
+from ffd.plugins.store import lease
+from ffd.plugins.store.lease import Candidate, Claim
+from ffd.plugins.store.memory import MemoryStore
+from ffd.plugins.store.postgres.store import NoLock
+from ffd.testing.simloop import simulate
 
 FAULT_PERIOD_S = 60
 

@@ -8,14 +8,14 @@ from contextlib import asynccontextmanager
 import anyio
 from support.daemon.world import SimClock, World, lasting, pages, run, submit
 
-from ffd._daemon.execution.timers import LATE_EXIT_MS, Timers
-from ffd._daemon.failpoints import Failpoints
-from ffd._daemon.write_path.inbox import Inbox
-from ffd.core._cluster.node_health import quarantine_timer
+from ffd.core.cluster.node_health import quarantine_timer
 from ffd.core.effects import ClearTimers, SetTimer
 from ffd.core.model import AttemptId, Timer, TimerKind
 from ffd.core.reports import TimerFired
 from ffd.core.spec import Timeouts
+from ffd.daemon.execution.timers import LATE_EXIT_MS, Timers
+from ffd.daemon.failpoints import Failpoints
+from ffd.daemon.write_path.inbox import Inbox
 
 
 class Harness:

@@ -7,11 +7,11 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, ended, lasting, run, submit
 
-from ffd._config.settings import Retention, Settings
-from ffd._daemon.offline.fsck import check
 from ffd.core.spec import Resources
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
-from ffd.plugins._store.memory import MemoryStore
+from ffd.host.config.settings import Retention, Settings
+from ffd.plugins.store.memory import MemoryStore
 
 
 @pytest.mark.full

@@ -13,13 +13,13 @@ import anyio.lowlevel
 import pytest
 from support.daemon.world import SimClock, World, ended, failing, lasting, leader_term, pages, run, submit, task
 
-from ffd._config.settings import Limits
-from ffd._daemon.app import Daemon
-from ffd._daemon.queries.publisher import LAST, PAGE_EVENTS_COUNT, Commit, Scope, Subscription, position_of
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Retry
 from ffd.core.model import AttemptId
+from ffd.daemon.app import Daemon
+from ffd.daemon.queries.publisher import LAST, PAGE_EVENTS_COUNT, Commit, Scope, Subscription, position_of
 from ffd.errors import Refusal, Unavailable
+from ffd.host.config.settings import Limits
 from ffd.plugins.ports import ListQuery
 from ffd.protocol.shapes import WatchPage
 

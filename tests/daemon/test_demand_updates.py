@@ -10,7 +10,7 @@ from ffd.core.effects import Waiting
 from ffd.core.model import Node, NodePool, RuntimeQuota
 from ffd.core.reports import NodePoolsReported
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
-from ffd.testing._builders import gpus
+from ffd.testing.builders import gpus
 
 POOL = NodePool("h100", Node("", "H100", 8, cpu_millis=8_000, labels={"pool": "h100"}), 8, {"pool": "h100"})
 

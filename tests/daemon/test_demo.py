@@ -11,11 +11,11 @@ import msgspec
 import pytest
 from support.daemon.world import SimClock, World, leader_term, run
 
-from ffd._config.settings import Limits
-from ffd._daemon.app import Daemon
-from ffd._daemon.offline import fsck
-from ffd._demo.serve import MAX_PENDING_TASKS, Demo, DemoOptions
+from ffd.cli.demo.serve import MAX_PENDING_TASKS, Demo, DemoOptions
 from ffd.core.model import AttemptId
+from ffd.daemon.app import Daemon
+from ffd.daemon.offline import fsck
+from ffd.host.config.settings import Limits
 from ffd.plugins.ports import ListQuery, LogStore
 
 HOUR_S = 6  # seconds per workload hour at 600x speed

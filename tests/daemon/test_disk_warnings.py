@@ -13,10 +13,10 @@ from msgspec.structs import replace
 from support.daemon.archive_site import Site, finished
 from support.daemon.world import ended, run, submit_of
 
-from ffd._daemon.backend import disk_usage, disk_warnings
-from ffd._daemon.clock import SystemClock
 from ffd.core.model import Listing
-from ffd.plugins._support.runtime_history import Period
+from ffd.daemon.backend import disk_usage, disk_warnings
+from ffd.daemon.clock import SystemClock
+from ffd.plugins.support.runtime_history import Period
 
 GIB = 1 << 30
 

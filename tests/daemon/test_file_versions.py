@@ -12,12 +12,12 @@ import pytest
 from support.conformance.runtime_worlds import launch_of
 from support.waiting import eventually
 
-from ffd._daemon.checks.submitted_files import Record, _files_of
-from ffd._host.file_changes import sources
-from ffd._host.file_changes.named_paths import Command, Search
-from ffd._host.file_changes.sources import Disk, compare, has_only_grown, last_device
-from ffd._host.file_changes.submitted import edited_names, is_unchanged, read_submitted
-from ffd._host.file_changes.versions import decode_version, encode_version
+from ffd.daemon.checks.submitted_files import Record, _files_of
+from ffd.host.file_changes import sources
+from ffd.host.file_changes.named_paths import Command, Search
+from ffd.host.file_changes.sources import Disk, compare, has_only_grown, last_device
+from ffd.host.file_changes.submitted import edited_names, is_unchanged, read_submitted
+from ffd.host.file_changes.versions import decode_version, encode_version
 from ffd.testing.conformance.runtime import attempt_of
 
 

@@ -8,10 +8,10 @@ import anyio
 import pytest
 from support.daemon.world import World, lasting, submit
 
-from ffd._config.settings import Limits
-from ffd._daemon.offline import fsck
-from ffd.plugins._store.memory import MemoryStore
-from ffd.testing._simloop import simulate
+from ffd.daemon.offline import fsck
+from ffd.host.config.settings import Limits
+from ffd.plugins.store.memory import MemoryStore
+from ffd.testing.simloop import simulate
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -8,15 +8,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from ffd._daemon.clock import SystemClock
-from ffd._daemon.failpoints import Failpoints
-from ffd._daemon.write_path.gang_batches import BATCHES_COUNT, MIN_REPLICAS_COUNT, GangBatches
-from ffd._daemon.write_path.inbox import Entry, Inbox
 from ffd.core.model import Timer
 from ffd.core.reports import AnyReport, ReplicaExited, ReplicaSetUp, ReplicaStarted, TimerFired
+from ffd.daemon.clock import SystemClock
+from ffd.daemon.failpoints import Failpoints
+from ffd.daemon.write_path.gang_batches import BATCHES_COUNT, MIN_REPLICAS_COUNT, GangBatches
+from ffd.daemon.write_path.inbox import Entry, Inbox
 from ffd.errors import Unavailable
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Cluster
 
 SIZE = 67
 GANG, SMALL = attempt("gang"), attempt("small")

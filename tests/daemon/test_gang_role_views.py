@@ -14,17 +14,17 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, ended, leader_term, pages, run, submit
 
-from ffd._cli.viewing.use_tables import item_section
-from ffd._daemon.app import Daemon
-from ffd._daemon.backend.idle_report import idle_report
-from ffd._view.details import describe_task
-from ffd.core._views.gpu_map import rack_pages
+from ffd.cli.viewing.use_tables import item_section
 from ffd.core.model import AttemptId, Item, Node
 from ffd.core.pages import TaskPage
+from ffd.daemon.app import Daemon
+from ffd.daemon.backend.idle_report import idle_report
+from ffd.display.details import describe_task
 from ffd.errors import Refusal
-from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
-from ffd.protocol._codec import from_proto, to_proto
-from ffd.testing._builders import from_yaml
+from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
+from ffd.protocol.codec import from_proto, to_proto
+from ffd.testing.builders import from_yaml
+from ffd.views.gpu_map import rack_pages
 
 RL = """
 tasks:

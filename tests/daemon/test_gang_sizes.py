@@ -9,10 +9,10 @@ from tempfile import TemporaryDirectory
 import anyio
 import pytest
 
-from ffd._config.settings import DaemonSettings, Settings, Telemetry
-from ffd._daemon import bootstrap
-from ffd._view.details import describe_task
-from ffd.client._client import Client
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.display.details import describe_task
+from ffd.host.config.settings import DaemonSettings, Settings, Telemetry
 from ffd.plugins._runtime.virtual.settings import VirtualSettings
 
 

@@ -16,22 +16,22 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import FaultyStore, World, ended, lasting, leader_term, run, submit
 
-from ffd._config.settings import build
-from ffd._daemon.app import Daemon
-from ffd._daemon.backend.staging import report_phase
-from ffd._daemon.execution.idle_gpus import MAX_LAG_MS, ReplicaStreak
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.queries.measured_usage import GIB, PREFIX
-from ffd.core._quota.accounting import DAY_MS, HOUR_MS, MONTH_MS
-from ffd.core._views.usage import grouped
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
+from ffd.core.quota.accounting import DAY_MS, HOUR_MS, MONTH_MS
 from ffd.core.reports import ReplicaExited, _GpusIdle
 from ffd.core.spec import Gang, Resources, Retry, Task
-from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
+from ffd.daemon.app import Daemon
+from ffd.daemon.backend.staging import report_phase
+from ffd.daemon.execution.idle_gpus import MAX_LAG_MS, ReplicaStreak
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.queries.measured_usage import GIB, PREFIX
+from ffd.host.config.settings import build
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins._store.memory import MemoryStore
+from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
 from ffd.plugins.ports import Credentials
+from ffd.plugins.store.memory import MemoryStore
+from ffd.views.usage import grouped
 
 FIRST, MINUTE_MS = AttemptId(1, "t", 0, 1), 60_000
 IDLE = GpuUse(percent=0, peak_percent=0, memory_bytes=2 * GIB, total_memory_bytes=80 * GIB)

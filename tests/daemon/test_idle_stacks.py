@@ -11,12 +11,12 @@ from unittest.mock import Mock
 import anyio
 import pytest
 
-from ffd._daemon.clock import SystemClock
-from ffd._daemon.execution import idle_stacks
-from ffd._daemon.execution.idle_stacks import IdleStacks
 from ffd.core.effects import Stop
 from ffd.core.model import Attempt, AttemptId, Place
 from ffd.core.spec import Task
+from ffd.daemon.clock import SystemClock
+from ffd.daemon.execution import idle_stacks
+from ffd.daemon.execution.idle_stacks import IdleStacks
 from ffd.errors import Refusal, Unavailable
 
 pytestmark = pytest.mark.anyio

@@ -6,12 +6,12 @@ import anyio
 from support.daemon.archive_site import ARCHIVE, Site, without_threads  # noqa: F401
 from support.daemon.world import ended, lasting, run, submit
 
-from ffd.core._views.listed_outputs import MAX_LISTED_OUTPUT_BYTES
 from ffd.core.model import AttemptId
 from ffd.core.pages import WorkflowPage
 from ffd.core.reports import OutputsReported
 from ffd.plugins.ports import ListQuery
-from ffd.protocol._codec import from_proto, to_proto
+from ffd.protocol.codec import from_proto, to_proto
+from ffd.views.listed_outputs import MAX_LISTED_OUTPUT_BYTES
 
 
 @run

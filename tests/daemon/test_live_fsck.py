@@ -14,19 +14,19 @@ import asyncpg
 import pytest
 from support.daemon.world import ended, failing, leader_term, submit, task
 
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd._daemon.offline import fsck
-from ffd._daemon.queries.archive import Archive, Indexed
-from ffd.core._storage_format import FORMAT
 from ffd.core.commands import Retry
 from ffd.core.reports import _TooManyNames
+from ffd.core.storage_format import FORMAT
+from ffd.daemon import bootstrap
+from ffd.daemon.offline import fsck
+from ffd.daemon.queries.archive import Archive, Indexed
 from ffd.errors import PluginError, Refusal, WrongSettings
-from ffd.plugins._store.postgres import connections, export
-from ffd.plugins._store.postgres import retention as postgres_retention
-from ffd.plugins._store.sqlite import retention as sqlite_retention
+from ffd.host.config import settings
 from ffd.plugins.ports import ListQuery
-from ffd.testing._postgres import new_database
+from ffd.plugins.store.postgres import connections, export
+from ffd.plugins.store.postgres import retention as postgres_retention
+from ffd.plugins.store.sqlite import retention as sqlite_retention
+from ffd.testing.postgres import new_database
 
 pytestmark = pytest.mark.safety
 

@@ -17,20 +17,20 @@ from support import effort
 from support.daemon.archive_site import Site, without_threads  # noqa: F401 (a fixture)
 from support.daemon.world import ended, lasting, run, submit
 
-from ffd._api import logs as api_logs
-from ffd._api.limits import ApiLimits
-from ffd._config.limits import Limits
-from ffd._daemon.jobs import log_shipper
-from ffd._daemon.series import cold
-from ffd._daemon.series import files as series_files
-from ffd._daemon.series.curves import StoredBatch
-from ffd._daemon.series.reader import SeriesReader
-from ffd._daemon.series.use import use_series_of
+from ffd.api import logs as api_logs
+from ffd.api.limits import ApiLimits
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
+from ffd.daemon.jobs import log_shipper
+from ffd.daemon.series import cold
+from ffd.daemon.series import files as series_files
+from ffd.daemon.series.curves import StoredBatch
+from ffd.daemon.series.reader import SeriesReader
+from ffd.daemon.series.use import use_series_of
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._blobs.memory import MemoryBlobStore
-from ffd.plugins._logs import cold_reader, journal, tiered
+from ffd.host.config.limits import Limits
+from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.logs import cold_reader, journal, tiered
 from ffd.protocol.series_shapes import SeriesQuery
 
 COLD = {"cold_logs": {"store": "blobs"}, "retention": {"success_ms": "30d", "failure_ms": "90d"}}

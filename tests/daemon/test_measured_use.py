@@ -10,16 +10,16 @@ import msgspec
 import pytest
 from support.daemon.world import FaultyStore, World, ended, lasting, leader_term, run, submit
 
-from ffd._cli.viewing import use_tables
-from ffd._daemon.app import Daemon
-from ffd._daemon.execution.measured_use import Totals
-from ffd._daemon.series.curves import AttemptCurves, StoredBatch
+from ffd.cli.viewing import use_tables
 from ffd.core.model import AttemptId
 from ffd.core.pages import ItemPage, UseValues
 from ffd.core.spec import Gang, Resources, Timeouts
+from ffd.daemon.app import Daemon
+from ffd.daemon.execution.measured_use import Totals
+from ffd.daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.errors import Refusal
-from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
-from ffd.protocol._codec import from_proto, to_proto
+from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
+from ffd.protocol.codec import from_proto, to_proto
 from ffd.protocol.series_shapes import PointBatch, SeriesQuery
 
 GIB = 1 << 30

@@ -10,16 +10,16 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, failing, lasting, run, submit
 
-from ffd._api.access import Access
-from ffd._api.limits import ApiLimits
-from ffd._api.operations.live_pages import LivePages, LiveQuery
-from ffd.core._views import pending
-from ffd.core._views.overview import trend_alerts
+from ffd.api.access import Access
+from ffd.api.limits import ApiLimits
+from ffd.api.operations.live_pages import LivePages, LiveQuery
 from ffd.core.commands import Cancel, Cordon, SetQuota, SetTenant, Suspend
 from ffd.core.overview_pages import TrendPoint
 from ffd.core.spec import Resources
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
+from ffd.views import pending
+from ffd.views.overview import trend_alerts
 
 
 def gpus(count, **kwargs):

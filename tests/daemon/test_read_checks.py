@@ -9,17 +9,17 @@ import anyio
 import pytest
 from msgspec.structs import replace
 
-from ffd._daemon.checks import read_checks, reader
-from ffd._daemon.checks.reader import FileReader
-from ffd._host.file_changes.stalls import visit
-from ffd._host.read_recorder import content_version
 from ffd.core import events as ev
-from ffd.core._cache.reads import COMPLETE_ITEMS_COUNT
+from ffd.core.cache.reads import COMPLETE_ITEMS_COUNT
 from ffd.core.effects import _ReadsCheck
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited, _ChangedReads
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.daemon.checks import read_checks, reader
+from ffd.daemon.checks.reader import FileReader
+from ffd.host.file_changes.stalls import visit
+from ffd.host.read_recorder import content_version
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 
 def started(fields):

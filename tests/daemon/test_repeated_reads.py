@@ -8,15 +8,15 @@ from collections import Counter
 import anyio
 from support.daemon.world import World, ended, lasting, run, submit, task
 
-from ffd._cli.viewing.run_order import MAX_SORTED_RUNS
-from ffd._cli.viewing.show import PAGE_SIZE
-from ffd._daemon.queries import reads
-from ffd._daemon.queries.sized_cache import SizedCache
+from ffd.cli.viewing.run_order import MAX_SORTED_RUNS
+from ffd.cli.viewing.show import PAGE_SIZE
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId, Rows
 from ffd.core.reports import OutputsReported
-from ffd.plugins._store.memory import MemoryStore
+from ffd.daemon.queries import reads
+from ffd.daemon.queries.sized_cache import SizedCache
 from ffd.plugins.ports import ListQuery, StoryEntry
+from ffd.plugins.store.memory import MemoryStore
 
 
 class CountingStore(MemoryStore):

@@ -12,21 +12,21 @@ import pytest
 from support.daemon.archive_site import ARCHIVE, Blobs, Site, answers, finished, without_threads  # noqa: F401
 from support.daemon.world import ended, failing, lasting, leader_term, run, submit, task
 
-from ffd._config.settings import DaemonSettings
-from ffd._daemon.jobs import archiver
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.write_path import restores
-from ffd._daemon.write_path.marks import Mark
 from ffd.core import events as ev
-from ffd.core._invariants import check as check_state
 from ffd.core.commands import Cancel, Resume, Retry, Suspend
+from ffd.core.invariants import check as check_state
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Checkpoint
+from ffd.daemon.jobs import archiver
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.write_path import restores
+from ffd.daemon.write_path.marks import Mark
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._interfaces.records import ROW_PREFIX
+from ffd.host.config.settings import DaemonSettings
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster
-from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
+from ffd.plugins.interfaces.records import ROW_PREFIX
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 
 LOST = "the database has lost commits; continuing with new IDs"
 

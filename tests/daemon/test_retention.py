@@ -7,10 +7,10 @@ import msgspec
 import pytest
 from support.daemon.world import World, ended, run, submit, task
 
-from ffd._config.settings import Retention as Policy
-from ffd._config.settings import Settings
-from ffd._daemon.jobs import retention
-from ffd._daemon.loaded_term import LoadedTerm
+from ffd.daemon.jobs import retention
+from ffd.daemon.loaded_term import LoadedTerm
+from ffd.host.config.settings import Retention as Policy
+from ffd.host.config.settings import Settings
 from ffd.plugins.ports import ListQuery
 
 HOUR_MS = 3_600_000

@@ -9,12 +9,12 @@ import anyio
 import pytest
 from support.daemon.world import FaultyStore, World, ended, leader_term, run, submit, submit_of, task
 
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.write_path import run_numbers
 from ffd.core.reports import _TooManyNames
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.write_path import run_numbers
 from ffd.errors import Refusal
-from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery
+from ffd.plugins.store.memory import MemoryStore
 
 
 @pytest.fixture(autouse=True)

@@ -9,22 +9,22 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, ended, lasting, leader_term, run, submit, submit_of, task
 
-from ffd._config.settings import DaemonSettings
-from ffd._daemon.app import Daemon
-from ffd._daemon.offline.fsck import check
-from ffd._view.formatting import ran_since_ms
 from ffd.core import events as ev
-from ffd.core._quota.accounting import DAY_MS, HOUR_MS
-from ffd.core._state.apply import State
-from ffd.core._views.workflows import page_of
 from ffd.core.commands import SetQuota
 from ffd.core.model import AttemptId, Node
+from ffd.core.quota.accounting import DAY_MS, HOUR_MS
 from ffd.core.reports import ReplicaExited, ReplicaStarted
 from ffd.core.spec import Gang, Resources, Retry
+from ffd.core.state.apply import State
+from ffd.daemon.app import Daemon
+from ffd.daemon.offline.fsck import check
+from ffd.display.formatting import ran_since_ms
+from ffd.host.config.settings import DaemonSettings
 from ffd.plugins._runtime.virtual.runtime import LoopClock, VirtualCluster
-from ffd.plugins._store.memory import MemoryStore
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._simloop import simulate
+from ffd.plugins.store.memory import MemoryStore
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.simloop import simulate
+from ffd.views.workflows import page_of
 
 pytestmark = pytest.mark.safety
 

@@ -9,19 +9,19 @@ import msgspec
 import pytest
 from support.daemon.world import World, ended, failing, lasting, leader_term, run, submit, task
 
-from ffd._api.access import Access
-from ffd._api.limits import ApiLimits
-from ffd._api.operations.live_pages import LivePages, LiveQuery
-from ffd._daemon.queries.runs import FINISHED_COUNT
+from ffd.api.access import Access
+from ffd.api.limits import ApiLimits
+from ffd.api.operations.live_pages import LivePages, LiveQuery
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.pages import UseValues
 from ffd.core.reports import _ServiceRestarted
 from ffd.core.spec import Resources
+from ffd.daemon.queries.runs import FINISHED_COUNT
 from ffd.errors import Refusal
-from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
+from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
 from ffd.plugins.ports import ListQuery, Principal
-from ffd.testing._builders import from_yaml
+from ffd.testing.builders import from_yaml
 
 
 def training(name, gpu_count, **kwargs):

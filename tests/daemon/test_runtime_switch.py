@@ -14,15 +14,15 @@ from msgspec.structs import replace
 from support.daemon.archive_site import without_threads  # noqa: F401
 from support.daemon.world import World, ended, failing, lasting, leader_term, run, submit
 
-from ffd._config.settings import Settings
-from ffd._daemon.app import Daemon
-from ffd._daemon.jobs.retention import Retention
-from ffd._daemon.write_path.cleanup import are_given
 from ffd.core.commands import Retry
+from ffd.daemon.app import Daemon
+from ffd.daemon.jobs.retention import Retention
+from ffd.daemon.write_path.cleanup import are_given
 from ffd.errors import Refusal, WrongSettings
-from ffd.plugins._interfaces import optional
+from ffd.host.config.settings import Settings
 from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
-from ffd.plugins._support.runtime_history import read_periods
+from ffd.plugins.interfaces import optional
+from ffd.plugins.support.runtime_history import read_periods
 
 
 class Table(Struct, frozen=True):

@@ -13,18 +13,18 @@ from support.daemon.notice_site import run_threads_inline
 from support.daemon.schedule_site import SHORT, Site
 from support.daemon.world import FaultyStore, run
 
-from ffd._api.operations.run_changes import set_tag
-from ffd._api.submit import run_inputs
-from ffd._api.submit.submission import Submitter
-from ffd._config.limits import Limits
-from ffd._daemon.offline.fsck import check as fsck
+from ffd.api.operations.run_changes import set_tag
+from ffd.api.submit import run_inputs
+from ffd.api.submit.submission import Submitter
 from ffd.core import events as ev
 from ffd.core.commands import Remove, Retry
 from ffd.core.spec import RunInput
+from ffd.daemon.offline.fsck import check as fsck
 from ffd.errors import Refusal
-from ffd.plugins._store.memory import MemoryStore
-from ffd.plugins._support.trigger_records import SUCCESSES
+from ffd.host.config.limits import Limits
 from ffd.plugins.ports import Capabilities, Principal
+from ffd.plugins.store.memory import MemoryStore
+from ffd.plugins.support.trigger_records import SUCCESSES
 from ffd.protocol.schedule_shapes import Timetable
 
 LM = b"{name: lm, tasks: {t: {run: a}}}"

@@ -14,16 +14,16 @@ from support.daemon.notice_site import run_threads_inline
 from support.daemon.schedule_site import SHORT, Site, Users
 from support.daemon.world import FaultyStore, run
 
-from ffd._api.operations.timetables import check, times_after
-from ffd._config.limits import Limits
-from ffd._daemon.offline.fsck import check as fsck
+from ffd.api.operations.timetables import check, times_after
 from ffd.core import events as ev
-from ffd.core._text import utc_text
 from ffd.core.commands import SetTenant
+from ffd.core.text import utc_text
+from ffd.daemon.offline.fsck import check as fsck
 from ffd.errors import Refusal
-from ffd.plugins._auth.tokens import TokenAuth, add_token
-from ffd.plugins._store.memory import MemoryStore
+from ffd.host.config.limits import Limits
+from ffd.plugins.auth.tokens import TokenAuth, add_token
 from ffd.plugins.ports import Principal
+from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 
@@ -368,8 +368,8 @@ async def test_a_schedule_of_an_earlier_release_fires_with_a_mistake_and_says_so
         with pytest.raises(Refusal, match="`--amp` starts a new command"):
             await site.set("* * * * *", cut_off)
         with pytest.MonkeyPatch.context() as earlier:
-            earlier.setattr("ffd._api.submit.review.Review.refuse_mistake", lambda *_: None)
-            earlier.setattr("ffd._api.operations.schedules.__version__", "")
+            earlier.setattr("ffd.api.submit.review.Review.refuse_mistake", lambda *_: None)
+            earlier.setattr("ffd.api.operations.schedules.__version__", "")
             await site.set("* * * * *", cut_off)
         await anyio.sleep(60)
         reader = replace(site.access(), verb="get_schedule")

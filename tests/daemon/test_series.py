@@ -11,18 +11,18 @@ import msgspec
 import pytest
 import structlog
 
-from ffd._config.limits import Limits
-from ffd._daemon.execution.ephemeral import Ephemeral
-from ffd._daemon.series import cold
-from ffd._daemon.series.curves import AttemptCurves, Curve, StoredBatch, downsample, join
-from ffd._daemon.series.files import SeriesFiles, assemble
 from ffd.core.model import AttemptId
+from ffd.daemon.execution.ephemeral import Ephemeral
+from ffd.daemon.series import cold
+from ffd.daemon.series.curves import AttemptCurves, Curve, StoredBatch, downsample, join
+from ffd.daemon.series.files import SeriesFiles, assemble
 from ffd.errors import PluginError
-from ffd.plugins._blobs.memory import MemoryBlobStore
-from ffd.plugins._logs.cold_blobs import BlobColdLogs
-from ffd.plugins._logs.files import FileLogs
-from ffd.plugins._logs.tiered import TieredLogs
-from ffd.sdk._reporting.points import PointBuffer
+from ffd.host.config.limits import Limits
+from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.logs.cold_blobs import BlobColdLogs
+from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.logs.tiered import TieredLogs
+from ffd.sdk.reporting.points import PointBuffer
 
 pytestmark = pytest.mark.anyio
 ATTEMPT = AttemptId(7, "train", 0, 1)

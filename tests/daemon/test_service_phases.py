@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from ffd._daemon.backend.service_phases import _output_of_run, _parse_restart
 from ffd.core.model import AttemptId
+from ffd.daemon.backend.service_phases import _output_of_run, _parse_restart
 from ffd.errors import Refusal, Unavailable
 
 PARTS = {"number": "2", "code": "-9", "age_ms": "5", "line": "restart 2", "previous_line": "restart 1"}

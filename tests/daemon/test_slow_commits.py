@@ -8,10 +8,10 @@ import anyio
 import pytest
 from support.daemon.world import FaultyStore, World, leader_term, run, submit
 
-from ffd._daemon.write_path.controller import CLOSE_COMMIT_S, STALL_MS
+from ffd.daemon.write_path.controller import CLOSE_COMMIT_S, STALL_MS
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Batch
-from ffd.testing._simloop import simulate
+from ffd.testing.simloop import simulate
 
 
 @run

@@ -11,10 +11,10 @@ from random import Random
 
 import pytest
 
-from ffd._host.submitted import search, store
-from ffd._host.submitted.search import Search, is_storable
-from ffd._host.submitted.store import Entry, SourceStore
-from ffd._host.submitted.texts import StoredSet
+from ffd.host.submitted import search, store
+from ffd.host.submitted.search import Search, is_storable
+from ffd.host.submitted.store import Entry, SourceStore
+from ffd.host.submitted.texts import StoredSet
 
 LATER_NS = 10**10  # By then, no file is too new for its status to be trusted.
 

@@ -14,21 +14,21 @@ import pytest
 from msgspec.structs import replace
 from support.daemon.world import World, leader_term, run
 
-from ffd._daemon.execution.metric_watch import MetricWatch
-from ffd._daemon.execution.step_times import KEPT_POINTS_COUNT, StepTimes
-from ffd._daemon.offline.fsck import check
-from ffd._daemon.series.compaction import compact
-from ffd._daemon.series.curves import AttemptCurves, StoredBatch
-from ffd._view.details import describe_item
 from ffd.core import events as ev
-from ffd.core._views.attempts import Histories
 from ffd.core.commands import Restart
 from ffd.core.model import AttemptId, Node, Place
 from ffd.core.pages import ItemPage
+from ffd.daemon.execution.metric_watch import MetricWatch
+from ffd.daemon.execution.step_times import KEPT_POINTS_COUNT, StepTimes
+from ffd.daemon.offline.fsck import check
+from ffd.daemon.series.compaction import compact
+from ffd.daemon.series.curves import AttemptCurves, StoredBatch
+from ffd.display.details import describe_item
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster
-from ffd.plugins._store.memory import MemoryStore
+from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.series_shapes import PointBatch
-from ffd.testing._builders import from_yaml, submit
+from ffd.testing.builders import from_yaml, submit
+from ffd.views.attempts import Histories
 
 WORKFLOW = "name: llm\ntasks: {a: {run: x, gang: 2, resources: {gpus: 1}, env: {VIRTUAL_DURATION: 20h}}}"
 

@@ -10,14 +10,14 @@ import pytest
 from support.daemon.archive_site import ARCHIVE, Site, finished, without_threads  # noqa: F401
 from support.daemon.world import World, failing, lasting, run, submit, task
 
-from ffd._api.access import Access
-from ffd._api.limits import ApiLimits
-from ffd._api.operations import retention, run_changes
-from ffd._daemon.offline.fsck import check
-from ffd.core._handlers.tags import MAX_TAGS
+from ffd.api.access import Access
+from ffd.api.limits import ApiLimits
+from ffd.api.operations import retention, run_changes
+from ffd.core.handlers.tags import MAX_TAGS
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
 from ffd.plugins.ports import Grant, ListQuery, Principal
-from ffd.protocol import _notes
+from ffd.protocol import notes as _notes
 
 pytestmark = pytest.mark.safety
 

@@ -7,12 +7,12 @@ from pathlib import Path
 import anyio
 from support.daemon.world import World, lasting, leader_term, pages, run, submit
 
-from ffd._view.details import describe_item
-from ffd.core._explain.activity import last_progress_text, silence_text
 from ffd.core.model import AttemptId
 from ffd.core.pages import ActivityPage
+from ffd.display.details import describe_item
 from ffd.errors import Unavailable
-from ffd.plugins._logs.files import FileLogs
+from ffd.plugins.logs.files import FileLogs
+from ffd.views.explain.activity import last_progress_text, silence_text
 
 
 @run

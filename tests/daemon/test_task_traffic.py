@@ -12,18 +12,18 @@ import pytest
 from support.daemon.running_task import running
 from support.daemon.world import World, ended, lasting, leader_term, run
 
-from ffd._daemon.execution.long_polls import TICK_S, LongPolls
-from ffd._daemon.execution.poll_gc import POLLS_PER_COLLECTION
-from ffd._daemon.execution.report_pacing import ReportPacing
-from ffd._daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.spec import Gang, Timeouts
+from ffd.daemon.execution.long_polls import TICK_S, LongPolls
+from ffd.daemon.execution.poll_gc import POLLS_PER_COLLECTION
+from ffd.daemon.execution.report_pacing import ReportPacing
+from ffd.daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.plugins.support.simulated_task import Behaviour
 from ffd.protocol.shapes import StagingState
-from ffd.sdk._reporting.points import PointBuffer
-from ffd.sdk._reporting.report_schedule import Pace, ReportSchedule
+from ffd.sdk.reporting.points import PointBuffer
+from ffd.sdk.reporting.report_schedule import Pace, ReportSchedule
 from ffd.sdk.values import Progress
 
 ATTEMPT = AttemptId(1, "a", 0, 1)

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 from support.daemon.world import World, ended, failing, lasting, run, submit
 
-from ffd._config.settings import Settings, Telemetry
 from ffd.core.commands import SetQuota
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported
 from ffd.core.spec import Checkpoint, Resources, Retry, Timeouts
+from ffd.host.config.settings import Settings, Telemetry
 
 
 async def scrape(daemon, is_visible=lambda project: True):

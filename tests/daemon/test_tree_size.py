@@ -11,8 +11,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._host import tree_size
-from ffd._host.tree_size import TreeSize
+from ffd.host import tree_size
+from ffd.host.tree_size import TreeSize
 
 
 def measure(root, deadline_s=math.inf):

@@ -10,13 +10,13 @@ from support.daemon.archive_site import ARCHIVE, HOUR_MS, Site, finished, withou
 from support.daemon.fake_broker import Broker, daemon_of
 from support.daemon.world import World, ended, failing, lasting, run, submit, submit_of
 
-from ffd._api.access import Access
-from ffd._api.limits import ApiLimits
-from ffd._api.operations import retention
-from ffd._daemon.offline.fsck import check
+from ffd.api.access import Access
+from ffd.api.limits import ApiLimits
+from ffd.api.operations import retention
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.spec import Resources
+from ffd.daemon.offline.fsck import check
 from ffd.errors import Refusal
 from ffd.plugins._runtime.local.records import Records
 from ffd.plugins.ports import Grant, ListQuery, Principal

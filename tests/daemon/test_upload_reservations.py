@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from support import effort
 
-from ffd._daemon.upload_reservations import LIFE_MS, UploadReservations
+from ffd.daemon.upload_reservations import LIFE_MS, UploadReservations
 
 pytestmark = [pytest.mark.anyio, pytest.mark.safety]
 

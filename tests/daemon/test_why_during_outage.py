@@ -6,11 +6,11 @@ import anyio
 import pytest
 from support.daemon.world import FaultyStore, World, lasting, submit
 
-from ffd._api.access import Access
-from ffd._api.limits import ApiLimits
+from ffd.api.access import Access
+from ffd.api.limits import ApiLimits
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Principal
-from ffd.testing._simloop import simulate
+from ffd.testing.simloop import simulate
 
 
 @pytest.mark.parametrize("ref", ["wf", "wf.1", "1", "@latest"])

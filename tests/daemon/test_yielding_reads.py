@@ -9,11 +9,11 @@ from unittest.mock import patch
 import anyio
 from support.daemon.world import World, lasting, run, submit
 
-from ffd._daemon.queries import reads
-from ffd.core._state.dry_run import DryRun
-from ffd.core._views import pending
 from ffd.core.commands import Cancel
 from ffd.core.spec import Resources
+from ffd.core.state.dry_run import DryRun
+from ffd.daemon.queries import reads
+from ffd.views import pending
 
 LANES_COUNT = 3 * reads.SLICE_STEPS_COUNT
 

@@ -11,7 +11,7 @@ from msgspec import inspect
 from support.differential.random_pipelines import Features, random_pipeline
 from support.differential.random_workflows import Options, random_project
 
-from ffd.core._document.raw import RawDocument, RawParam
+from ffd.compiler.raw import RawDocument, RawParam
 
 # Reason -> fields. The name of a struct stands for all of its fields.
 EXEMPT = {

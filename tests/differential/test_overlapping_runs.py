@@ -11,7 +11,7 @@ from support import effort
 from support.differential.random_workflows import Options, Project, Step, random_project
 from support.differential.workflow_runner import Results, Runner
 
-from ffd.client._code_client import with_snapshot
+from ffd.client.code_client import with_snapshot
 from ffd.protocol.shapes import Submission
 
 pytestmark = pytest.mark.slow

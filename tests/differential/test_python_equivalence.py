@@ -18,8 +18,8 @@ import pytest
 from msgspec.structs import replace
 from support import effort
 
-from ffd._source import compile_source
-from ffd.client._code_client import with_snapshot
+from ffd.client.code_client import with_snapshot
+from ffd.compiler.source import compile_source
 from ffd.protocol.shapes import Submission
 
 pytestmark = pytest.mark.slow

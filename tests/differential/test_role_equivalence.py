@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 from support.differential.random_pipelines import Features, random_pipeline
 
-from ffd.core._document import compile_document
-from ffd.core._roles import lead_task
+from ffd.compiler import compile_document
+from ffd.core.roles import lead_task
 
 pytestmark = pytest.mark.slow
 

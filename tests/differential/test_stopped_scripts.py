@@ -25,8 +25,8 @@ from support.differential.stopped_scripts import FILES, SCRIPTS
 from support.e2e.releases import ROOT, unpack_release
 from support.tiers import full_except
 
-from ffd._api.submit.job_scripts import job_scripts
-from ffd._source import compile_source
+from ffd.api.submit.job_scripts import job_scripts
+from ffd.compiler.source import compile_source
 
 TABLE = Path(__file__).with_name("stopped_scripts.txt")
 SHELLS = ("bash5", "bash4", "dash", "busybox")

@@ -15,7 +15,7 @@ import pytest
 import uv
 from support.differential.random_python_projects import FORMS, Layout, publish_indexes
 
-from ffd.client._code_client import with_snapshot
+from ffd.client.code_client import with_snapshot
 from ffd.protocol.shapes import Submission
 
 # One fault can hide another, so the first projects have one feature each.

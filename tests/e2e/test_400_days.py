@@ -19,7 +19,7 @@ from support.e2e.releases import install, unpack_release
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
@@ -85,7 +85,7 @@ class Lab:
         env = {**os.environ, "FFD_ADDRESS": self.daemon.address}
         if self.daemon.is_old:  # An old daemon needs the client of its own release.
             env["PYTHONPATH"] = os.path.abspath("site")
-            command = [sys.executable, "-P", "-m", "ffd._cli.main", *words]
+            command = [sys.executable, "-P", "-m", "ffd.cli.main", *words]
             result = subprocess.run(command, env=env, capture_output=True, text=True)
         else:
             result = run_ffd(*words, env=env)

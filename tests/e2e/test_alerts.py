@@ -28,8 +28,8 @@ from support.servers.lifecycle import free_ports
 from support.servers.prometheus import Prometheus
 from support.waiting import eventually_async
 
-from ffd.plugins._auth.tokens import add_token
-from ffd.testing._postgres import new_database
+from ffd.plugins.auth.tokens import add_token
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.server, pytest.mark.postgres, pytest.mark.full]
 

@@ -12,9 +12,9 @@ from support.backup.installation import Installation
 from support.waiting import eventually
 
 import ffd
-from ffd._cli.main import main
-from ffd._config import settings
-from ffd._daemon.bootstrap import running
+from ffd.cli.main import main
+from ffd.daemon.bootstrap import running
+from ffd.host.config import settings
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 

@@ -18,7 +18,7 @@ from support.e2e.staging import WAIT_S, daemon, submit, submit_directory, succee
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-from ffd._daemon.checks import write_records
+from ffd.daemon.checks import write_records
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 pytestmark = [pytest.mark.slow, pytest.mark.safety]

@@ -82,7 +82,7 @@ def test_restart_that_loses_progress_has_a_warning(daemon: RealDaemon, tmp_path:
     defaults = {"retry": {"max": 1, "backoff": "1ms"}}
     (tmp_path / "flow.json").write_text(json.dumps({"code": ".", "defaults": defaults, "tasks": tasks}))
     run = ffd.connect(daemon.address).submit(tmp_path / "flow.json").wait(WAIT_S, check=True)
-    command = [sys.executable, "-m", "ffd._cli.main", "describe", run.handle, "--address", daemon.address]
+    command = [sys.executable, "-m", "ffd.cli.main", "describe", run.handle, "--address", daemon.address]
     described = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     lines = described.partition("\nWarnings\n")[2].partition("\n\n")[0].splitlines()
     warnings = dict(line.strip().split(": ", 1) for line in lines)

@@ -18,14 +18,14 @@ from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
 
 import ffd
-from ffd._cli.main import main
+from ffd.cli.main import main
 from ffd.client import Client
 from ffd.errors import Refusal
-from ffd.plugins._auth.tokens import add_token
+from ffd.plugins.auth.tokens import add_token
 from ffd.protocol.shapes import Submission
-from ffd.sdk._blobs.client import BlobClient
-from ffd.sdk._code.archive import pack
-from ffd.testing._ports import free_ports
+from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.snapshots.archive import pack
+from ffd.testing.ports import free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -121,7 +121,7 @@ def test_queued_tasks_and_code_get_do_not_need_the_project(project: Path, tmp_pa
     shutil.rmtree(project)
     cli("approve", f"{handle}/t")
     assert ffd.run(handle).wait(check=True)["t"].outputs == {"n": [2, 2]}
-    with mock.patch("ffd._cli.running.restored_files.write_new", side_effect=OSError(errno.ENOSPC, "No space left")):
+    with mock.patch("ffd.cli.running.restored_files.write_new", side_effect=OSError(errno.ENOSPC, "No space left")):
         assert "cannot write restored: the disk is full" in cli("code", "get", handle, "restored", code=7).stderr
     assert "the workflow file is restored/w.yaml" in cli("code", "get", handle, "restored").stderr
     assert {path.name: path.read_bytes() for path in (tmp_path / "restored").iterdir()} == original

@@ -18,18 +18,18 @@ from support.e2e.staging import daemon, submit, submit_directory
 from support.forked_cli import run_ffd
 from support.waiting import eventually
 
-from ffd._api.submit.unkeyed_files import missing_code
-from ffd._daemon.checks.edited_scripts import _find, _Results
-from ffd._daemon.checks.file_history import QueueData
-from ffd._daemon.checks.named_files import NamedFiles
-from ffd._daemon.checks.submitted_files import _files_of, _read_record
-from ffd._host.file_changes.named_paths import Command, Search
-from ffd._host.file_changes.sources import Disk, compare
-from ffd._host.file_changes.submitted import find_edits
-from ffd._host.file_changes.versions import decode_version, encode_version
 from ffd._portable.program_files import read_file
-from ffd.core._document.script import command_of
-from ffd.testing._builders import from_yaml
+from ffd.api.submit.unkeyed_files import missing_code
+from ffd.compiler.script import command_of
+from ffd.daemon.checks.edited_scripts import _find, _Results
+from ffd.daemon.checks.file_history import QueueData
+from ffd.daemon.checks.named_files import NamedFiles
+from ffd.daemon.checks.submitted_files import _files_of, _read_record
+from ffd.host.file_changes.named_paths import Command, Search
+from ffd.host.file_changes.sources import Disk, compare
+from ffd.host.file_changes.submitted import find_edits
+from ffd.host.file_changes.versions import decode_version, encode_version
+from ffd.testing.builders import from_yaml
 from ffd.testing.conformance.runtime import attempt_of
 
 __all__ = ["daemon", "submit_directory"]  # fixtures

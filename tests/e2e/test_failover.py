@@ -16,14 +16,14 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.waiting import eventually_async
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.errors import Refusal
-from ffd.testing._polling import next_poll
-from ffd.testing._postgres import FAST, PASSWORD, USER, PostgresServer
+from ffd.testing.polling import next_poll
+from ffd.testing.postgres import FAST, PASSWORD, USER, PostgresServer
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 PATIENCE_S = 60.0
 SETTINGS = """
 [daemon]

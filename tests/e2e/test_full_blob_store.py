@@ -13,10 +13,10 @@ from support.api.blob_api import serving
 from support.waiting import eventually
 
 import ffd
-from ffd._cli.main import main
-from ffd._daemon import blob_space
-from ffd.plugins._blobs import directory
-from ffd.sdk._blobs.client import exchange
+from ffd.cli.main import main
+from ffd.daemon import blob_space
+from ffd.plugins.blobs import directory
+from ffd.sdk.blobs.client import exchange
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 

@@ -18,8 +18,8 @@ from support.e2e.staging import WAIT_S, causes, stored, submit, succeed
 from support.waiting import eventually
 
 import ffd
-from ffd._cli.main import main
-from ffd._source import parse_source
+from ffd.cli.main import main
+from ffd.compiler.source import parse_source
 
 pytestmark = pytest.mark.slow
 

@@ -70,4 +70,4 @@ async def _load_then_kill(
 def _ffd() -> list[str]:
     import sys
 
-    return [sys.executable, "-m", "ffd._cli.main"]
+    return [sys.executable, "-m", "ffd.cli.main"]

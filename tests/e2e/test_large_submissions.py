@@ -12,7 +12,7 @@ from support.e2e.harness import RealDaemon
 
 from ffd.client import Client
 from ffd.errors import Refusal
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 

@@ -35,7 +35,7 @@ from ffd._runner.launchers.ray import NODE
 from ffd._runner.launchers.rendezvous import Connection, gather_workers, join_leader, sign
 from ffd._runner.launchers.replica import LOOPBACK, SPARED, LauncherError, Replica
 from ffd.plugins._runtime import stack_probe
-from ffd.sdk.stop import StopNotice
+from ffd.sdk.task_api.stop import StopNotice
 
 
 @pytest.fixture(scope="module")
@@ -99,7 +99,7 @@ def test_a_lost_or_missing_ray_fails_the_attempt(client: ffd.Daemon, tmp_path: P
 def test_a_stopped_program_keeps_its_cluster_or_mpirun(client: ffd.Daemon, address: str, tmp_path: Path) -> None:
     run = submit_stoppable(client, tmp_path)
     await_starts(run, 3)
-    command = [sys.executable, "-m", "ffd._cli.main", "exec", f"{run.handle}/ray", "--", "printenv", "RAY_TMPDIR"]
+    command = [sys.executable, "-m", "ffd.cli.main", "exec", f"{run.handle}/ray", "--", "printenv", "RAY_TMPDIR"]
     found = subprocess.run(command, env={**os.environ, "FFD_ADDRESS": address}, capture_output=True)
     check_grace_period(run)
     assert found.returncode == 0 or sys.platform != "linux", "`ffd exec -- ray status` would not find the cluster"

@@ -13,11 +13,11 @@ from click.testing import CliRunner
 from support.e2e.history_site import Site
 from support.waiting import eventually_async
 
-from ffd._cli.main import main
-from ffd._config.settings import DaemonSettings, Settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
-from ffd.testing._polling import next_poll
+from ffd.cli.main import main
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.host.config.settings import DaemonSettings, Settings
+from ffd.testing.polling import next_poll
 
 pytestmark = pytest.mark.safety
 

@@ -20,8 +20,8 @@ from support.e2e import macos_simulation
 from support.e2e.harness import RealDaemon
 from support.waiting import eventually_async
 
-from ffd._api.auth import peers
-from ffd._host import open_files
+from ffd.api.auth import peers
+from ffd.host import open_files
 from ffd.plugins._runtime.local import supervisor
 
 PROGRAM = """import os, socket, sys
@@ -69,7 +69,7 @@ def mac(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def ffd(*arguments: str, exit_code: int = 0) -> str:
-    command = [sys.executable, "-m", "ffd._cli.main", *arguments]
+    command = [sys.executable, "-m", "ffd.cli.main", *arguments]
     result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     assert result.returncode == exit_code and "Traceback" not in result.stdout, result.stdout
     return result.stdout

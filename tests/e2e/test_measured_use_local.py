@@ -15,7 +15,7 @@ from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
 from support.sampling import nvml_stand_in
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.pages import UsePage
 
 pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]

@@ -17,12 +17,12 @@ from click.testing import CliRunner
 from support.scripts import PYTHON
 
 import ffd
-from ffd._cli.main import main
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd._daemon.jobs.retention import Retention
-from ffd.client._client import Client
-from ffd.testing._postgres import new_database
+from ffd.cli.main import main
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.daemon.jobs.retention import Retention
+from ffd.host.config import settings
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 POSTGRES = pytest.param("postgres", marks=pytest.mark.postgres)

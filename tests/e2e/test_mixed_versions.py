@@ -12,7 +12,7 @@ from support.e2e.load import assert_ran_exactly_once, document, lines_of
 from support.e2e.releases import for_live_upgrades, install, unpack_release
 from support.waiting import eventually
 
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 

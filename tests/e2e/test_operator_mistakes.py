@@ -9,7 +9,7 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.operator_commands import command, configure, echo
 
-from ffd.testing._postgres import new_database, server
+from ffd.testing.postgres import new_database, server
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 SECRET = "postgres://ffd:Zebra@127.0.0.1:1/ffd"

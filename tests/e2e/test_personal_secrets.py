@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from support.e2e.team import User, team_daemon
 
-from ffd._backup.database import read_contents
+from ffd.daemon.backup.database import read_contents
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 

@@ -15,7 +15,7 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.scripts import PYTHON
 
-from ffd.testing._polling import next_poll
+from ffd.testing.polling import next_poll
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from support.forked_cli import run_ffd
 from support.servers.lifecycle import free_ports
 from support.servers.prometheus import Prometheus, program
 
-from ffd.plugins._auth.tokens import add_token
+from ffd.plugins.auth.tokens import add_token
 
 pytestmark = [pytest.mark.full, pytest.mark.server]
 

@@ -21,8 +21,8 @@ from support.servers.lifecycle import free_ports
 from support.servers.nginx import SOURCE, Nginx
 
 import ffd
-from ffd.plugins._auth.tokens import digest
-from ffd.sdk._blobs.client import BlobClient
+from ffd.plugins.auth.tokens import digest
+from ffd.sdk.blobs.client import BlobClient
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 

@@ -13,7 +13,7 @@ from support.e2e.recorded_reads import changed_files, write
 from support.e2e.staging import daemon, submit_directory, succeed
 from support.forked_cli import run_ffd
 
-from ffd._host.read_recorder import HASHED_FILE_BYTES, READS_COUNT
+from ffd.host.read_recorder import HASHED_FILE_BYTES, READS_COUNT
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 pytestmark = [pytest.mark.slow, pytest.mark.safety]

@@ -19,10 +19,10 @@ from support.kubernetes.fake_claims import FakeClaims
 from support.kubernetes.kubernetes_world import fake_world
 from support.waiting import eventually_async
 
-from ffd._cli.running.control import wait_for_state
-from ffd._view.terminal import now_ms
+from ffd.cli.running.control import wait_for_state
+from ffd.display.terminal import now_ms
 from ffd.errors import FfdError, Refusal
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.safety, pytest.mark.slow]
 

@@ -21,10 +21,10 @@ from support.waiting import eventually
 
 import ffd
 from ffd.client import Client
-from ffd.core._document.compile import PYTHON_LABEL
+from ffd.compiler.compile import PYTHON_LABEL
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Submission
-from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk.blobs.client import BlobClient
 
 pytestmark = pytest.mark.slow
 
@@ -400,7 +400,7 @@ def test_a_repeat_keeps_the_doubt_about_its_file(team) -> None:
 def test_a_log_search_that_reaches_its_limit_prints_only_its_error(team) -> None:
     for _ in range(3):
         team.ana.run(write_workflow(team.ana, "counts", {"run": "seq -f count-%g 2000"}))
-    command = [sys.executable, "-m", "ffd._cli.main", "logs", "--grep", "count-.*2"]
+    command = [sys.executable, "-m", "ffd.cli.main", "logs", "--grep", "count-.*2"]
     result = subprocess.run(command, env=team.reader.env, capture_output=True, text=True, check=False)
     assert (result.returncode, len(result.stdout.splitlines())) == (7, 1_000)
     assert result.stderr.startswith("error: the search stopped") and "Traceback" not in result.stderr, result.stderr

@@ -14,9 +14,9 @@ from support.e2e.harness import RealDaemon
 from support.e2e.operator_commands import command, configure, echo
 from support.scripts import PYTHON
 
-from ffd._backup.losses import begin_restore, finish_older_restore, finish_restore
-from ffd._config.settings import build
-from ffd.testing._postgres import new_database, server
+from ffd.daemon.backup.losses import begin_restore, finish_older_restore, finish_restore
+from ffd.host.config.settings import build
+from ffd.testing.postgres import new_database, server
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 TRAIN = """import os, pathlib, sys, ffd

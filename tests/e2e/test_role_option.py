@@ -15,7 +15,7 @@ from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
 
 import ffd
-from ffd._cli.main import main
+from ffd.cli.main import main
 
 pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 PROGRAM = """import os, pathlib, threading, ffd

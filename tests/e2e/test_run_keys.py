@@ -16,8 +16,8 @@ from support.e2e.team import User, team_daemon
 from support.waiting import eventually
 
 import ffd
-from ffd._backup.database import read_contents
 from ffd.client import Client
+from ffd.daemon.backup.database import read_contents
 from ffd.errors import Refusal
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission

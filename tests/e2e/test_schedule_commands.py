@@ -10,7 +10,7 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 

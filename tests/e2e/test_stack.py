@@ -13,7 +13,7 @@ from support.e2e.harness import RealDaemon
 
 import ffd
 from ffd.errors import Refusal
-from ffd.testing._polling import next_poll
+from ffd.testing.polling import next_poll
 
 pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 TRAIN = """import os, threading
@@ -55,7 +55,7 @@ async def test_stacks_are_shown_audited_and_recorded_before_an_idle_stop(
             assert [member.rank for member in group.members] == [3]
             with pytest.raises(Refusal, match="has no rank 4"):
                 await client.stacks("hung", replica=4)
-            command = [sys.executable, "-m", "ffd._cli.main", "stack", "hung/train", "--address", daemon.address]
+            command = [sys.executable, "-m", "ffd.cli.main", "stack", "hung/train", "--address", daemon.address]
             text = (await anyio.run_process(command, stderr=subprocess.STDOUT)).stdout.decode()
             assert "\nranks 0-1, 3\n" in text and "lock.acquire()  # ***\n" in text
             assert text.endswith("Rank 2 differs from 3 others: train.py:5 in <module>\n")

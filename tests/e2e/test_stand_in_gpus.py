@@ -111,7 +111,7 @@ def test_two_deepspeed_launchers_each_get_their_own_gpus(user, gpus):
     task = {"run": documented, "resources": {"gpus": 2}, "foreach": [0, 1], "env": env}
     (work / "two.json").write_text(json.dumps({"code": ".", "tasks": {"t": task}}))
 
-    command = [sys.executable, "-m", "ffd._cli.main", "run", "two.json"]
+    command = [sys.executable, "-m", "ffd.cli.main", "run", "two.json"]
     result = subprocess.run(command, cwd=work, env=user.environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     found = [json.loads(text) for text in re.findall(r"found=(\{.*\})", user._ffd("logs", "@latest").stdout)]

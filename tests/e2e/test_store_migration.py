@@ -10,7 +10,7 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.load import assert_ran_exactly_once, document, lines_of
 
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
@@ -31,7 +31,7 @@ async def _move(tmp_path: Path) -> None:
     journal, gate, state, config = (tmp_path / name for name in ("journal", "gate", "state", "ffd.toml"))
 
     async def ffd(*arguments: str) -> str:
-        command = [sys.executable, "-m", "ffd._cli.main", *arguments, "--config", str(config), "--state", str(state)]
+        command = [sys.executable, "-m", "ffd.cli.main", *arguments, "--config", str(config), "--state", str(state)]
         return (await anyio.run_process(command)).stdout.decode()
 
     workflows = []

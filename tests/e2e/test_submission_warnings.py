@@ -15,8 +15,8 @@ from support.e2e.harness import RealDaemon
 from support.e2e.launcher_scenario import RAY_GANG, WAIT_S, submit
 
 import ffd
-from ffd._api.submit.capability_warnings import capability_warnings
-from ffd._source import compile_source
+from ffd.api.submit.capability_warnings import capability_warnings
+from ffd.compiler.source import compile_source
 from ffd.plugins.ports import Capabilities
 
 pytestmark = pytest.mark.slow

@@ -18,8 +18,8 @@ from support.e2e.team import User, team_daemon
 
 import ffd
 from ffd.errors import Refusal
-from ffd.plugins._store.history.name_indexes import INDEXES
-from ffd.testing._postgres import new_database
+from ffd.plugins.store.history.name_indexes import INDEXES
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 

@@ -20,12 +20,12 @@ from support.e2e.load import assert_ran_exactly_once, document, lines_of
 from support.scripts import PYTHON
 
 import ffd
-from ffd.testing._postgres import new_database, server
-from ffd.testing._proxy import Proxy
+from ffd.testing.postgres import new_database, server
+from ffd.testing.proxy import Proxy
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 PATIENCE_S = 240.0
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 SETTINGS = """
 [daemon]
 store = "postgres"

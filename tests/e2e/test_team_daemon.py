@@ -13,7 +13,7 @@ from support.e2e.harness import RealDaemon
 
 from ffd.client import Client
 from ffd.core.pages import WorkflowPage
-from ffd.plugins._auth.tokens import add_token
+from ffd.plugins.auth.tokens import add_token
 from ffd.protocol.shapes import Submission
 
 pytestmark = pytest.mark.safety

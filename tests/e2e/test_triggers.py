@@ -18,7 +18,7 @@ from support.waiting import eventually, eventually_async
 from ffd.errors import Unavailable
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
-from ffd.testing._postgres import FAST, PASSWORD, USER, PostgresServer
+from ffd.testing.postgres import FAST, PASSWORD, USER, PostgresServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.safety]
 SETTINGS = """

@@ -10,9 +10,9 @@ import pytest
 from support.e2e.staging import daemon, submit_directory
 from support.forked_cli import run_ffd
 
-from ffd._api.submit.unkeyed_files import listed_files, missing_code
 from ffd._portable.program_files import read_file
-from ffd.testing._builders import from_yaml
+from ffd.api.submit.unkeyed_files import listed_files, missing_code
+from ffd.testing.builders import from_yaml
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 

@@ -15,9 +15,9 @@ from click.testing import CliRunner
 from support.e2e.harness import RealDaemon
 
 import ffd
-from ffd._backup.blob_check import check_references
-from ffd._cli.main import main
-from ffd._config.settings import load
+from ffd.cli.main import main
+from ffd.daemon.backup.blob_check import check_references
+from ffd.host.config.settings import load
 
 pytestmark = pytest.mark.safety
 

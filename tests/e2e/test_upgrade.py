@@ -284,7 +284,7 @@ def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> No
 
 @pytest.mark.usefixtures("daemon")
 def test_the_whole_sdk_remains_importable_after_an_uninstall() -> None:
-    """Fail if the SDK imports a module of ffd that `ffd.sdk._pinning` does not list."""
+    """Fail if the SDK imports a module of ffd that `ffd.sdk.pinning` does not list."""
     install(ROOT)
     modules = [
         each.name for each in pkgutil.walk_packages([f"{ROOT}/ffd/sdk"], "ffd.sdk.") if each.name != "ffd.sdk.start"
@@ -300,7 +300,7 @@ def test_doctor_warns_if_both_distributions_are_installed(daemon: RealDaemon, ha
     if has_old_distribution:
         Path("site/ffd-0.1.0.dist-info").mkdir()
         Path("site/ffd-0.1.0.dist-info/METADATA").write_text("Name: ffd\nVersion: 0.1.0\n")
-    command = [sys.executable, "-m", "ffd._cli.main", "doctor", "--address", daemon.address, "-o", "jsonl"]
+    command = [sys.executable, "-m", "ffd.cli.main", "doctor", "--address", daemon.address, "-o", "jsonl"]
     output = subprocess.run(command, capture_output=True, check=False, timeout=TIMEOUT_S).stdout
     findings = {finding["check"]: finding for finding in map(json.loads, output.splitlines())}
     assert "python" in findings

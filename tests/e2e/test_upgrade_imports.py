@@ -4,7 +4,7 @@
     after it              ffd.log(...)                         loads the new ffd.sdk
     in the new ffd.sdk    from ffd.errors import NewError      fails
 
-If this test fails, define the new name in a new module. `ffd.sdk._pinning` protects only the programs that have already
+If this test fails, define the new name in a new module. `ffd.sdk.pinning` protects only the programs that have already
 imported `ffd.sdk`.
 """
 
@@ -34,7 +34,7 @@ importlib.invalidate_caches()
 
 from ffd import *
 from ffd.aio import *
-import ffd.sdk.live, ffd.sdk.outside, ffd.sdk.transport, ffd.sdk.json_transport
+import ffd.sdk.task_api.live, ffd.sdk.task_api.outside, ffd.sdk.task_api.transport, ffd.sdk.task_api.json_transport
 {after}
 """
 

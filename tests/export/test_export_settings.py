@@ -7,11 +7,11 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from ffd._cli.main import main
-from ffd._config import settings
+from ffd.cli.main import main
 from ffd.errors import Refusal, WrongSettings
-from ffd.plugins._sinks.loader import load_sink_types
-from ffd.plugins._support.server_url import without_secrets
+from ffd.host.config import settings
+from ffd.plugins.sinks.loader import load_sink_types
+from ffd.plugins.support.server_url import without_secrets
 
 REDIS = 'kind = "redis"\nurl = "redis://:hunter2@localhost"\n'
 WEBHOOK = 'kind = "webhook"\nurl = "https://localhost/hunter2"\n'
@@ -78,7 +78,7 @@ def test_a_short_token_is_hidden_when_a_server_quotes_the_query():
 def test_an_unknown_kind_and_a_missing_extra_are_explained(monkeypatch):
     with pytest.raises(WrongSettings, match="unknown kind 'rediss'"):
         load_sink_types(load('kind = "rediss"\nurl = "redis://h"'))
-    monkeypatch.delitem(sys.modules, "ffd.plugins._sinks.redis", raising=False)
+    monkeypatch.delitem(sys.modules, "ffd.plugins.sinks.redis", raising=False)
     monkeypatch.setitem(sys.modules, "redis.asyncio", None)
     with pytest.raises(WrongSettings) as raised:
         load_sink_types(load(REDIS))

@@ -14,14 +14,14 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from click.testing import CliRunner
 
-from ffd._cli.main import main
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
+from ffd.cli.main import main
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
 from ffd.errors import Refusal
-from ffd.plugins._sinks.otlp import OtlpSink
-from ffd.plugins._sinks.webhook import WebhookSink, slack_body
+from ffd.host.config import settings
 from ffd.plugins.event_sink import RetryLater, SinkContext, SinkSettings
+from ffd.plugins.sinks.otlp import OtlpSink
+from ffd.plugins.sinks.webhook import WebhookSink, slack_body
 from ffd.testing.conformance import sink as suite
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

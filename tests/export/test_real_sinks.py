@@ -21,10 +21,10 @@ from support.servers.lifecycle import free_ports
 from support.servers.nats import nats_server
 from support.tiers import full_except
 
-from ffd._daemon.export.feed import CLOSE_TIMEOUT_S
+from ffd.daemon.export.feed import CLOSE_TIMEOUT_S
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._sinks.nats import API_SUBJECTS, NatsSink
 from ffd.plugins.event_sink import SinkContext, SinkSettings
+from ffd.plugins.sinks.nats import API_SUBJECTS, NatsSink
 from ffd.testing.conformance import sink as suite
 
 PATIENCE_S = 120
@@ -56,7 +56,7 @@ def test_a_deleted_redis_stream_is_noticed_with_the_documented_commands(tmp_path
     from support.servers.lifecycle import free_ports
     from support.servers.redis import redis_server
 
-    from ffd.plugins._sinks.redis import RedisSink
+    from ffd.plugins.sinks.redis import RedisSink
 
     async def run(port):
         async with Redis(host="127.0.0.1", port=port, db=3) as admin:

@@ -7,8 +7,8 @@ import pytest
 from support.servers.lifecycle import free_ports
 
 from ffd.errors import Unavailable
-from ffd.plugins._support.clickhouse import INSERT_SETTINGS, connect, translated_errors
-from ffd.plugins._support.server_url import parse_url, without_secrets
+from ffd.plugins.support.clickhouse import INSERT_SETTINGS, connect, translated_errors
+from ffd.plugins.support.server_url import parse_url, without_secrets
 
 pytestmark = pytest.mark.process
 

@@ -13,13 +13,13 @@ from aiohttp.test_utils import RawTestServer
 from support.servers import tinyproxy
 from support.servers.certificates import write_certificate
 
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
 from ffd.errors import Unavailable
-from ffd.plugins._sinks.otlp import OtlpSink
-from ffd.plugins._sinks.webhook import WebhookSink
+from ffd.host.config import settings
 from ffd.plugins.event_sink import SinkContext, SinkSettings
+from ffd.plugins.sinks.otlp import OtlpSink
+from ffd.plugins.sinks.webhook import WebhookSink
 from ffd.testing.conformance import sink as suite
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

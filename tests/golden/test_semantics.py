@@ -31,14 +31,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd._source import parse_source
+from ffd.compiler import compile_document
+from ffd.compiler.scalars import duration_ms
+from ffd.compiler.source import parse_source
 from ffd.core import events as ev
 from ffd.core import reports
-from ffd.core._document import compile_document
-from ffd.core._document.scalars import duration_ms
-from ffd.core._event_text import cause_text, event_text
-from ffd.core._limits import Limits
-from ffd.core._policy import Policy
 from ffd.core.commands import (
     Approve,
     Cancel,
@@ -52,11 +49,14 @@ from ffd.core.commands import (
     Suspend,
     Uncordon,
 )
+from ffd.core.event_text import cause_text, event_text
+from ffd.core.limits import Limits
 from ffd.core.model import AttemptId
+from ffd.core.policy import Policy
 from ffd.core.spec import Spec
 from ffd.errors import FfdError
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 DIRECTORY = Path(__file__).parent / "semantics"
 SEPARATOR = "\nexpected:\n"

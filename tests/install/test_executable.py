@@ -138,8 +138,8 @@ def host(tmp_path_factory: pytest.TempPathFactory, data_home: Path) -> Machine:
 def test_the_core_is_compiled_and_every_library_loads(bare: Machine) -> None:
     assert bare("version").endswith("compiled core\n")
     program = """if True:
-        import ctypes, importlib.metadata, os, pathlib, sys, ffd.core._step
-        assert ffd.core._step.__file__.endswith(".so")
+        import ctypes, importlib.metadata, os, pathlib, sys, ffd.core.step
+        assert ffd.core.step.__file__.endswith(".so")
         for path in pathlib.Path(sys.prefix).rglob("*.so"):
             if not path.parent.name.endswith(".libs"):
                 ctypes.CDLL(path)

@@ -10,12 +10,12 @@ from unittest.mock import Mock
 import pytest
 from support.api.scripted import FixedAuth, served
 
-from ffd._cli.debugging.shell import _use_through_gaps
-from ffd._cli.debugging.shell_session import ShellSession
-from ffd._cli.running.interrupts import Interrupts
-from ffd._cli.running.progress import Follower, Quiet
-from ffd.client import _connection
-from ffd.client._client import Client
+from ffd.cli.debugging.shell import _use_through_gaps
+from ffd.cli.debugging.shell_session import ShellSession
+from ffd.cli.running.interrupts import Interrupts
+from ffd.cli.running.progress import Follower, Quiet
+from ffd.client import connection as _connection
+from ffd.client.client import Client
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Principal
 

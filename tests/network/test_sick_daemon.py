@@ -14,13 +14,13 @@ from support.api.scripted import HELLO, FixedAuth, served
 from support.servers.silent_link import DEAD, LIVE, NAME, resolve_name
 
 from ffd._portable import address_order
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Principal
-from ffd.sdk._http.blocking_retries import BlockingRetries
-from ffd.sdk._http.keep_alive import ConnectionPool
-from ffd.sdk._http.problems import error_of, parse_problem
 from ffd.sdk.calls import Calls
+from ffd.sdk.http.blocking_retries import BlockingRetries
+from ffd.sdk.http.keep_alive import ConnectionPool
+from ffd.sdk.http.problems import error_of, parse_problem
 
 pytestmark = [
     pytest.mark.anyio,

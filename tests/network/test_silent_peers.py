@@ -29,36 +29,36 @@ from support.api.scripted import HELLO, FixedAuth, served
 from support.servers.certificates import write_certificate
 from support.servers.silent_link import LIVE, NAME, SilentLink, resolve_name
 
-from ffd._api.connections.listen import Tls
-from ffd._cli import exit_codes
-from ffd._cli.running.control import _wait_for_each
-from ffd._cli.viewing.web_proxy import LocalProxy
-from ffd._daemon.export.feed import Feed
 from ffd._portable import oauth, tcp
 from ffd._portable.addresses import endpoint_of
 from ffd._runner.launchers import rendezvous
 from ffd._runner.s3.copier import open_bucket
-from ffd.client import _connection
-from ffd.client._client import Client
+from ffd.api.connections.listen import Tls
+from ffd.cli import exit_codes
+from ffd.cli.running.control import _wait_for_each
+from ffd.cli.viewing.web_proxy import LocalProxy
+from ffd.client import connection as _connection
+from ffd.client.client import Client
+from ffd.daemon.export.feed import Feed
 from ffd.errors import Unanswered, Unavailable
-from ffd.plugins._blobs.s3 import S3BlobStore
-from ffd.plugins._blobs.settings import BlobSettings
 from ffd.plugins._runtime.kubernetes.client.api import Api
 from ffd.plugins._runtime.kubernetes.client.kubeconfig import Access
 from ffd.plugins._runtime.slurm import protocol
 from ffd.plugins._runtime.slurm.listener import Listener
 from ffd.plugins._runtime.slurm.worker import Worker
-from ffd.plugins._sinks.http_endpoint import HttpEndpoint
-from ffd.plugins._store.postgres.connections import ManagedConnection, Server
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._support import clickhouse
+from ffd.plugins.blobs.s3 import S3BlobStore
+from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.plugins.ports import Principal
+from ffd.plugins.sinks.http_endpoint import HttpEndpoint
+from ffd.plugins.store.postgres.connections import ManagedConnection, Server
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.support import clickhouse
 from ffd.proto.ffd.v1.exec_pb2 import ExecRequest
-from ffd.sdk._http.keep_alive import ConnectionPool
-from ffd.sdk.http1 import Http
-from ffd.sdk.transport import Transport
-from ffd.testing import _postgres
+from ffd.sdk.http.http1 import Http
+from ffd.sdk.http.keep_alive import ConnectionPool
+from ffd.sdk.task_api.transport import Transport
+from ffd.testing import postgres as _postgres
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's socket filters")]
 
@@ -451,7 +451,7 @@ async def webhook_and_otlp(lab):
 
 async def broker(lab, kind):
     link = await lab.mute_server()
-    sink_type = getattr(import_module(f"ffd.plugins._sinks.{kind}"), f"{kind.title()}Sink")
+    sink_type = getattr(import_module(f"ffd.plugins.sinks.{kind}"), f"{kind.title()}Sink")
     sink = sink_type(SinkSettings(name="sink", kind=kind, url=f"{kind}://{LIVE}:{link.port}"), SinkContext("0", None))
     lab.push_async_callback(sink.close)
 
@@ -515,7 +515,7 @@ def test_a_dead_peer_is_noticed_and_a_live_one_is_kept(table, tmp_path_factory, 
     for name, values in SHORTENED.items():
         monkeypatch.setattr(tcp, name, tcp.Keepalive(*values))
     _postgres.server()
-    for name in ("aiokafka", "nats", "redis.asyncio", "ffd._api.http.server"):  # an import would pause the other cases
+    for name in ("aiokafka", "nats", "redis.asyncio", "ffd.api.http.server"):  # an import would pause the other cases
         import_module(name)
 
     async def check(kind, case):

@@ -14,14 +14,14 @@ from support.servers.silent_link import LIVE, NAME, SilentLink, resolve_name
 
 from ffd._portable.keepalive import WAITING_NOTICE
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._blobs import s3
-from ffd.plugins._blobs.settings import BlobSettings
-from ffd.plugins._sinks.redis import RedisSink
+from ffd.plugins.blobs import s3
+from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.event_sink import SinkContext, SinkSettings
+from ffd.plugins.sinks.redis import RedisSink
 from ffd.sdk import calls
-from ffd.sdk._blobs import client as blob_client
-from ffd.sdk._blobs.client import BlobClient
-from ffd.sdk._results.stored_input import StoredInput
+from ffd.sdk.blobs import client as blob_client
+from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.results.stored_input import StoredInput
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]
 

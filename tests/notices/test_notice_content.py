@@ -11,15 +11,15 @@ import pytest
 from support.daemon.notice_site import ASKED, Site, job, run_threads_inline
 from support.servers.smtp import mail_server
 
-from ffd._api.submit.job_scripts import job_scripts
-from ffd._daemon.execution.inherited_keys import InheritedKeys
-from ffd._daemon.notices.details import LOG_BYTES, NO_LOG
-from ffd._daemon.notices.masking import SecretFilter
-from ffd._source import compile_source
+from ffd.api.submit.job_scripts import job_scripts
+from ffd.compiler.source import compile_source
+from ffd.daemon.execution.inherited_keys import InheritedKeys
+from ffd.daemon.notices.details import LOG_BYTES, NO_LOG
+from ffd.daemon.notices.masking import SecretFilter
 from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
-from ffd.plugins._secrets import stored
-from ffd.plugins._secrets.keys import KeyFile
-from ffd.testing._simloop import simulate
+from ffd.plugins.secrets import stored
+from ffd.plugins.secrets.keys import KeyFile
+from ffd.testing.simloop import simulate
 
 SECRET = "pa\x7fss/word-77e2"
 PRINTED = {

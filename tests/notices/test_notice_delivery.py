@@ -14,19 +14,19 @@ from support.daemon.notice_site import ASKED, HOUR_S, MINUTE_S, Site, job, run_t
 from support.daemon.world import leader_term
 from support.servers.smtp import PASSWORD, mail_server
 
-from ffd._api.access import Access
-from ffd._api.auth.blocks import BLOCKED, Block
-from ffd._api.auth.identities import user_key
-from ffd._api.limits import ApiLimits
-from ffd._api.operations.notices import Notices
-from ffd._daemon.notices import mail
-from ffd._daemon.notices.message import DROPPED
-from ffd._daemon.notices.outbox import GATHER_MS, NAMED_COUNT, STALE_MS, News, Outbox
+from ffd.api.access import Access
+from ffd.api.auth.blocks import BLOCKED, Block
+from ffd.api.auth.identities import user_key
+from ffd.api.limits import ApiLimits
+from ffd.api.operations.notices import Notices
 from ffd.core.commands import Cancel, Drain, ReportSchedule, Retry, Submit, Uncordon
 from ffd.core.spec import Checkpoint, Spec
+from ffd.daemon.notices import mail
+from ffd.daemon.notices.message import DROPPED
+from ffd.daemon.notices.outbox import GATHER_MS, NAMED_COUNT, STALE_MS, News, Outbox
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
-from ffd.testing._simloop import simulate
+from ffd.testing.simloop import simulate
 
 pytestmark = pytest.mark.process
 SCHEDULED = {"labels": {"schedule": "often"}, "scheduled_at": "2030-01-01T00:00:00Z"}

@@ -15,12 +15,12 @@ from aiohttp import web
 from support.servers.certificates import write_certificate
 from support.servers.smtp import mail_server
 
-from ffd._daemon.notices import mail
-from ffd._daemon.notices.mail import MailServer
-from ffd._daemon.notices.message import Notice, body_of, subject_of
-from ffd._daemon.notices.outbox import News
-from ffd._daemon.notices.slack import MAX_TEXT_CHARS, Slack
-from ffd._daemon.notices.transport import LOGIN_PAUSE_MS, Postponed, Rejected, Unanswered
+from ffd.daemon.notices import mail
+from ffd.daemon.notices.mail import MailServer
+from ffd.daemon.notices.message import Notice, body_of, subject_of
+from ffd.daemon.notices.outbox import News
+from ffd.daemon.notices.slack import MAX_TEXT_CHARS, Slack
+from ffd.daemon.notices.transport import LOGIN_PAUSE_MS, Postponed, Rejected, Unanswered
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.event_sink import RetryLater, SinkSettings
 

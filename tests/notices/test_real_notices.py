@@ -18,7 +18,7 @@ from support.waiting import eventually, eventually_async
 import ffd
 import ffd.aio
 from ffd.errors import Refusal
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 OWNER = pwd.getpwuid(os.getuid()).pw_name

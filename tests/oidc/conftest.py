@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 import pytest
 from support.oidc.fake_issuer import FakeIssuer
 
-from ffd.plugins._auth.oidc import keys
+from ffd.plugins.auth.oidc import keys
 
 
 @pytest.fixture(autouse=True)

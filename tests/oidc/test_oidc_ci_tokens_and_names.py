@@ -9,10 +9,10 @@ import pytest
 from support.oidc.fake_issuer import WAIT_S, WRITERS, daemon_with, ffd
 
 from ffd import connect
-from ffd._api.auth import roles
 from ffd._portable import contexts
 from ffd._portable.credentials import TokenSource
-from ffd.client._client import Client
+from ffd.api.auth import roles
+from ffd.client.client import Client
 from ffd.errors import Refusal, Unavailable
 
 PROJECT = WRITERS["project"]

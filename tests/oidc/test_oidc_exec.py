@@ -22,7 +22,7 @@ def test_a_command_outlives_a_login_token_but_not_a_fixed_one(issuer, home):
         log_in(issuer, address)
         (home / "w.yaml").write_text("tasks: {t: {run: echo started; sleep 60}}")
         run = connect(address, project=PROJECT).submit(home / "w.yaml")
-        command = [sys.executable, "-m", "ffd._cli.main", "--address", address]
+        command = [sys.executable, "-m", "ffd.cli.main", "--address", address]
         options = {"stdin": subprocess.DEVNULL, "text": True, "cwd": Path(__file__).parents[2]}
         options |= {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         try:

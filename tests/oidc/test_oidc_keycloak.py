@@ -66,7 +66,7 @@ def test_browser_login_parallel_refresh_and_logout(address):
 
 @pytest.mark.full
 def test_device_login_and_a_session_that_the_provider_ends(address, monkeypatch):
-    monkeypatch.setattr("ffd._cli.access.login._show_code", lambda url, code: keycloak_server.browse(url, "outsider"))
+    monkeypatch.setattr("ffd.cli.access.login._show_code", lambda url, code: keycloak_server.browse(url, "outsider"))
     result = ffd("login", "--device")
     assert "logged in as sso:outsider" in result.stderr and "you have no role" in result.stderr
     assert ffd("ls").exit_code == 4

@@ -21,15 +21,15 @@ from support.oidc.fake_issuer import WAIT_S, daemon_with, ffd, get
 from support.oidc.login import ADDRESS, PROJECT, flow_of, log_in
 
 from ffd import aio, connect
-from ffd._host.sdk_files import sdk_files
 from ffd._portable.credentials import LoginFile, TokenSource
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Refusal, Unavailable
+from ffd.host.sdk_files import sdk_files
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.proto.ffd.v1.workflows_pb2 import StoryRequest
-from ffd.sdk._blobs.client import BlobClient
-from ffd.tui._feed import Feed
+from ffd.sdk.blobs.client import BlobClient
+from ffd.tui.feed import Feed
 
 
 @pytest.fixture
@@ -240,7 +240,7 @@ def test_streams_outlive_their_tokens_without_a_gap_or_duplicate(issuer, home):
         (home / "count.yaml").write_text(COUNTER % (home / "stop"))
         run = connect(address, project=PROJECT).submit(home / "count.yaml")
 
-        command = [sys.executable, "-m", "ffd._cli.main", "--address", address]
+        command = [sys.executable, "-m", "ffd.cli.main", "--address", address]
         options = {"capture_output": True, "text": True, "timeout": 2 * WAIT_S, "cwd": Path(__file__).parents[2]}
         commands = [
             pool.submit(subprocess.run, [*command, *arguments], **options)

@@ -31,8 +31,8 @@ def provider(tmp_path_factory):
 def daemon(provider, home, monkeypatch):
     """Return a context manager for a daemon that trusts the provider, where `member` completes every login."""
     monkeypatch.setattr("webbrowser.open", provider.browse)
-    monkeypatch.setattr("ffd._cli.access.login._show_code", lambda url, code: provider.browse(url))
-    monkeypatch.setattr("ffd.client._login_flows.POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr("ffd.cli.access.login._show_code", lambda url, code: provider.browse(url))
+    monkeypatch.setattr("ffd.client.login_flows.POLL_INTERVAL_S", 0.05)
 
     @contextmanager
     def running(**changes):
@@ -116,5 +116,5 @@ def test_a_user_without_groups_logs_in_over_https_from_another_process(home, mon
     ):
         monkeypatch.setenv("FFD_ADDRESS", address)
         options = {"cwd": Path(__file__).parents[2], "env": {**os.environ, "SSL_CERT_FILE": str(certificate)}}
-        messages = provider.log_in([sys.executable, "-m", "ffd._cli.main", "login"], "outsider", **options)
+        messages = provider.log_in([sys.executable, "-m", "ffd.cli.main", "login"], "outsider", **options)
         assert "you have no role" in messages and whoami()["name"] == "sso:outsider"

@@ -14,14 +14,14 @@ from support.oidc.fake_issuer import FakeIssuer, daemon_with, ffd, get, public_j
 from support.oidc.tokens import GOOD, Verifier, encoded
 from support.servers.certificates import write_certificate
 
-from ffd._config import settings
 from ffd._portable import oauth
 from ffd._portable.credentials import LoginFile, TokenSource
-from ffd.client._login_flows import LoginFlow
+from ffd.client.login_flows import LoginFlow
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._auth.oidc import keys, userinfo
-from ffd.plugins._auth.oidc.auth import check_issuer
-from ffd.plugins._auth.oidc.settings import Issuer
+from ffd.host.config import settings
+from ffd.plugins.auth.oidc import keys, userinfo
+from ffd.plugins.auth.oidc.auth import check_issuer
+from ffd.plugins.auth.oidc.settings import Issuer
 from ffd.proto.ffd.v1.login_pb2 import Provider
 
 pytestmark = pytest.mark.anyio
@@ -174,7 +174,7 @@ async def test_a_claim_that_is_null_counts_as_missing(issuer, monkeypatch):
 
 
 async def test_the_cache_counts_the_groups_from_userinfo(issuer, monkeypatch):
-    monkeypatch.setattr("ffd.plugins._auth.oidc.auth.MAX_CACHE_CHARS", 50_000)
+    monkeypatch.setattr("ffd.plugins.auth.oidc.auth.MAX_CACHE_CHARS", 50_000)
     monkeypatch.setattr(userinfo, "RETRY_S", 0)
     verifier, tokens = Verifier(issuer.entry(userinfo=True)), [issuer.token(groups=None) for _ in range(4)]
     issuer.userinfo = {key: {"sub": "ana", "groups": [f"{number:0100}" for number in range(200)]} for key in tokens}

@@ -16,19 +16,19 @@ import pytest
 from support.oidc.company import PROJECT, TICK, WAITS, Company, ended
 from support.oidc.fake_issuer import WAIT_S, FakeIssuer, daemon_with, ffd
 
-from ffd._api import server_context
-from ffd._api.auth import blocks
-from ffd._api.auth.blocks import BLOCKED
-from ffd._api.auth.identities import GROUPS, remembered, user_key
-from ffd._api.operations.schedule_owners import NO_LOOKUP_WARNING
-from ffd._daemon.clock import SystemClock
-from ffd._daemon.export.event_reader import EventFilter, EventReader
-from ffd._daemon.offline.fsck import check as fsck
-from ffd._daemon.queries.ref_resolver import NO_OWNER
+from ffd.api import server_context
+from ffd.api.auth import blocks
+from ffd.api.auth.blocks import BLOCKED
+from ffd.api.auth.identities import GROUPS, remembered, user_key
+from ffd.api.operations.schedule_owners import NO_LOOKUP_WARNING
 from ffd.core.model import AttemptId
+from ffd.daemon.clock import SystemClock
+from ffd.daemon.export.event_reader import EventFilter, EventReader
+from ffd.daemon.offline.fsck import check as fsck
+from ffd.daemon.queries.ref_resolver import NO_OWNER
 from ffd.errors import Refusal
-from ffd.plugins._auth.local import LocalAuth
-from ffd.plugins._store.memory import MemoryStore
+from ffd.plugins.auth.local import LocalAuth
+from ffd.plugins.store.memory import MemoryStore
 
 pytestmark = pytest.mark.anyio
 

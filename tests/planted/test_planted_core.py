@@ -31,7 +31,7 @@ def test_replacement_with_a_stale_name_is_rejected(replacement: str, error: str,
     bug = Bug(
         "the replacement uses a name that no longer exists",
         "rule_6_cancel",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "item.live.stop_cause = e.cause",
         f"item.live.stop_cause = {replacement}",
         core_bugs.golden("rule_6_cancel"),

@@ -12,13 +12,13 @@ from support import effort
 from support.api.shared_daemon import shared_daemon
 from support.policies import TENANTS, allowances, lifted, new_parents, random_quotas, random_tenants
 
-from ffd._cli.capacity.tenants import read_changes
-from ffd._policy.export import export_policy
-from ffd._policy.file import InvalidPolicy, PolicyFile
-from ffd._policy.limits import with_missing
-from ffd._policy.live import read_live
-from ffd._policy.plan import make_plan
-from ffd._policy.requests import send_all
+from ffd.cli.capacity.tenants import read_changes
+from ffd.cli.policy.export import export_policy
+from ffd.cli.policy.file import InvalidPolicy, PolicyFile
+from ffd.cli.policy.limits import with_missing
+from ffd.cli.policy.live import read_live
+from ffd.cli.policy.plan import make_plan
+from ffd.cli.policy.requests import send_all
 from ffd.errors import Refusal
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission

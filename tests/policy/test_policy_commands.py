@@ -20,12 +20,12 @@ from msgspec.structs import replace
 from support.api.local_daemon import daemon as local_daemon
 from support.api.shared_daemon import shared_daemon
 
-from ffd._cli import exit_codes, main
-from ffd._cli.session import Session
-from ffd._policy.file import InvalidPolicy, PolicyFile
-from ffd._policy.limits import changed_fields, own_limit, value_of
-from ffd._policy.plan import make_plan
-from ffd.client._client import Client
+from ffd.cli import exit_codes, main
+from ffd.cli.policy.file import InvalidPolicy, PolicyFile
+from ffd.cli.policy.limits import changed_fields, own_limit, value_of
+from ffd.cli.policy.plan import make_plan
+from ffd.cli.session import Session
+from ffd.client.client import Client
 from ffd.errors import Refusal
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
@@ -452,7 +452,7 @@ async def test_a_killed_process_is_finished_by_the_next(shared):
     )
     await applied("tenants: {/: {implicit_subprojects: false}}")
     write("policy.yaml", f"tenants:\n{teams}")
-    command = [sys.executable, "-m", "ffd._cli.main", "policy", "apply", "policy.yaml"]
+    command = [sys.executable, "-m", "ffd.cli.main", "policy", "apply", "policy.yaml"]
     async with await anyio.open_process(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         while len(await shared.owner.tenants()) < 20:
             assert process.returncode is None

@@ -10,13 +10,13 @@ import pytest
 import yaml
 from support.policies import random_tenants
 
-from ffd._policy.file import InvalidPolicy, PolicyFile
-from ffd._policy.schedules import wanted_facts
-from ffd._policy.syntax import json_schema
-from ffd._simulate.synthetic import read_synthetic
-from ffd.core._handlers.cluster.tenants import quotas_after
+from ffd.cli.policy.file import InvalidPolicy, PolicyFile
+from ffd.cli.policy.schedules import wanted_facts
+from ffd.cli.policy.syntax import json_schema
 from ffd.core.commands import SetQuota
+from ffd.core.handlers.cluster.tenants import quotas_after
 from ffd.core.model import Quota
+from ffd.simulate.synthetic import read_synthetic
 
 WORKFLOW = "params: {steps: 1}\ntasks:\n  t: {run: 'true'}\n"
 POLICY = """\

@@ -19,9 +19,9 @@ from support.policies import (
     tree_of,
 )
 
-from ffd._policy.limits import ROOT, Limits, with_missing, with_value
-from ffd._policy.order import DECLARED, GATE, ordered_edits
-from ffd.core._quota.admission import check_quota
+from ffd.cli.policy.limits import ROOT, Limits, with_missing, with_value
+from ffd.cli.policy.order import DECLARED, GATE, ordered_edits
+from ffd.core.quota.admission import check_quota
 from ffd.errors import Refusal
 
 

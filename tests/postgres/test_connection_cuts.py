@@ -19,21 +19,21 @@ import pytest
 from support import effort
 from support.postgres.wire_proxy import ANSWERED, Action, Message, WireProxy
 
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd._daemon.clock import SystemClock
-from ffd._daemon.dependencies import Dependencies
-from ffd._daemon.offline import fsck
-from ffd.client import _connection
-from ffd.client._client import Client
+from ffd.client import connection as _connection
+from ffd.client.client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import Node
+from ffd.daemon import bootstrap
+from ffd.daemon.clock import SystemClock
+from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.offline import fsck
 from ffd.errors import Unavailable
+from ffd.host.config import settings
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins._store.postgres import retention, schema
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.testing._postgres import new_database, server
+from ffd.plugins.store.postgres import retention, schema
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.testing.postgres import new_database, server
 
 pytestmark = pytest.mark.postgres
 

@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl, quote, urlsplit
 import pytest
 
 from ffd.errors import WrongSettings
-from ffd.plugins._store.postgres.dsn import Host, parse
+from ffd.plugins.store.postgres.dsn import Host, parse
 
 DEFAULTS = {"target_session_attrs": "read-write", "application_name": "ffd"}
 LOGIN = {"user": "u", "password": "pw", "dbname": "d"}

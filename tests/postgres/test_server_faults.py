@@ -23,13 +23,12 @@ import pytest
 from support.postgres.wire_proxy import Action, Message, WireProxy
 
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins._store.postgres import connections, errors, schema, tables
-from ffd.plugins._store.postgres import store as postgres
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._store.postgres.store import PostgresStore
 from ffd.plugins.ports import Batch, Lease, LeaseInfo, ListQuery
-from ffd.testing._postgres import FAST, PostgresServer, new_database, server
-from ffd.testing.conformance._store_setup import (
+from ffd.plugins.store.postgres import connections, errors, schema, tables
+from ffd.plugins.store.postgres import store as postgres
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.testing.conformance.store_setup import (
     AT_MS,
     TTL_MS,
     accepted,
@@ -42,6 +41,7 @@ from ffd.testing.conformance._store_setup import (
     lead,
     raises,
 )
+from ffd.testing.postgres import FAST, PostgresServer, new_database, server
 
 pytestmark = pytest.mark.postgres
 NAME = "server_faults"

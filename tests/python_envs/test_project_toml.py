@@ -9,11 +9,11 @@ import sys
 import pytest
 from support.servers.python39 import python39
 
-from ffd._host.sdk_files import sdk_files
 from ffd._runner.python_env.project_commands import declared_commands
 from ffd._runner.python_env.requirements_files import RequirementSources
 from ffd._runner.python_env.uv_settings import UvSettings, build_paths
 from ffd.errors import Refusal
+from ffd.host.sdk_files import sdk_files
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 
 MEMBERS = 'members = ["libs/[a-z]*", "x"]'

@@ -12,10 +12,10 @@ import anyio
 import pytest
 from support.python_envs.tiny_wheels import publish, wheel
 
-from ffd._config.settings import build
-from ffd._daemon.bootstrap import running
-from ffd.client._client import Client, Submission, with_snapshot
+from ffd.client.client import Client, Submission, with_snapshot
+from ffd.daemon.bootstrap import running
 from ffd.errors import Refusal
+from ffd.host.config.settings import build
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 

@@ -7,16 +7,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd._view.document import readable
-from ffd.core._document import compile_document, render_graph
+from ffd.compiler import compile_document, render_graph
 from ffd.core.commands import Cancel, Retry
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import Spec
+from ffd.display.document import readable
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 DEFAULTS = "defaults: {python: {requirements: [numpy]}}\n"
 

@@ -22,11 +22,11 @@ from support.sampling.nvml_stand_in import set_devices
 from ffd._runner.sampling import container, gpus, handover, merging, nvml
 from ffd._runner.sampling.gpus import GpuMonitor
 from ffd.core.model import AttemptId
-from ffd.plugins._interfaces import use_samples
-from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
 from ffd.plugins._runtime.local.host import process_use
 from ffd.plugins._runtime.local.host.process_use import Process, ProcessMeter, ProcessScanner
 from ffd.plugins._runtime.local.host.use_sampler import Target, UseSampler
+from ffd.plugins.interfaces import use_samples
+from ffd.plugins.interfaces.use_samples import GpuUse, UseSample
 
 pytestmark = pytest.mark.process
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from support.sdk.sdk_fakes import Daemon, Task
 
-from ffd.sdk.json_transport import JsonTransport
-from ffd.sdk.link import Wire
-from ffd.sdk.session import close_session
-from ffd.sdk.transport import Transport
+from ffd.sdk.task_api.json_transport import JsonTransport
+from ffd.sdk.task_api.link import Wire
+from ffd.sdk.task_api.session import close_session
+from ffd.sdk.task_api.transport import Transport
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def task(
 ) -> Iterator[Task]:
     """Create a task environment. Tests that use it run once per transport."""
     transports: dict[str, type[Wire]] = {"grpc": Transport, "json": JsonTransport}
-    monkeypatch.setattr("ffd.sdk.link.kind_of_wire", lambda address: transports[request.param])
+    monkeypatch.setattr("ffd.sdk.task_api.link.kind_of_wire", lambda address: transports[request.param])
     task = Task(daemon, str(tmp_path), request.param)
     yield task
     task.close()

@@ -10,9 +10,9 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from ffd._cli.source import read_source, render_diagnostics
-from ffd._source import compile_source
-from ffd.core._packed_env import input_uris
+from ffd.cli.source import read_source, render_diagnostics
+from ffd.compiler.source import compile_source
+from ffd.core.packed_env import input_uris
 from ffd.errors import Refusal
 from ffd.sdk._authoring.placeholders import AuthoringError
 
@@ -303,7 +303,7 @@ def test_the_command_line_runs_files_between_tasks_and_names_the_line_of_an_erro
     def ffd(*args):
         env = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
         env["FFD_STATE"] = str(tmp_path / "state")
-        return subprocess.run([sys.executable, "-m", "ffd._cli.main", *args], capture_output=True, text=True, env=env)
+        return subprocess.run([sys.executable, "-m", "ffd.cli.main", *args], capture_output=True, text=True, env=env)
 
     project = tmp_path / "project"
     project.mkdir()

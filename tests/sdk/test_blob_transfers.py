@@ -11,11 +11,11 @@ from random import Random
 
 import pytest
 
-from ffd._daemon import project_blobs
+from ffd.daemon import project_blobs
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk._blobs import manifest, transfer
-from ffd.sdk._blobs.manifest import MAGIC
-from ffd.sdk._blobs.transfer import download, parse_uri, upload, uri_of
+from ffd.sdk.blobs import manifest, transfer
+from ffd.sdk.blobs.manifest import MAGIC
+from ffd.sdk.blobs.transfer import download, parse_uri, upload, uri_of
 
 
 class FakeBlobs(dict):

@@ -17,7 +17,7 @@ from ffd._runner.kept.links import CheckpointLinks
 from ffd._runner.kept.next_save import NextSave
 from ffd._runner.kept.space import SpaceGuard
 from ffd._runner.setup import StagingError
-from ffd.plugins._support import workflow_directories
+from ffd.plugins.support import workflow_directories
 
 pytestmark = pytest.mark.safety
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from ffd.errors import Refusal
-from ffd.sdk._code import archive
-from ffd.sdk._code.archive import Archive, pack, unpack
+from ffd.sdk.snapshots import archive
+from ffd.sdk.snapshots.archive import Archive, pack, unpack
 
 FILE, LINK = stat.S_IFREG | 0o644, stat.S_IFLNK | 0o777
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from ffd._cli.running.restored_files import list_restored_files
+from ffd.cli.running.restored_files import list_restored_files
 from ffd.errors import Refusal
-from ffd.sdk._code import archive, tree
-from ffd.sdk._code.tree import IGNORED, Pattern, Tree
-from ffd.sdk._code.upload import local_module_warnings, select_tree, take_snapshot, tree_warnings
+from ffd.sdk.snapshots import archive, tree
+from ffd.sdk.snapshots.tree import IGNORED, Pattern, Tree
+from ffd.sdk.snapshots.upload import local_module_warnings, select_tree, take_snapshot, tree_warnings
 
 pytestmark = pytest.mark.process
 

@@ -7,7 +7,7 @@ import contextlib
 
 import pytest
 
-from ffd.sdk.transport import _open_channel
+from ffd.sdk.task_api.transport import _open_channel
 
 pytestmark = pytest.mark.process
 

@@ -19,11 +19,11 @@ from support.forked_cli import run_ffd
 from support.waiting import TIMEOUT_S, eventually
 
 import ffd
-from ffd._host.sdk_files import sdk_files
 from ffd._portable.contexts import state_address
 from ffd._portable.local_daemon import is_listening
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk._installed import saved_reads
+from ffd.host.sdk_files import sdk_files
+from ffd.sdk.installed import saved_reads
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -59,7 +59,7 @@ except KeyboardInterrupt:
 # As `sitecustomize`, this holds the process that follows the run until it gets SIGINT, just before it changes handlers.
 SLOW_RECEIVER = """
 import pathlib, signal, sys, time
-if "ffd._cli.for_python.execute" in sys.orig_argv:
+if "ffd.cli.for_python.execute" in sys.orig_argv:
     import anyio
 
     def open_late(*numbers, open_now=anyio.open_signal_receiver):
@@ -76,7 +76,7 @@ if "ffd._cli.for_python.execute" in sys.orig_argv:
 UNWOKEN_SCRIPT = """
 import asyncio, signal, subprocess, threading
 from ffd.sdk import calls
-from ffd.sdk._installed import foreground_run
+from ffd.sdk.installed import foreground_run
 signal.signal(signal.SIGINT, signal.default_int_handler)
 with subprocess.Popen(["head", "-n1"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as child:
     try:

@@ -14,12 +14,12 @@ from types import SimpleNamespace
 import pytest
 from support.doc_pages import PageRunner
 
-from ffd._cli.running.new_code import _ignored_edits
-from ffd._cli.running.stored_graph import check_graph, is_built_from_python
+from ffd.cli.running.new_code import _ignored_edits
+from ffd.cli.running.stored_graph import check_graph, is_built_from_python
 from ffd.errors import Refusal
 from ffd.sdk._authoring.placeholders import AuthoringError
-from ffd.sdk._code.archive import Archive, pack
-from ffd.sdk._code.upload import warn_of_missing_code
+from ffd.sdk.snapshots.archive import Archive, pack
+from ffd.sdk.snapshots.upload import warn_of_missing_code
 
 pytestmark = pytest.mark.safety
 

@@ -8,7 +8,7 @@ import venv
 
 import pytest
 
-from ffd.sdk._code.import_path import snapshot_entries
+from ffd.sdk.snapshots.import_path import snapshot_entries
 
 pytestmark = pytest.mark.process
 

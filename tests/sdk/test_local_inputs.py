@@ -17,11 +17,11 @@ from support.e2e.staging import WAIT_S, daemon, submit_directory
 from support.forked_cli import run_ffd
 
 import ffd
-from ffd._daemon.blob_collector import MARK_CHARS, marks_in
-from ffd.core._document import staging
+from ffd.compiler import staging
+from ffd.daemon.blob_collector import MARK_CHARS, marks_in
 from ffd.errors import Refusal
 from ffd.sdk._authoring import local_paths
-from ffd.sdk._blobs.local_inputs import LocalInputs, Request
+from ffd.sdk.blobs.local_inputs import LocalInputs, Request
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 

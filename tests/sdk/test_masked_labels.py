@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from ffd.sdk._masking import hide_secrets, mask_for_display, mask_names, restore_secrets
+from ffd.sdk.task_api.masking import hide_secrets, mask_for_display, mask_names, restore_secrets
 
 LINES = ["https://store.example/a?sig=madeup111", 'https://store.example/"b"?sig=madeup222']
 SECRETS = {"URLS": "\r\n".join(LINES), "SHORT": "hunter22", "LONG": "hunter22-madeup333"}

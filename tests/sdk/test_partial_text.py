@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 import ffd
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.sdk._authoring.placeholders import AuthoringError
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Cluster
 
 HELPER = "import re\ndef compute(name, n):\n    path = f'runs/{{name}}-{{n}}.pt'\n    return {}\n"
 FLOW = """import ffd, helper

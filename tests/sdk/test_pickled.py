@@ -17,13 +17,13 @@ from hypothesis import strategies as st
 from support.forked_cli import run_ffd
 from support.servers.python39 import python39
 
-from ffd._host.sdk_files import sdk_files
-from ffd._source import compile_source
-from ffd.core._limits import Limits
-from ffd.core._workflow.outputs import read_outputs
+from ffd.compiler.source import compile_source
+from ffd.core.limits import Limits
+from ffd.core.workflow.outputs import read_outputs
+from ffd.host.sdk_files import sdk_files
 from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.sdk.call import publish
-from ffd.testing._builders import task
+from ffd.testing.builders import task
 
 TASKS = """
 from __future__ import annotations

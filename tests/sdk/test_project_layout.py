@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from support.doc_pages import PageRunner
 from support.forked_cli import run_ffd
 
-from ffd.core._expr import Scope, compile_expr, evaluate
-from ffd.core._expr.key_order import KeyOrder
+from ffd.core.expr import Scope, compile_expr, evaluate
+from ffd.core.expr.key_order import KeyOrder
 from ffd.sdk._authoring.placeholders import AuthoringError
 
 pytestmark = pytest.mark.safety

@@ -16,16 +16,16 @@ from support import recorded_hangs
 from support.gpus.nccl_pytorch import VERSIONS
 from support.hang_cases import CASES, Case, Outcome, ranks_in
 
-from ffd._daemon.backend.staging import parse_dumps
 from ffd._runner.flight_recorder import report
 from ffd._runner.flight_recorder.dumps import read_dump
 from ffd.core import events as ev
-from ffd.core._causes.program_error import error_line, excerpt, has_lost_peer
-from ffd.core._row_parts.rank_states import ReplicaDumps
-from ffd.core._views.why import explain
+from ffd.core.causes.program_error import error_line, excerpt, has_lost_peer
 from ffd.core.reports import ReplicaExited, ReplicaStarted, _DumpsRead
-from ffd.testing._builders import attempt, from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.row_parts.rank_states import ReplicaDumps
+from ffd.daemon.backend.staging import parse_dumps
+from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
 
 load = cache(recorded_hangs.load)
 

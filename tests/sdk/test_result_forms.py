@@ -17,15 +17,15 @@ from support.differential.python_forms import reused_count
 from support.e2e.harness import RealDaemon
 
 import ffd
-from ffd._backup.blob_check import check_references
-from ffd._cli.main import main as cli
-from ffd._config.settings import load as load_settings
-from ffd._source import compile_source
-from ffd.core._document.params import resolve_params
+from ffd.cli.main import main as cli
+from ffd.compiler.params import resolve_params
+from ffd.compiler.source import compile_source
+from ffd.daemon.backup.blob_check import check_references
 from ffd.errors import Refusal
+from ffd.host.config.settings import load as load_settings
 from ffd.sdk._authoring.placeholders import AuthoringError
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 TASKS = """
 import dataclasses, enum, ffd, typing

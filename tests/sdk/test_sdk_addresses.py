@@ -17,10 +17,10 @@ from cryptography.x509.oid import NameOID
 from grpclib.const import Status
 from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, Reject, Task, in_background
 
-from ffd._api.connections.listen import Tls
+from ffd.api.connections.listen import Tls
 from ffd.errors import Unavailable
 from ffd.sdk.target import Target
-from ffd.testing._ports import free_ports
+from ffd.testing.ports import free_ports
 
 pytestmark = pytest.mark.process
 

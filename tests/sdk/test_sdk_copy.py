@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, Task, in_background
 
-from ffd._cli.authoring.sdk import copy_to
+from ffd.cli.authoring.sdk import copy_to
 from ffd.errors import Refusal
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
@@ -87,7 +87,7 @@ def test_ranks_with_and_without_grpc_work_together(daemon: Daemon, program_dir: 
 def test_copy_overwrites_only_an_earlier_copy(tmp_path: Path) -> None:
     from click.testing import CliRunner
 
-    from ffd._cli.authoring.sdk import sdk
+    from ffd.cli.authoring.sdk import sdk
 
     assert CliRunner().invoke(sdk, ["--copy", str(tmp_path)]).exit_code == 0
     (tmp_path / "ffd" / "errors.py").write_text("")

@@ -13,7 +13,7 @@ from support.sdk.sdk_fakes import ATTEMPT, TIMEOUT_S, Daemon, Gate, Hold, Reject
 
 from ffd.errors import Refusal
 from ffd.sdk.errors import Superseded
-from ffd.sdk.live import HEARTBEAT_S, PROGRESS_INTERVAL_S
+from ffd.sdk.task_api.live import HEARTBEAT_S, PROGRESS_INTERVAL_S
 from ffd.sdk.values import Progress
 
 pytestmark = pytest.mark.process

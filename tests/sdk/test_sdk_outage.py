@@ -19,8 +19,8 @@ from ffd._portable.keepalive import WAITING_NOTICE
 from ffd._runner import keepalive
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.errors import Superseded
-from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
 from ffd.sdk.retry import FIRST_DELAY_S, MAX_DELAY_S, delays_s
+from ffd.sdk.task_api.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
 from ffd.sdk.values import Progress
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -423,7 +423,7 @@ def test_saves_without_waiting_return_in_an_outage_and_the_exit_delivers_the_las
 ) -> None:
     task.clock.hold()
     session = task.session()
-    monkeypatch.setattr("ffd.sdk.session._session", session)
+    monkeypatch.setattr("ffd.sdk.task_api.session._session", session)
     assert ffd.save_checkpoint({"step": 1}, wait=False) is False
     assert asyncio.run(ffd.aio.save_checkpoint({"step": 2}, wait=False)) is False
     assert ffd.load_checkpoint() == {"step": 2}

@@ -7,7 +7,7 @@ from grpclib.const import Status
 from support.sdk.programs import run_json
 from support.sdk.sdk_fakes import Daemon, DropReply, Reject, Task
 
-from ffd.sdk.live import PROGRESS_INTERVAL_S
+from ffd.sdk.task_api.live import PROGRESS_INTERVAL_S
 from ffd.sdk.values import Progress
 
 pytestmark = pytest.mark.process

@@ -12,13 +12,13 @@ import pytest
 
 from ffd._runner.daemon_link import DaemonLink
 from ffd.errors import Refusal
-from ffd.sdk import link
-from ffd.sdk._blobs.client import BlobClient
-from ffd.sdk._http.problems import parse_problem
+from ffd.sdk.blobs.client import BlobClient
 from ffd.sdk.calls import Calls
 from ffd.sdk.context import read_env
-from ffd.sdk.json_transport import JsonTransport
+from ffd.sdk.http.problems import parse_problem
 from ffd.sdk.retry import SystemClock
+from ffd.sdk.task_api import link
+from ffd.sdk.task_api.json_transport import JsonTransport
 
 pytestmark = [pytest.mark.slow, pytest.mark.process]
 

@@ -59,7 +59,7 @@ class Daemon:
     def start(self) -> None:
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("FFD_", "XDG_"))}
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "ffd._cli.main", "daemon", "run"], env={**inherited, **self.environment}, text=True,
+            [sys.executable, "-m", "ffd.cli.main", "daemon", "run"], env={**inherited, **self.environment}, text=True,
             stdout=subprocess.DEVNULL, stderr=subprocess.PIPE,
         )  # fmt: skip
         loaded = threading.Event()

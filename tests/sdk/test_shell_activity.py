@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 from support.waiting import eventually
 
-from ffd._cli.debugging.ssh_channels import MARK_USE
 from ffd._runner.shell import FILES, USED, activity
 from ffd._runner.shell.activity import Activity
 from ffd._runner.shell.files import collect_changes
 from ffd._runner.shell.sessions import STEADY_COUNT
+from ffd.cli.debugging.ssh_channels import MARK_USE
 
 pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"), pytest.mark.process]
 JOB = """

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ffd._host.sdk_files import sdk_archive, sdk_files
 from ffd._portable.shell_files import load_shell
 from ffd._runner.python_env.install import PIP_SCRIPT
+from ffd.host.sdk_files import sdk_archive, sdk_files
 
 
 def load(directory: Path, text: str, **values: object) -> str:

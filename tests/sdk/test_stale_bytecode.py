@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd._cli.python_source import build_document
+from ffd.cli.python_source import build_document
 
 pytestmark = [pytest.mark.process, pytest.mark.slow, pytest.mark.safety]
 

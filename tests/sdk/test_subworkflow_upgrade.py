@@ -16,8 +16,8 @@ import msgspec
 import pytest
 
 from ffd.core import events as ev
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 RECORDED = Path(__file__).with_name("subworkflows_8bff57c.json")
 FLOW = """

@@ -13,8 +13,8 @@ import pytest
 from support.forked_cli import run_ffd
 from support.servers.python39 import python39
 
-from ffd._host.sdk_files import sdk_files
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
+from ffd.host.sdk_files import sdk_files
 from ffd.sdk._authoring.placeholders import AuthoringError
 
 FUTURE = "from __future__ import annotations\n"

@@ -10,10 +10,10 @@ import sys
 import pytest
 from support.forked_cli import run_ffd
 
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.sdk._authoring.placeholders import AuthoringError
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 TASKS = """
 import dataclasses, os, pathlib, types, typing, ffd

@@ -7,7 +7,7 @@ import tempfile
 
 import pytest
 
-from ffd.sdk._code.upload import is_file
+from ffd.sdk.snapshots.upload import is_file
 
 
 @pytest.mark.skipif(not os.access("/dev/shm", os.W_OK), reason="needs a writable /dev/shm")

@@ -13,11 +13,11 @@ from ffd.core import events as ev
 from ffd.core.commands import SetQuota
 from ffd.core.spec import Checkpoint
 from ffd.errors import Unavailable
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._histories import NODES, _supervise
-from ffd.testing._simloop import simulate
-from ffd.testing._simulation import World, crash_somewhere, state_faults
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.histories import NODES, _supervise
+from ffd.testing.simloop import simulate
+from ffd.testing.simulation import World, crash_somewhere, state_faults
 
 pytestmark = pytest.mark.safety
 

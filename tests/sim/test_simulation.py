@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from support import effort
 
-from ffd.testing._histories import commit_digests, play, preempted
+from ffd.testing.histories import commit_digests, play, preempted
 
 
 @effort.each_seed(range(24), fresh=150)

@@ -12,19 +12,19 @@ import msgspec
 import pytest
 from support.simulate.worlds import EventLog, S, job, world_of
 
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import effects as ef
 from ffd.core import events as ev
-from ffd.core._invariants import InvariantViolation
-from ffd.core._limits import Limits
-from ffd.core._state.apply import State
 from ffd.core.commands import Cancel
+from ffd.core.invariants import InvariantViolation
+from ffd.core.limits import Limits
 from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.spec import Checkpoint, Timeouts
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour as Runs
-from ffd.testing._cluster import Cluster
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour as Runs
+from ffd.testing.cluster import Cluster
 
 ROOT = Path(__file__).parents[2]
 

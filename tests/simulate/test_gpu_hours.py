@@ -9,7 +9,7 @@ import re
 import pytest
 from click.testing import CliRunner
 
-from ffd._cli.main import main
+from ffd.cli.main import main
 
 HEADER = "submit_s,duration_s,gpus,project,name\n0,1,1,apps,first\n"
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from ffd._simulate import heap as simulate_heap
-from ffd._simulate.heap import COLLAPSE, GROWN_BYTES, Heap
+from ffd.simulate import heap as simulate_heap
+from ffd.simulate.heap import COLLAPSE, GROWN_BYTES, Heap
 
 pytestmark = pytest.mark.slow
 

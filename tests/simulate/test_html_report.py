@@ -10,11 +10,11 @@ import msgspec
 import pytest
 from support.simulate.worlds import S, job, world_of
 
-from ffd._simulate.charts import Scale, scale_of, span_text, used_chart, waiting_chart
-from ffd._simulate.html_report import page, size_text
-from ffd._simulate.record import Recorder
-from ffd._simulate.result import OTHERS, PLOTTED_COUNT, Result, SizeWaits, result_of
-from ffd.testing._builders import spec, submit, task
+from ffd.simulate.charts import Scale, scale_of, span_text, used_chart, waiting_chart
+from ffd.simulate.html_report import page, size_text
+from ffd.simulate.record import Recorder
+from ffd.simulate.result import OTHERS, PLOTTED_COUNT, Result, SizeWaits, result_of
+from ffd.testing.builders import spec, submit, task
 
 EVIL = "<script>alert('x')</script>&\"]]>"
 

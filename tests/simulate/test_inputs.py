@@ -13,21 +13,21 @@ from typing import Any
 
 import pytest
 
-from ffd._config.settings import Scheduling, Settings, load
-from ffd._simulate import files
-from ffd._simulate.diagnostics import MAX_COUNTED_ERRORS, InvalidInput
-from ffd._simulate.inventory import more_nodes, read_nodes
-from ffd._simulate.live import quotas_of
-from ffd._simulate.scenario import Scenario, limits_of, policy_of, read_workload, start
-from ffd._simulate.trace import reader
-from ffd._simulate.workload import Failures, Workload
-from ffd.core._state.apply import State
 from ffd.core.commands import SetQuota
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import Resources, Spec
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.host.config.settings import Scheduling, Settings, load
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate import files
+from ffd.simulate.diagnostics import MAX_COUNTED_ERRORS, InvalidInput
+from ffd.simulate.inventory import more_nodes, read_nodes
+from ffd.simulate.live import quotas_of
+from ffd.simulate.scenario import Scenario, limits_of, policy_of, read_workload, start
+from ffd.simulate.trace import reader
+from ffd.simulate.workload import Failures, Workload
 
 GOLDEN = Path(__file__).parent / "golden"
 EXAMPLES = Path(__file__).parents[2] / "config" / "examples" / "simulate"

@@ -13,9 +13,9 @@ from random import Random
 import pytest
 from support import effort
 
-from ffd._simulate.inventory import read_nodes
-from ffd._simulate.scenario import Scenario, read_workload, start
 from ffd.core import events as ev
+from ffd.simulate.inventory import read_nodes
+from ffd.simulate.scenario import Scenario, read_workload, start
 
 HOUR_S = 3_600
 NODE_GPUS = 8

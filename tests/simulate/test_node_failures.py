@@ -8,15 +8,15 @@ from itertools import pairwise
 import pytest
 from click.testing import CliRunner
 
-from ffd._cli import main
-from ffd._simulate.live import Change, Snapshot
-from ffd._simulate.node_failures import NodeFailures, inventory_reports
-from ffd._simulate.result import result_of
-from ffd._simulate.scenario import Scenario, start
-from ffd.core._views.usage import grouped, usage_report
+from ffd.cli import main
 from ffd.core.spec import Checkpoint
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.simulate.live import Change, Snapshot
+from ffd.simulate.node_failures import NodeFailures, inventory_reports
+from ffd.simulate.result import result_of
+from ffd.simulate.scenario import Scenario, start
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.usage import grouped, usage_report
 
 HOUR = 3_600_000
 DAY = 24 * HOUR

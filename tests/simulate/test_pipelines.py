@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from support.differential import python_forms
 
-from ffd._cli import main
+from ffd.cli import main
 
 GPU = {"run": "true", "resources": {"gpus": 1}}  # It runs for the assumed hour.
 PLAN = {"run": "true", "outputs": {"n": "int", "f": "float", "ok": "bool", "s": "string", "j": "json"}}

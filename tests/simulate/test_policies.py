@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from ffd._cli.capacity.simulate import PRESETS
-from ffd._config.settings import Scheduling
-from ffd._simulate.inventory import read_nodes
-from ffd._simulate.scenario import Scenario, policy_of, read_workload, start
+from ffd.cli.capacity.simulate import PRESETS
+from ffd.host.config.settings import Scheduling
+from ffd.simulate.inventory import read_nodes
+from ffd.simulate.scenario import Scenario, policy_of, read_workload, start
 
 WORKLOAD = """\
 seed: 5

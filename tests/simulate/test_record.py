@@ -8,20 +8,20 @@ from typing import Any
 
 from support.simulate.worlds import S, job, lasts, world_of
 
-from ffd._simulate import measure
-from ffd._simulate.engine import UNBOUNDED, World
-from ffd._simulate.measure import Distribution, Series
-from ffd._simulate.record import Gang, Recorder
-from ffd._simulate.result import result_of
 from ffd.core import events as ev
-from ffd.core._state.apply import State
 from ffd.core.commands import Cancel
 from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.spec import Checkpoint, Timeouts
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour as Runs
-from ffd.testing._cluster import Cluster
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate import measure
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.simulate.measure import Distribution, Series
+from ffd.simulate.record import Gang, Recorder
+from ffd.simulate.result import result_of
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour as Runs
+from ffd.testing.cluster import Cluster
 
 
 def test_quantiles_are_exact_for_small_samples_and_approximate_for_large_ones() -> None:

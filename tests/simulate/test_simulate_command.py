@@ -15,15 +15,15 @@ import pytest
 from click.testing import CliRunner, Result
 
 from ffd import __version__ as ffd_version
-from ffd._cli import main
-from ffd._cli.session import Connect, Session
-from ffd._config.settings import Scheduling
-from ffd.core._limits import Limits
+from ffd.cli import main
+from ffd.cli.session import Connect, Session
+from ffd.core.limits import Limits
 from ffd.core.model import Rows
+from ffd.host.config.settings import Scheduling
 from ffd.protocol.shapes import SnapshotHead
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour as Runs
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour as Runs
+from ffd.testing.cluster import Cluster
 
 ROOT = Path(__file__).parents[2]
 GOLDEN = Path(__file__).parent / "golden"
@@ -116,9 +116,9 @@ def test_ctrl_c_stops_early_and_prints_partial_results(tmp_path: Path) -> None:
 # This script sends itself SIGINT after the first 1,000 simulation steps.
 INTERRUPTED = f"""
 import os, sys
-from ffd._cli import simulate
-from ffd._cli.main import main
-from ffd._simulate.engine import World
+from ffd.cli import simulate
+from ffd.cli.main import main
+from ffd.simulate.engine import World
 run = World.run
 def once(self, *arguments):
     more = run(self, *arguments)

@@ -7,17 +7,17 @@ import json
 import msgspec
 import pytest
 
-from ffd._cli.authoring import fit_check
-from ffd._simulate.engine import UNBOUNDED, World
-from ffd._simulate.estimate import Estimates
-from ffd._simulate.jsonl import read_jsonl
-from ffd._simulate.record import Recorder
-from ffd._view.document import readable
+from ffd.cli.authoring import fit_check
 from ffd.core import events as ev
-from ffd.core._state.apply import State
 from ffd.core.pages import NodePage
 from ffd.core.reports import InventoryReported
-from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.core.state.apply import State
+from ffd.display.document import readable
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.simulate.estimate import Estimates
+from ffd.simulate.jsonl import read_jsonl
+from ffd.simulate.record import Recorder
+from ffd.testing.builders import from_yaml, nodes, submit
 
 RL = """
 tasks:

@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ffd._cli.capacity.simulate import FORMATS as OFFERED
-from ffd._simulate.diagnostics import InvalidInput
-from ffd._simulate.inventory import read_nodes
-from ffd._simulate.result import result_of
-from ffd._simulate.scenario import FORMATS, Scenario, read_workload, start
-from ffd._simulate.trace import TRACE_FORMATS
-from ffd._simulate.workload import Workload
+from ffd.cli.capacity.simulate import FORMATS as OFFERED
 from ffd.core.spec import Spec
 from ffd.errors import Refusal
-from ffd.plugins._support.simulated_task import Behaviour
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.diagnostics import InvalidInput
+from ffd.simulate.inventory import read_nodes
+from ffd.simulate.result import result_of
+from ffd.simulate.scenario import FORMATS, Scenario, read_workload, start
+from ffd.simulate.trace import TRACE_FORMATS
+from ffd.simulate.workload import Workload
 
 EXAMPLES = Path(__file__).parents[2] / "config" / "examples" / "simulate"
 NODES = read_nodes("2x8:H100")

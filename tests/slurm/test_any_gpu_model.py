@@ -7,7 +7,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ffd.core._cluster.substitute_gpus import is_substitute
+from ffd.core.cluster.substitute_gpus import is_substitute
 from ffd.core.effects import _BatchWaiting
 from ffd.core.spec import Gang
 from ffd.plugins._runtime.slurm import commands, sbatch
@@ -17,7 +17,7 @@ from ffd.plugins._runtime.slurm.pool_health import PoolHealth
 from ffd.plugins._runtime.slurm.pools import pools_of
 from ffd.plugins._runtime.slurm.protocol import Request
 from ffd.plugins._runtime.slurm.settings import PoolSettings, SlurmSettings
-from ffd.testing._builders import gpus
+from ffd.testing.builders import gpus
 
 GRES = {
     **dict.fromkeys(("h0", "h1", "h2"), "gpu:h100:8"),

@@ -13,7 +13,6 @@ import pytest
 import ffd
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import ReplicaExited, ReplicaStarted
-from ffd.plugins._logs.files import FileLogs
 from ffd.plugins._runtime.lost_output import CUT, UNREAD
 from ffd.plugins._runtime.slurm import layout, planner, protocol, replicas, workers
 from ffd.plugins._runtime.slurm.allocations import Allocations
@@ -24,6 +23,7 @@ from ffd.plugins._runtime.slurm.preparations import Preparations
 from ffd.plugins._runtime.slurm.scripts import wrapper_client
 from ffd.plugins._runtime.slurm.scripts.job_log import Disk, JobLog
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
+from ffd.plugins.logs.files import FileLogs
 
 KEY = (AttemptId(1, "a", 0, 1), 0)
 HOUR_MS = 3_600_000
@@ -41,7 +41,7 @@ def one_job(directory: Path, size: int) -> tuple[Allocations, Job]:
 
 
 def full_disk():
-    return mock.patch("ffd.plugins._logs.files._write", side_effect=OSError(28, "No space left on device"))
+    return mock.patch("ffd.plugins.logs.files._write", side_effect=OSError(28, "No space left on device"))
 
 
 def test_disconnected_workers_share_one_listing(tmp_path):

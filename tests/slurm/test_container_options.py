@@ -10,7 +10,7 @@ import pytest
 from ffd.plugins._runtime.local.container import Container
 from ffd.plugins._runtime.local.exec_monitor import CONTAINER, in_container
 from ffd.plugins._runtime.local.images import Images
-from ffd.testing._builders import gpus
+from ffd.testing.builders import gpus
 
 
 def wrap(directory, program, variables, **fields):

@@ -7,18 +7,18 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from ffd.core._cluster.batch_pools import pack, usable_ms
-from ffd.core._cluster.capacity import ClusterCapacity
-from ffd.core._role_request import joined
-from ffd.core._scheduler.fit.placement import find_places
+from ffd.core.cluster.batch_pools import pack, usable_ms
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.effects import _BatchWaiting
+from ffd.core.role_request import joined
+from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources
 from ffd.errors import WrongSettings
 from ffd.plugins._runtime.slurm import commands
 from ffd.plugins._runtime.slurm.planner import Holding, Refusals, as_elastic, key_of, plan
 from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, pools_of
 from ffd.plugins._runtime.slurm.settings import PoolSettings, SlurmSettings
-from ffd.testing._builders import gpus
+from ffd.testing.builders import gpus
 
 HOUR_MS = 3_600_000
 SINFO = "\n".join(

@@ -15,7 +15,7 @@ from support.differential.random_workflows import MAIN_FILE, Options, random_pro
 from support.servers.slurm import ACCOUNTING, LOGIN, UID, kill
 from support.slurm.slurm_user import slurm_user, until
 
-from ffd.core._document.sbatch import EXCLUDED_FIELDS
+from ffd.compiler.sbatch import EXCLUDED_FIELDS
 from ffd.plugins._runtime.slurm.scripts.poller import ACCOUNTING_POLLS_COUNT
 
 SETTINGS = '[slurm]\npoll_ms = "2s"\n'

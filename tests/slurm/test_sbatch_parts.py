@@ -9,8 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from ffd._host.variables import slurm_settings
-from ffd.core._workflow.retries.retry_rules import FINAL_CAUSES
+from ffd.core.workflow.retries.retry_rules import FINAL_CAUSES
+from ffd.host.variables import slurm_settings
 from ffd.plugins._runtime.slurm.scripts.history import History
 from ffd.plugins._runtime.slurm.scripts.output_files import Position, paths_of, read_lines
 from ffd.plugins._runtime.slurm.scripts.status import Description, Row, _queued_row

@@ -12,7 +12,6 @@ import time
 import pytest
 
 from ffd.core.model import AttemptId
-from ffd.plugins._logs.files import FileLogs
 from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, trim
 from ffd.plugins._runtime.slurm import journal, protocol, tls
 from ffd.plugins._runtime.slurm.guard import Lease
@@ -21,6 +20,7 @@ from ffd.plugins._runtime.slurm.node_runtime import has_shared_locks
 from ffd.plugins._runtime.slurm.preparations import Preparations
 from ffd.plugins._runtime.slurm.replicas import Replicas
 from ffd.plugins._runtime.slurm.workers import Worker
+from ffd.plugins.logs.files import FileLogs
 
 KEY = (AttemptId(1, "a", 0, 1), 0)
 

@@ -131,7 +131,7 @@ class PageRunner:
     def _start(self, words: list[str]) -> None:
         assert self.daemon is None
         self.daemon = subprocess.Popen(
-            [sys.executable, "-m", "ffd._cli.main", *words], cwd=self.home / "work", env=self.environment,
+            [sys.executable, "-m", "ffd.cli.main", *words], cwd=self.home / "work", env=self.environment,
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True,
         )  # fmt: skip
         assert self.daemon.stderr is not None

@@ -1,6 +1,6 @@
 """A pytest plugin that runs `ffd` commands in processes that are forked from one that has already imported ffd.
 
-`run_ffd("ls", env=env)` gives the same result as `subprocess.run` with `python -W error -m ffd._cli.main ls`, but saves
+`run_ffd("ls", env=env)` gives the same result as `subprocess.run` with `python -W error -m ffd.cli.main ls`, but saves
 the second that the imports take. Start a new interpreter instead if a test needs a pipe, a terminal, a signal, or a
 variable that Python reads at startup, such as PYTHONPATH.
 
@@ -26,10 +26,10 @@ from pathlib import Path
 
 TIMEOUT_S = 120  # in addition to the command's own --timeout
 PRELOADED = (
-    "anyio._backends._asyncio", "anyio._core._sockets", "ffd._cli.lifecycle.temporary", "ffd._cli.main",
-    "ffd._cli.running.one_line.results", "ffd._cli.running.run", "ffd._daemon.app", "ffd._daemon.bootstrap",
-    "ffd._source", "ffd.client._client", "ffd.core._explain.answers", "ffd.plugins._runtime.local.runtime",
-    "ffd.plugins._store.sqlite.store",
+    "anyio._backends._asyncio", "anyio._core._sockets", "ffd.cli.lifecycle.temporary", "ffd.cli.main",
+    "ffd.cli.running.one_line.results", "ffd.cli.running.run", "ffd.daemon.app", "ffd.daemon.bootstrap",
+    "ffd.compiler.source", "ffd.client.client", "ffd.views.explain.answers", "ffd.plugins._runtime.local.runtime",
+    "ffd.plugins.store.sqlite.store",
 )  # fmt: skip
 SERVER_ENV = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}  # a copy from before any test changes it
 idle_servers: list[subprocess.Popen[str]] = []
@@ -78,9 +78,9 @@ def serve() -> None:
     gc.disable()
     for module in PRELOADED:
         importlib.import_module(module)
-    for command in sys.modules["ffd._cli.main"].COMMANDS.values():
+    for command in sys.modules["ffd.cli.main"].COMMANDS.values():
         if command.target.startswith(("running.", "viewing.")):
-            importlib.import_module(f"ffd._cli.{command.target.partition(':')[0]}")
+            importlib.import_module(f"ffd.cli.{command.target.partition(':')[0]}")
     gc.freeze()
     gc.enable()
     for line in sys.stdin:
@@ -105,7 +105,7 @@ def become_command(directory: Path) -> None:
     faulthandler.register(signal.SIGALRM, 2, chain=True)
     own_timeout = re.search(r" --timeout (\d+)s\b", " ".join(sys.argv))
     signal.alarm(TIMEOUT_S + (int(own_timeout[1]) if own_timeout else 0))
-    sys.modules["ffd._cli.main"].main()
+    sys.modules["ffd.cli.main"].main()
 
 
 if __name__ == "__main__":

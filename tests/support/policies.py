@@ -11,13 +11,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from ffd._policy.file import PolicyFile
-from ffd._policy.limits import Rows, chain
-from ffd.core._quota import tenant_rules
-from ffd.core._quota.admission import check_quota
-from ffd.core._quota.budgets import BUDGETS
-from ffd.core._quota.tenant_tree import Tenant, TenantTree
+from ffd.cli.policy.file import PolicyFile
+from ffd.cli.policy.limits import Rows, chain
 from ffd.core.model import TenantRow
+from ffd.core.quota import tenant_rules
+from ffd.core.quota.admission import check_quota
+from ffd.core.quota.budgets import BUDGETS
+from ffd.core.quota.tenant_tree import Tenant, TenantTree
 
 TENANTS = ("/", "a", "a/x", "a/y", "a/x/deep", "b", "b/z", "c")
 RESOURCES = ("gpus", "gpus/H100")

@@ -21,7 +21,7 @@ from functools import cache, wraps
 import pytest
 from hypothesis import is_hypothesis_test
 
-from ffd.testing import _postgres
+from ffd.testing import postgres as _postgres
 
 CI_TIMEOUT_S, FULL_TIMEOUT_S = 600, 3_600
 BY_PATH = {

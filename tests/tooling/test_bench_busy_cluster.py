@@ -7,7 +7,7 @@ import pytest
 from bench.busy_cluster import simulate
 from bench.busy_cluster.ledger import KEPT, pack
 from bench.busy_cluster.workload import Scenario
-from ffd.core._policy import Policy
+from ffd.core.policy import Policy
 
 
 def test_waiting_gangs_fill_only_the_free_gpus_on_which_they_fit():

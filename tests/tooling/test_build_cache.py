@@ -56,8 +56,8 @@ def test_only_a_failed_download_counts_as_unavailable() -> None:
 @pytest.mark.slow
 def test_the_core_depends_only_on_its_imports() -> None:
     inputs = wheel.core_inputs()
-    assert {steps.REPOSITORY / "ffd" / name for name in ("core/_step.py", "core/model.py", "errors.py")} <= set(inputs)
-    assert not [path for path in inputs if "/ffd/_cli/" in str(path) or "/ffd/_daemon/" in str(path)]
+    assert {steps.REPOSITORY / "ffd" / name for name in ("core/step.py", "core/model.py", "errors.py")} <= set(inputs)
+    assert not [path for path in inputs if "/ffd/cli/" in str(path) or "/ffd/daemon/" in str(path)]
 
 
 def test_the_wheel_has_the_current_sources_and_the_cached_extensions(tmp_path: Path) -> None:

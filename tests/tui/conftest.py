@@ -11,8 +11,8 @@ import pytest
 from support.tui.fake_client import NOW_MS, FakeClient
 from support.tui.tui_driver import Driver, Open, wait_for_idle_loop
 
-from ffd.client._client import Client
-from ffd.tui._app import Dashboard
+from ffd.client.client import Client
+from ffd.tui.app import Dashboard
 
 
 @pytest.fixture

@@ -14,14 +14,14 @@ from support.servers.smtp import mail_server
 from support.tui.tui_driver import Driver
 from support.waiting import eventually_async
 
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.pages import NodePage
+from ffd.daemon import bootstrap
+from ffd.host.config import settings
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
-from ffd.tui._app import Dashboard
-from ffd.tui._screens import logs
+from ffd.tui.app import Dashboard
+from ffd.tui.screens import logs
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.process]
 

@@ -14,10 +14,10 @@ from ffd.core.commands import Done
 from ffd.core.overview_pages import Alert, MapNode, OverviewPage
 from ffd.core.pages import NodePage, RetryPage, RetryTaskPage, StreakPage, WorkflowPage
 from ffd.protocol.shapes import LogLines
-from ffd.tui import _log_search
-from ffd.tui._bulk import BulkAction
-from ffd.tui._tenant_styles import TenantStyles
-from ffd.tui._widgets.rack_map import cells_of
+from ffd.tui import log_search as _log_search
+from ffd.tui.bulk import BulkAction
+from ffd.tui.tenant_styles import TenantStyles
+from ffd.tui.widgets.rack_map import cells_of
 
 pytestmark = pytest.mark.anyio
 

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from support.tui.fake_client import FAILED, FakeClient, nodes, tasks, workflows
 from support.tui.tui_driver import Driver, Open
 
-from ffd._cli.viewing import why
+from ffd.cli.viewing import why
 from ffd.core.overview_pages import RackPage
 from ffd.core.pages import AnswerPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
-from ffd.tui._screens.frame import Frame
-from ffd.tui._widgets.table import natural_key
+from ffd.tui.screens.frame import Frame
+from ffd.tui.widgets.table import natural_key
 
 pytestmark = pytest.mark.slow
 

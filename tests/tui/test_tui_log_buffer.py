@@ -6,7 +6,7 @@ from rich.style import Style
 from textual.app import App
 
 from ffd.protocol.shapes import LogLines
-from ffd.tui._widgets import log
+from ffd.tui.widgets import log
 
 
 def test_lines_are_dropped_only_above_the_limit(monkeypatch):

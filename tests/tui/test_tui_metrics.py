@@ -9,8 +9,8 @@ import pytest
 from support.tui.fake_client import FakeClient
 from support.tui.tui_driver import Open
 
-from ffd._demo.curves import DemoSeries
-from ffd._demo.logs import AttemptLog
+from ffd.cli.demo.curves import DemoSeries
+from ffd.cli.demo.logs import AttemptLog
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.protocol.series_shapes import Series, SeriesPage

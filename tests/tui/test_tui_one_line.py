@@ -10,8 +10,8 @@ from support.curves.ranked_sweep import run_jobs
 from support.tui.tui_driver import SOON_S, WAIT_S, Driver
 from support.web import web_daemon
 
-from ffd.client._client import Client
-from ffd.tui._app import Dashboard
+from ffd.client.client import Client
+from ffd.tui.app import Dashboard
 
 pytestmark = [pytest.mark.full, pytest.mark.anyio, pytest.mark.process]
 

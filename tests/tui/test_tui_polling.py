@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from ffd._view.refs import Target
 from ffd.core.pages import Explain
-from ffd.tui._screens import why
+from ffd.display.refs import Target
+from ffd.tui.screens import why
 
 pytestmark = pytest.mark.anyio
 

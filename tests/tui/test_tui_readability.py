@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from support.tui.fake_client import FakeClient, overview
 from support.tui.tui_driver import Open
 
-from ffd._view import terminal
 from ffd.core.overview_pages import Alert, MapNode, OverviewPage, PendingGroup, RackPage, TenantUse
 from ffd.core.pages import WorkflowPage
-from ffd.tui._screens import runs
-from ffd.tui._screens.overview_tables import pending_total
-from ffd.tui._tenant_styles import TenantStyles
-from ffd.tui._widgets.rack_map import cells_of
-from ffd.tui._widgets.table import shorten_name
-from ffd.tui._widgets.timeline import Timeline
+from ffd.display import terminal
+from ffd.tui.screens import runs
+from ffd.tui.screens.overview_tables import pending_total
+from ffd.tui.tenant_styles import TenantStyles
+from ffd.tui.widgets.rack_map import cells_of
+from ffd.tui.widgets.table import shorten_name
+from ffd.tui.widgets.timeline import Timeline
 
 pytestmark = pytest.mark.anyio
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 WAIT_S = 90.0
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 ESCAPE_SEQUENCES = re.compile(rb"\x1b\][^\x07\x1b]*(\x07|\x1b\\)|\x1b[\[(][0-9;?<>=$]*[ -/]*[@-~]|\x1b[@-Z=>]")
 
 

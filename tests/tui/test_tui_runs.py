@@ -12,14 +12,14 @@ from msgspec.structs import replace
 from support.tui.fake_client import ACTIONS, FakeClient, overview, racks
 from support.tui.tui_driver import Open
 
-from ffd._cli.viewing import tui
-from ffd._view.refs import parse
+from ffd.cli.viewing import tui
 from ffd.core.overview_pages import MapNode, OverviewPage, RackPage, TenantUse
 from ffd.core.pages import FailureArtifactPage, ItemPage, TaskPage, WorkflowPage
+from ffd.display.refs import parse
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
-from ffd.tui._overview_layout import regions
-from ffd.tui._shell_command import shell_command
+from ffd.tui.overview_layout import regions
+from ffd.tui.shell_command import shell_command
 
 pytestmark = pytest.mark.anyio
 

@@ -9,7 +9,7 @@ import anyio
 import pytest
 from support.tui.tui_driver import Open
 
-from ffd.tui._widgets.question import Question
+from ffd.tui.widgets.question import Question
 
 pytestmark = pytest.mark.full
 

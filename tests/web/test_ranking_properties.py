@@ -16,7 +16,7 @@ from support.forked_cli import run_ffd
 from support.waiting import eventually
 from support.web import web_daemon
 
-from ffd._cli.running.remove_files import best_trials
+from ffd.cli.running.remove_files import best_trials
 from ffd.client import Client
 
 pytestmark = [pytest.mark.full, pytest.mark.server]

@@ -10,7 +10,7 @@ from support.waiting import eventually
 from support.web import chromium, web_daemon
 from support.web.web_daemon import request
 
-from ffd.core._document.compile import PYTHON_LABEL
+from ffd.compiler.compile import PYTHON_LABEL
 
 pytestmark = pytest.mark.server
 

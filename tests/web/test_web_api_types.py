@@ -11,11 +11,11 @@ import textwrap
 from pathlib import Path
 from typing import Any
 
-import ffd._web
-from ffd._api.http.openapi import describe
-from ffd._api.http.routes import ROUTES
+import ffd.api.web
+from ffd.api.http.openapi import describe
+from ffd.api.http.routes import ROUTES
 
-STATIC = Path(ffd._web.__file__).parent / "static"
+STATIC = Path(ffd.api.web.__file__).parent / "static"
 SCALARS = {"string": "string", "integer": "number", "number": "number", "boolean": "boolean", "null": "null"}
 
 

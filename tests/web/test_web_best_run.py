@@ -12,7 +12,7 @@ from support.waiting import eventually
 from support.web import chromium, web_daemon
 from support.web.web_daemon import request
 
-from ffd._daemon.jobs import retention
+from ffd.daemon.jobs import retention
 
 pytestmark = [pytest.mark.full, pytest.mark.server]
 

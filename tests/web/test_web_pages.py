@@ -280,7 +280,7 @@ def test_actions_ask_first_and_fit_a_phone(daemon, browser):
 
 @pytest.mark.full
 def test_a_wide_graph_is_collapsed_and_an_archived_run_opens(page, monkeypatch):
-    monkeypatch.setattr("ffd._daemon.jobs.retention.FIRST_MS", 100)
+    monkeypatch.setattr("ffd.daemon.jobs.retention.FIRST_MS", 100)
     tasks = {f"part_{number}": {"run": "a", "needs": ["first"]} for number in range(20)}
     tasks |= {"last": {"run": "a", "needs": ["first", *tasks]}, "first": {"run": "a"}}
     tables = {"archive": {"enabled": True}, "retention": {"success_ms": 1}}

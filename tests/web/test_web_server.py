@@ -15,14 +15,14 @@ from support.servers.lifecycle import free_ports
 from support.web import web_daemon
 from support.web.web_daemon import WAITS, request
 
-from ffd._cli.main import main
-from ffd._cli.viewing import web_proxy as proxy_module
-from ffd._config import settings
-from ffd._daemon.series.curves import Curve
-from ffd._web.site import CONTENT_TYPES, STATIC_DIR, Site
+from ffd.api.web.site import CONTENT_TYPES, STATIC_DIR, Site
+from ffd.cli.main import main
+from ffd.cli.viewing import web_proxy as proxy_module
+from ffd.daemon.series.curves import Curve
 from ffd.errors import Refusal
-from ffd.plugins._sinks.webhook import WebhookSink
+from ffd.host.config import settings
 from ffd.plugins.event_sink import Message, PublicEvent, SinkContext, SinkSettings
+from ffd.plugins.sinks.webhook import WebhookSink
 
 pytestmark = pytest.mark.process
 
@@ -125,7 +125,7 @@ def test_notifications_carry_the_link(form, field, start, monkeypatch):
 def test_the_policy_allows_only_a_providers_own_endpoints(monkeypatch):
     found = {"token_endpoint": "https://tokens.test/t", "revocation_endpoint": "https://a;script-src/r"}
     monkeypatch.setattr("ffd._portable.oauth.discover", lambda issuer, ca_file: found)
-    monkeypatch.setattr("ffd._web.site.DISCOVERY_WAIT_S", 120)
+    monkeypatch.setattr("ffd.api.web.site.DISCOVERY_WAIT_S", 120)
     (provider,) = Site([SimpleNamespace(issuer="https://sso.test:8443/realm", ca_file="")])._providers
     assert anyio.run(provider.origins) == {"https://sso.test:8443", "https://tokens.test"}
 

@@ -21,11 +21,11 @@ from support.servers.nginx import Nginx
 from support.web import chromium, web_daemon
 from support.web.web_daemon import WAITS, request
 
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = [pytest.mark.server, pytest.mark.safety]
 
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 CANCEL = """async (id) => {
   const { authorize } = await import("./session.js");
   return (await fetch(`../api/v1/workflows/${id}:cancel`, { method: "POST", headers: await authorize() })).status;

@@ -9,7 +9,7 @@ import pytest
 from support.web import chromium, web_daemon
 from support.web.web_daemon import request
 
-from ffd.client._tracker_links import parse_links
+from ffd.client.tracker_links import parse_links
 
 pytestmark = [pytest.mark.full, pytest.mark.server]
 

@@ -110,7 +110,7 @@ def assemble(directory: Path, toolchain: Path, runtime: Path, wheel: Path) -> No
     for path in (root / "bin/ffd", *root.glob(f"{STDLIB}/site-packages/*.dist-info/direct_url.json")):
         path.unlink()  # These files name the build directory.
     compile_bytecode(root, root / STDLIB / "site-packages/ffd")
-    (root / "ffd-bundle").touch()  # See `ffd._host.installation`.
+    (root / "ffd-bundle").touch()  # See `ffd.host.installation`.
     check_binaries(root, toolchain)
 
 

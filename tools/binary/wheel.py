@@ -4,7 +4,7 @@
                                                                        ├──► wheel
     all sources ─────────────────────────────► plain wheel (seconds) ──┘
 
-An edit in `ffd/_cli` thus repeats only the quick steps. `./dev wheel` runs this script, which also unpacks the wheel in
+An edit in `ffd/cli` thus repeats only the quick steps. `./dev wheel` runs this script, which also unpacks the wheel in
 `.compiled`, next to links to the tests, docs and benchmarks.
 """
 

@@ -6,7 +6,7 @@ The daemon extends the grace period of such a task, and the wrapper keeps the ex
                  the program may exit earlier   the wrapper kills the program      the runtime kills the wrapper
 
 Nothing here changes how the attempt ends. A problem only goes to the log, and the wrapper exits as the program did.
-`ffd.core._handlers.failure_artifacts` describes the daemon's side.
+`ffd.core.handlers.failure_artifacts` describes the daemon's side.
 
 The replicas of a gang cannot rely on each other at this point, so each stores its own copy, and nothing is merged.
 A path that they share is stored by rank 0, once the other programs have ended.
@@ -26,11 +26,11 @@ from ffd._portable.process_tree import ProgramProcesses
 from ffd._runner.replaced_link import follow_moved_link
 from ffd._runner.setup import Setup, StagingError, failing_as
 from ffd.errors import FfdError
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.artifacts.store import Artifact
-    from ffd.sdk._blobs.transfer import Stored
+    from ffd.sdk.blobs.transfer import Stored
 
 NOT_FAILURES = ("preempted", "leader-done")  # the task runs again as soon as it can, or has succeeded
 CANCELLED = ("cancelled", "item-cancelled")

@@ -22,8 +22,8 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd._runner.artifacts.room import copy_source
 from ffd._runner.setup import Setup
 from ffd.errors import Refusal
-from ffd.sdk._http.blocking_retries import NEEDS_REPAIR
-from ffd.sdk.lines import notice
+from ffd.sdk.http.blocking_retries import NEEDS_REPAIR
+from ffd.sdk.task_api.lines import notice
 
 MAX_WAIT_S = 24 * 3600.0
 POLL_S = 15.0

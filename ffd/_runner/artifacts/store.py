@@ -38,9 +38,9 @@ from ffd._runner.artifacts.space_wait import wait_after_success
 from ffd._runner.s3 import transfers
 from ffd._runner.setup import Setup, StagingError, failing_as, signatures
 from ffd.sdk._authoring.returned_files import collect_returned, send_returned
-from ffd.sdk._blobs.manifest import DIRECTORY, Entry
-from ffd.sdk._blobs.transfer import Stored, chunks_of, download, scan_tree, upload_entries, uri_of
-from ffd.sdk.lines import notice
+from ffd.sdk.blobs.manifest import DIRECTORY, Entry
+from ffd.sdk.blobs.transfer import Stored, chunks_of, download, scan_tree, upload_entries, uri_of
+from ffd.sdk.task_api.lines import notice
 
 _CHANGES = ".changes"  # ends the name of the part that has a replica's `InitialFiles.changes`
 _FAILED, _FAILURE_CHARS = "failed ", 380  # starts the text that a replica sends if it has no digest to send

@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 
 from ffd._runner.daemon_link import DaemonLink
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 
 def earlier_extremes(has_checkpoint: bool, name: str, first_step: int | None) -> list[float]:

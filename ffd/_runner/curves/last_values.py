@@ -30,15 +30,15 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 from ffd.errors import FfdError
-from ffd.sdk._masking import mask_names
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
+from ffd.sdk.task_api.masking import mask_names
 
 MAX_METRICS_COUNT = 512  # more than a daemon keeps by default
 MAX_WITH_COPIES_COUNT = 128  # beyond this many metrics, copies would take too much of the daemon's room
 EXTREMES = {"_min": min, "_max": max}  # by the suffix of an output's name
 MAX_NAME_CHARS = 256
 MAX_NOTICES_COUNT = 20
-UNKNOWN = "?"  # replaces an output's value if it is in doubt; must match `core._workflow.metric_outputs`
+UNKNOWN = "?"  # replaces an output's value if it is in doubt; must match `core.workflow.metric_outputs`
 
 
 class Writer(NamedTuple):

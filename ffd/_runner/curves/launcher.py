@@ -35,7 +35,7 @@ from ffd._runner.curves.reader import (
     main,
 )
 from ffd._runner.processes import WAIT_S, may_hold_output
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.setup import Setup

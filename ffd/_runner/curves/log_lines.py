@@ -24,7 +24,7 @@ from contextlib import contextmanager
 
 from ffd._portable.report_lines import SIGN_WARNING
 from ffd._runner.curves.last_values import LastValues, Writer
-from ffd.sdk._masking import mask_names, mask_output
+from ffd.sdk.task_api.masking import mask_names, mask_output
 
 MAX_LINE_BYTES = 1 << 20
 LINE_CPU_S = 0.5  # A line is given up after between one and two times this much CPU time.

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from typing import Any
 
 from ffd.errors import FfdError
-from ffd.sdk._reporting.points import BATCH_NAMES_COUNT, PointBuffer
-from ffd.sdk._reporting.report_schedule import Pace, ReportSchedule
 from ffd.sdk.errors import Superseded
-from ffd.sdk.lines import notice
+from ffd.sdk.reporting.points import BATCH_NAMES_COUNT, PointBuffer
+from ffd.sdk.reporting.report_schedule import Pace, ReportSchedule
+from ffd.sdk.task_api.lines import notice
 
 PROCESS = 1 << 20  # above every local rank, so that a metric that the program reports itself takes precedence
 BUFFER_BYTES = 8 << 20  # for each group of metrics

@@ -25,7 +25,7 @@ import sys
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn
 
-from ffd.sdk._masking import mask_for_display
+from ffd.sdk.task_api.masking import mask_for_display
 
 MAX_DUMP_BYTES = 64 << 20  # The default of 2,000 entries takes about 1 MiB.
 MAX_MEMORY_BYTES = 1 << 30

@@ -14,7 +14,7 @@ from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.flight_recorder.dumps import MISSING, RECORDER_OFF, UNKNOWN, Job, RankState
 from ffd._runner.setup import Setup
 from ffd.errors import FfdError
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 PREFIX_VARIABLES = ("TORCH_FR_DUMP_TEMP_FILE", "TORCH_NCCL_DEBUG_INFO_TEMP_FILE")  # The first that is set applies.
 OLD_PREFIX = "/tmp/nccl_trace_rank_"  # the default before PyTorch 2.7

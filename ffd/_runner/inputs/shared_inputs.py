@@ -13,7 +13,7 @@ from ffd._runner.inputs.input_store import Entry, InputStore
 from ffd._runner.inputs.private_tree import PrivateTree, remove_abandoned
 from ffd._runner.setup import Setup, StagingError, failing_as
 from ffd.errors import Refusal
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 MAX_SHARED_COUNT = 200  # further inputs of a replica are copied, because each lock takes a file descriptor
 MAX_LINKED_COUNT = 50_000  # files and directories of one input; on NFS, linking more would take minutes

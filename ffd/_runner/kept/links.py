@@ -30,7 +30,7 @@ from ffd._runner.kept.files import (
     link_tree,
     with_contents,
 )
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 DELETED = ".deleted"  # the suffix of links that are being deleted
 UNSETTLED = ".unsettled"  # the suffix of links to a checkpoint that may not be complete

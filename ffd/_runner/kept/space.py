@@ -7,7 +7,7 @@ A link costs nothing while the program still has the file. With a limit of 20 GB
     c-20         no                   10 GB
     c-30         yes                  0, so it is kept; once the program deletes it, one of the three is evicted
 
-The daemon says in which order to evict (`ffd.core._workflow.checkpoints.ranking`). A save cannot wait for the daemon,
+The daemon says in which order to evict (`ffd.core.workflow.checkpoints.ranking`). A save cannot wait for the daemon,
 so the wrapper evicts by the last order that it got, and reports afterwards. Spare checkpoints go early, but any
 other only if the next save would not fit (see `next_save`).
 """

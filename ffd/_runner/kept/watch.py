@@ -18,7 +18,7 @@ from ffd._runner.kept.links import MAX_PAUSE_S, MIN_PAUSE_S, CheckpointLinks
 from ffd._runner.kept.root import choose_root
 from ffd._runner.setup import Setup, StagingError
 from ffd.errors import FfdError
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 PAUSE_PER_SCAN_TIME = 20  # keeps the load on a slow file system low
 POLL_S = 5.0  # between the questions for released checkpoints

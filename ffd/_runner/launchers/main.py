@@ -34,7 +34,7 @@ from ffd._runner.launchers.replica import LauncherError, Replica, first_of, fore
 from ffd._runner.sidecar.environment import restore_environment
 from ffd._runner.wrapper import GROUP_SIGNALS, MESSAGE_CHARS, append_records, exit_as
 from ffd.errors import FfdError
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 LAUNCHERS: dict[str, type[Mpi | Ray]] = {"mpi": Mpi, "ray": Ray}
 # After losing a worker, the leader waits this long for ffd to stop it. The attempt then fails with the worker's own

@@ -42,8 +42,8 @@ from ffd._runner.launchers.replica import (
     socket_directory,
     start_process,
 )
-from ffd.sdk._reporting.local_rank import MPI_RANK_VARIABLES
-from ffd.sdk.lines import notice
+from ffd.sdk.reporting.local_rank import MPI_RANK_VARIABLES
+from ffd.sdk.task_api.lines import notice
 
 AGENT = """import json, socket, sys
 path, host, *words = sys.argv[1:]

@@ -52,7 +52,7 @@ from ffd._runner.python_env.system_packages import (
 from ffd._runner.python_env.uv_runner import Uv
 from ffd._runner.python_env.uv_settings import build_paths
 from ffd.errors import Refusal
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 HEADER = "# ffd: "
 _PIN = re.compile(r"([\w.-]+)==([^\s;]+)")

@@ -16,7 +16,7 @@ from pathlib import Path
 from ffd._runner.python_env.requirements_files import upwards
 from ffd._runner.python_env.uv_runner import Uv
 from ffd.errors import Refusal
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 _SETTING = re.compile(rb"""((?<![\w-])required-version["']?\s*=\s*)("[^"\n]+"|'[^'\n]+')""")
 _MISMATCH = re.compile(r"Required uv version `([^`]+)` does not match the running version `([^`]+)`")

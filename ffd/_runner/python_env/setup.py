@@ -31,7 +31,7 @@ from ffd._runner.python_env.build_inputs import RECORD_FILE, RUNS_FILE, current
 from ffd._runner.python_env.env_store import EnvStore
 from ffd._runner.setup import Setup, failing_as
 from ffd.errors import Refusal
-from ffd.sdk._blobs.transfer import download, parse_uri
+from ffd.sdk.blobs.transfer import download, parse_uri
 
 if TYPE_CHECKING:
     from ffd._runner.python_env.uv_runner import Uv
@@ -42,7 +42,7 @@ LOCK_FILE = "python-lock.txt"  # in $FFD_SPOOL_DIR, where the resolver task decl
 
 
 class PythonHost(TypedDict):
-    """How the runtime provides environments. See `ffd.plugins._support.python_envs`."""
+    """How the runtime provides environments. See `ffd.plugins.support.python_envs`."""
 
     envs_dir: str
     envs_bytes: int

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 
 from ffd.errors import Refusal
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 MIN_VERSION = (0, 13)  # an older uv in an image is not used
 PYPI = "--index-url https://pypi.org/simple"

@@ -8,7 +8,7 @@ from itertools import accumulate
 from typing import Any
 
 KEPT_COUNT = 20  # samples that wait to be sent; with 5 seconds each, more than the longest interval between reports
-MAX_COVERED_MS = 120_000  # as in `ffd.plugins._interfaces.use_samples`
+MAX_COVERED_MS = 120_000  # as in `ffd.plugins.interfaces.use_samples`
 MEANS = ("cpu_millis", "percent")  # All other values are peaks.
 
 Json = dict[str, Any]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ffd._portable.checkpoint_dir import INCOMING, REPLACING, CheckpointLink, is_inside
 from ffd._portable.credential_files import is_credential
 from ffd._runner.shell import FILES
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 POD_ENVS = ".envs"  # ffd's Python environments in a pod's home
 

@@ -25,7 +25,7 @@ from ffd._runner.shell.activity import Activity, foreground_job
 from ffd._runner.shell.files import collect_changes, find_changes
 from ffd._runner.shell.frames import EXIT, HELLO, KEYS, OUTPUT, READ_BYTES, SIZE, SOCKET, frame, take_frames
 from ffd._runner.shell.scrollback import KEPT_BYTES, Scrollback
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 SAMPLE_S = 10.0  # the longest time between two looks at the task's activity
 FAREWELL_S = 2.0  # how long a viewer has to read its last output

@@ -1,4 +1,4 @@
-"""The task wrapper's steps for a shell. `ffd.core._views.shell_source` describes the settings in the plan's `shell`."""
+"""The task wrapper's steps for a shell. `ffd.views.shell_source` describes the settings in the plan's `shell`."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from ffd._portable.checkpoint_dir import CheckpointLink, is_inside
 from ffd._runner.setup import Setup, failing_as
 from ffd._runner.shell import COMMAND, TASK_COMMAND
 from ffd._runner.shell.files import copy_checkpoint
-from ffd.sdk._blobs.transfer import download, parse_uri
-from ffd.sdk.lines import notice
+from ffd.sdk.blobs.transfer import download, parse_uri
+from ffd.sdk.task_api.lines import notice
 
 START = (
     "import sys; sys.path.append(sys.argv.pop(1)); "

@@ -7,8 +7,8 @@ import os
 
 from ffd._runner.artifacts import ARTIFACT
 from ffd._runner.artifacts.missing import missing_artifact_text
-from ffd.sdk.files import OutputFile
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.files import OutputFile
+from ffd.sdk.task_api.lines import notice
 
 
 def check_results(directory: str) -> int:

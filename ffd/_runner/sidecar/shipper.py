@@ -2,7 +2,7 @@
 
 The shipper stores nothing. Each response names the offset that the daemon needs next, which moves backwards if a new
 leader lacks the end of the log. It also says how long to wait, and how much to send
-(`ffd.plugins._interfaces.log_batches`).
+(`ffd.plugins.interfaces.log_batches`).
 
 When the task has exited, the shipper stops waiting between batches. If the daemon does not take the rest within
 `FINISH_S` of SIGTERM, the shipper prints it, so that the kubelet keeps it (`remainder`).
@@ -29,13 +29,13 @@ from ffd._runner.sampling.handover import SampleReader
 from ffd._runner.sidecar import remainder
 from ffd._runner.sidecar.spool import SpoolReader
 from ffd.errors import FfdError, why_unreachable
-from ffd.sdk._http.keep_alive import ConnectionPool
-from ffd.sdk._http.problems import error_of, parse_problem, parse_success
-from ffd.sdk._http.retry_after import delay_after
 from ffd.sdk.context import content_of, read_env
 from ffd.sdk.errors import Superseded
-from ffd.sdk.lines import notice
+from ffd.sdk.http.keep_alive import ConnectionPool
+from ffd.sdk.http.problems import error_of, parse_problem, parse_success
+from ffd.sdk.http.retry_after import delay_after
 from ffd.sdk.target import Target
+from ffd.sdk.task_api.lines import notice
 
 ROUTE = "/api/v1/task/log"
 RECEIPT_FIELDS = ("offset", "wait_ms", "quiet_ms", "max_bytes")

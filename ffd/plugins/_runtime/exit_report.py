@@ -10,11 +10,11 @@ from typing import Any
 
 import msgspec
 
-from ffd._host.read_recorder import LOG_BYTES
 from ffd._portable.non_finite import NULL_WARNING_KEY, with_nulls
-from ffd.core._causes.program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
+from ffd.core.causes.program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
 from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId, _ChangedInputs, _Doubt
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
+from ffd.host.read_recorder import LOG_BYTES
 from ffd.plugins._runtime import recorded_reads, submitted_hook
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.wrapper_report import MAX_ARTIFACT_LINES_BYTES, parse_artifacts

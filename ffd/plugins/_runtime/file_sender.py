@@ -1,4 +1,4 @@
-"""Write a file or a directory tree of a replica to stdout, for `ffd cp` (`ffd._cli.debugging.file_receiver`).
+"""Write a file or a directory tree of a replica to stdout, for `ffd cp` (`ffd.cli.debugging.file_receiver`).
 
 Each record is a line of JSON, and `data` is followed by that many bytes. Paths are relative to what was requested:
 

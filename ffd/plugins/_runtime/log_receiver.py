@@ -1,4 +1,4 @@
-"""Store the logs that replicas send in batches (`ffd.plugins._interfaces.log_batches`), and set their pace.
+"""Store the logs that replicas send in batches (`ffd.plugins.interfaces.log_batches`), and set their pace.
 
 A stored log is the replica's output, with a marker in place of each gap. Its size therefore tells how much has arrived,
 and nothing else is written for a batch. Only a gap, a note or the end of the log changes `<replica>.position`. For
@@ -19,14 +19,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from ffd._host.atomic_file import replace_file
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
-from ffd.plugins._interfaces import optional
-from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, Log, check_logs
-from ffd.plugins._support.file_io import Disk
+from ffd.plugins.interfaces import optional
+from ffd.plugins.interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins.ports import LogStore
+from ffd.plugins.support.file_io import Disk
 
 GAP = b"\n[ffd] lines may be missing here: the sidecar could not keep them\n"
 BATCHES_PER_S = 250  # For all logs together, while that keeps the wait between the next two limits.

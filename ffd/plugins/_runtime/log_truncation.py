@@ -23,7 +23,7 @@ from itertools import pairwise
 import anyio.to_thread
 import msgspec
 
-from ffd._host.atomic_file import replace_file
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.sparse_files import punch_hole
 
 MIN_CHECK_INTERVAL_S, MAX_CHECK_INTERVAL_S = 0.05, 0.5

@@ -1,4 +1,4 @@
-"""Set up the recording of a cached task's reads (`ffd._host.read_recorder`), and collect them when a replica ends."""
+"""Set up the recording of a cached task's reads (`ffd.host.read_recorder`), and collect them when a replica ends."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from string import Template
 
 from msgspec.structs import replace
 
-from ffd._host import read_recorder as recorder
-from ffd._host.file_changes.versions import ListingVersion, decode_listing, encode_version
-from ffd._host.read_recorder import CLOCK_TICK_NS
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.command_words import CODE_SUFFIXES, SETTINGS_SUFFIXES
 from ffd.core.effects import Launch
 from ffd.core.model import _Reads
 from ffd.core.reports import ReplicaExited
+from ffd.host import read_recorder as recorder
+from ffd.host.file_changes.versions import ListingVersion, decode_listing, encode_version
+from ffd.host.read_recorder import CLOCK_TICK_NS
 
 SUFFIX = ".reads"
 PATHS_COUNT = 50  # of each setting, because every process resolves them as it starts

@@ -1,7 +1,7 @@
 """Build the `sitecustomize` modules for `ffd stack`, for recording a task's reads and for its submitted text.
 
 Python imports the first `sitecustomize` on its path when it starts. These call
-`ffd._portable.stack_signal.register`, `ffd._host.read_recorder.start` and `ffd._host.submitted.hook.start`. Each then
+`ffd._portable.stack_signal.register`, `ffd.host.read_recorder.start` and `ffd.host.submitted.hook.start`. Each then
 gets out of the way: it imports the `sitecustomize` that it hides, and leaves nothing in `sys.modules`.
 """
 
@@ -73,13 +73,13 @@ def recorder_files() -> dict[str, bytes]:
     """Return the files of the directory that starts the recording of reads if it is first on PYTHONPATH."""
     return {
         FILE_NAME: (_START_TEMPLATE + _HAND_OVER).format(module=RECORDER_MODULE, is_beside_sdk=False).encode(),
-        f"{RECORDER_MODULE}.py": (Path(__file__).parents[2] / "_host/read_recorder.py").read_bytes(),
+        f"{RECORDER_MODULE}.py": (Path(__file__).parents[2] / "host/read_recorder.py").read_bytes(),
     }
 
 
 def submitted_files() -> dict[str, bytes]:
     """Return the files of the directory that gives Python the submitted text if it is on PYTHONPATH."""
-    package = Path(__file__).parents[2] / "_host/submitted"
+    package = Path(__file__).parents[2] / "host/submitted"
     return {
         FILE_NAME: (_START_TEMPLATE + _HAND_OVER).format(module=SUBMITTED_MODULE, is_beside_sdk=False).encode(),
         f"{SUBMITTED_MODULE}.py": (package / "hook.py").read_bytes(),

@@ -1,6 +1,6 @@
 """Read the Python stacks of one replica's processes, and print them as JSON (see `ffd.protocol.stack_shapes`).
 
-`ffd._api.operations.stack_capture` sends this module, `_support.py_spy` and `masker` to a Python interpreter
+`ffd.api.operations.stack_capture` sends this module, `support.py_spy` and `masker` to a Python interpreter
 inside the replica, so it may import nothing else outside the standard library. It needs Linux and Python 3.8.
 
 Each process is read from outside with py-spy if possible. Otherwise it gets a signal, but only if
@@ -34,7 +34,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd._portable.masker import log_masker
-from ffd.plugins._support.py_spy import read_processes
+from ffd.plugins.support.py_spy import read_processes
 
 DUMP_FILE = re.compile(r".*/ffd-stacks-[0-9a-f]+ \(deleted\)")
 HEADER = "Stack (most recent call first):"

@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from ffd._portable.keepalive import keepalive_interval_ms
-from ffd.core._packed_env import artifact_variable
 from ffd.core.effects import Launch
+from ffd.core.packed_env import artifact_variable
 from ffd.plugins._runtime.gang_roles import service_plan
 from ffd.plugins._runtime.shell_wrapper.artifact_history import EARLIER_FILES
 from ffd.plugins._runtime.shell_wrapper.artifacts import writing_ranks
-from ffd.plugins._support.tenant_policy import tenant_name
+from ffd.plugins.support.tenant_policy import tenant_name
 
 PLAN_VARIABLE_CHARS = 100_000
 START = """import sys

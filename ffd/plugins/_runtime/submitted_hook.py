@@ -1,4 +1,4 @@
-"""Set up a replica's hook for submitted text (`ffd._host.submitted.hook`), and read its journal at the exit.
+"""Set up a replica's hook for submitted text (`ffd.host.submitted.hook`), and read its journal at the exit.
 
 | The journal shows                                                 | A replica that exits with 0                   |
 |-------------------------------------------------------------------|-----------------------------------------------|
@@ -16,16 +16,16 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from ffd._host.file_changes.submitted import doubt_about_edits
-from ffd._host.submitted import hook, texts
-from ffd._host.submitted.languages import is_foreign_code
-from ffd._host.submitted.search import SOURCE_SUFFIXES
 from ffd._portable.command_words import CODE_SUFFIXES
-from ffd.core._text import some
-from ffd.core._workflow.doubts import new_doubt
-from ffd.core._workflow.same_work import EDITED_FILES_WARNING
 from ffd.core.effects import Launch, _Submitted, _SubmittedFile
 from ffd.core.reports import ReplicaExited
+from ffd.core.text import some
+from ffd.core.workflow.doubts import new_doubt
+from ffd.core.workflow.same_work import EDITED_FILES_WARNING
+from ffd.host.file_changes.submitted import doubt_about_edits
+from ffd.host.submitted import hook, texts
+from ffd.host.submitted.languages import is_foreign_code
+from ffd.host.submitted.search import SOURCE_SUFFIXES
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.recorded_reads import encode_settings
 

@@ -11,10 +11,10 @@ import msgspec
 
 from ffd._portable import report_lines
 from ffd._portable.non_finite import NULL_WARNING, NULL_WARNING_KEY
-from ffd.core._packed_env import metric_output_key
-from ffd.core._workflow.doubts import ARTIFACT_IF_INPUTS_READ, new_doubt
-from ffd.core._workflow.files.artifact_changes import DOUBTED, SHARED, change_warning
 from ffd.core.model import _ChangedInputs, _Doubt
+from ffd.core.packed_env import metric_output_key
+from ffd.core.workflow.doubts import ARTIFACT_IF_INPUTS_READ, new_doubt
+from ffd.core.workflow.files.artifact_changes import DOUBTED, SHARED, change_warning
 from ffd.plugins._runtime.shell_wrapper.run_dir_check import RUN_DIR_WARNING
 
 MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the records at the end of an output file.

@@ -106,7 +106,7 @@ def _check(condition: str, absences: Mapping[str, str]) -> str:
     missing = [absences[name] for name in _VARIABLE.findall(_LITERAL.sub("", condition)) if name in absences]
     shown = condition.replace('"', "'")
     message = f"ffd: the workflow function assumed `{shown:.200}`, which is false; decide in `when=` or in a task"
-    failure = f'{{"": true}}[{json.dumps(message, ensure_ascii=False)}]'  # `core._expr.evaluate` shows the missing key
+    failure = f'{{"": true}}[{json.dumps(message, ensure_ascii=False)}]'  # `core.expr.evaluate` shows the missing key
     return f"({' || '.join((*dict.fromkeys(missing), condition))} ? true : {failure})"
 
 

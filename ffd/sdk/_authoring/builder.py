@@ -50,7 +50,7 @@ from ffd.sdk._authoring.placeholders import (
     refuse_pickled,
     value_of,
 )
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.typed_calls import TypedCall

@@ -13,7 +13,7 @@ from typing import Any
 
 from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.sdk._authoring.project_imports import import_directory, imported_modules
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 _RELATIVE_IMPORT = re.compile(rb"^\s*from\s+\.", re.MULTILINE)
 

@@ -14,9 +14,9 @@ from ffd.sdk._authoring import call_targets, operator_hooks, partial_text, retur
 from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.sdk._authoring.stale_bytecode import ignore_stale_bytecode
 from ffd.sdk._authoring.workflows import Workflow
-from ffd.sdk._blobs import client  # noqa: F401
-from ffd.sdk._code.import_path import comes_last
-from ffd.sdk._pinning import pin_standard_modules
+from ffd.sdk.blobs import client  # noqa: F401
+from ffd.sdk.pinning import pin_standard_modules
+from ffd.sdk.snapshots.import_path import comes_last
 
 
 def main(path: str, name: str, output: str, code_dir: str = "") -> None:

@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from ffd.sdk._authoring.pickled import PICKLED
-from ffd.sdk._reporting.local_rank import is_first_process
 from ffd.sdk.context import read_env
+from ffd.sdk.reporting.local_rank import is_first_process
 
 PROTOCOL = 5  # fixed, so that tasks with different Python versions can read each other's files
 MAX_LABEL_BYTES = 500

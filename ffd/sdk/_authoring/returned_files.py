@@ -18,12 +18,12 @@ import shutil
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from ffd.sdk._reporting.local_rank import LOCAL_RANK_VARIABLES
 from ffd.sdk.context import read_env
-from ffd.sdk.lines import notice
+from ffd.sdk.reporting.local_rank import LOCAL_RANK_VARIABLES
+from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
-    from ffd.sdk._blobs.client import BlobClient
+    from ffd.sdk.blobs.client import BlobClient
 
 SUFFIX = ".returned"
 LIST_VARIABLE = "_FFD_RETURNED"  # names the file in which the task wrapper expects all returned paths

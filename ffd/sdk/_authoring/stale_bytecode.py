@@ -21,7 +21,7 @@ from typing import Any
 
 from ffd.sdk._authoring.imported_text import is_user_module
 from ffd.sdk._authoring.project_imports import imported_modules
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 MARGIN_S = 2.0  # the coarsest resolution of file times
 

@@ -5,7 +5,7 @@ them, and the output is a list like that of a fan-out's artifacts. A file's URI 
 
     [{"uri": "ffd://default/9f86...#part-0.csv", "size": 120, "sha256": "9f86..."}, ...]
 
-The daemon recognizes such a list by its form (see `core._workflow.outputs`).
+The daemon recognizes such a list by its form (see `core.workflow.outputs`).
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from typing import Any
 
 from ffd.errors import FfdError
 from ffd.sdk._authoring.pickled import PICKLED
-from ffd.sdk._reporting.local_rank import LOCAL_RANK_VARIABLES, is_first_process
 from ffd.sdk.context import read_env
-from ffd.sdk.lines import notice
+from ffd.sdk.reporting.local_rank import LOCAL_RANK_VARIABLES, is_first_process
+from ffd.sdk.task_api.lines import notice
 
 MAX_LIST_ELEMENTS = 1_000  # An expression cannot loop over a longer list.
 GANG_HINT = "return one directory as ffd.File, which merges the files of all ranks"
@@ -69,8 +69,8 @@ def _upload_each(values: Sequence[Any], are_pickled: bool, directory: str, label
 
     from ffd.sdk._authoring.pickle_files import dump
     from ffd.sdk._authoring.returned_files import note_returned
-    from ffd.sdk._blobs.client import BlobClient
-    from ffd.sdk._blobs.transfer import upload, uri_of
+    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blobs.transfer import upload, uri_of
 
     client = BlobClient._for_program()
     elements: list[dict[str, Any]] = []

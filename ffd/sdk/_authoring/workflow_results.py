@@ -22,7 +22,7 @@ from ffd.sdk._authoring.file_names import OUTPUT_SUFFIX, names_of, searched_name
 from ffd.sdk._authoring.partial_text import refuse_cut_placeholders
 from ffd.sdk._authoring.placeholders import AuthoringError, Formatted, ListOf, Step, Value, cel, kind_of
 from ffd.sdk._authoring.result_steps import FunctionStep, element_of
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,62}")
 _ARTIFACT = re.compile(r"(tasks\.\w+\.(?:succeeded\.)?artifacts\.\w+)\.uri((?:\[[^+]*\])?)")
@@ -83,7 +83,7 @@ def run_outputs(returned: Any) -> dict[str, str]:
         except AuthoringError as error:
             reason = re.sub(r" at 0x\w+", "", error.message.replace("an expression is", "it is").replace('"', "'"))
             notice(f"warning: the run will lack the result `{name}`: {reason}")
-            source = '{"": true}[' + json.dumps(f"ffd: {reason:.300}") + "]"  # `core._expr.evaluate` shows the key
+            source = '{"": true}[' + json.dumps(f"ffd: {reason:.300}") + "]"  # `core.expr.evaluate` shows the key
         outputs[str(name)] = "${{ " + source + " }}"
     return outputs
 

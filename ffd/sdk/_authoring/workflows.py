@@ -38,7 +38,7 @@ from ffd.sdk._authoring.builder import (
 from ffd.sdk._authoring.imported_text import project_root, remember_modules, text_mismatch
 from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, ListOf, Step, Value, formatted, plain
-from ffd.sdk.lines import notice
+from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.workflow_results import Results

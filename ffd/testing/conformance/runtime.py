@@ -15,12 +15,12 @@ from typing import Protocol
 
 import msgspec
 
-from ffd.core._packed_env import metric_output_key
 from ffd.core.effects import _ROLE_FIELDS, Launch, Waiting, _RoleLaunch
 from ffd.core.model import AttemptId
+from ffd.core.packed_env import metric_output_key
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted, _JobSubmitted
 from ffd.core.spec import Gang, Resources, _GangRole
-from ffd.plugins._interfaces import optional
+from ffd.plugins.interfaces import optional
 from ffd.plugins.ports import Found, Runtime
 
 __all__ = ["CHECKS", "Check", "Wish", "World"]

@@ -2,7 +2,7 @@
 
 Call each function in `CHECKS` with an `Opener` for a new, empty database. An opener is an async function that returns a
 new `Store` on that database, as a separate process would open it. Each check closes the stores that it opens.
-`_store_random` adds differential tests that compare store implementations.
+`store_random` adds differential tests that compare store implementations.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from typing import cast, get_args
 
 import msgspec
 
-from ffd.core._storage_format import FORMAT
 from ffd.core.events import AnyEvent, NodesChanged, QuotaChanged, SpecAdded
 from ffd.core.model import REMOVED, Quota, Rows
+from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, Unavailable, WrongSettings
-from ffd.plugins._interfaces import optional
+from ffd.plugins.interfaces import optional
 from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery, Store, SupportsArchiving, is_within
-from ffd.testing.conformance import _store_search
-from ffd.testing.conformance._store_setup import (
+from ffd.testing.conformance import store_search as _store_search
+from ffd.testing.conformance.store_setup import (
     AT_MS,
     DAY_MS,
     SAMPLES,

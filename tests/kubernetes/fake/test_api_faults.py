@@ -24,7 +24,7 @@ from support.kubernetes.outages import (
 )
 from support.waiting import eventually_async
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Fenced, PluginError, Unavailable, only_error
 from ffd.plugins._runtime.kubernetes.client import api, reflector

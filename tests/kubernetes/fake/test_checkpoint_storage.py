@@ -17,7 +17,7 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd._runner import checkpoint_loss
 from ffd._runner.checkpoint_loss import is_pod_directory
 from ffd._runner.sidecar.environment import WATCHING_RANK
-from ffd.core._document import compile_document
+from ffd.compiler import compile_document
 from ffd.core.effects import Staging
 from ffd.core.spec import Volume
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINT_PARENT, CHECKPOINTS

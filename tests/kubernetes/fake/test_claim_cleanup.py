@@ -18,8 +18,8 @@ from support.kubernetes.fake_claims import FakeClaims
 from support.kubernetes.kubernetes_world import fake_world
 from support.waiting import eventually_async
 
-from ffd._daemon.write_path.restores import record_consent
 from ffd.core.spec import Volume
+from ffd.daemon.write_path.restores import record_consent
 from ffd.plugins._runtime.kubernetes import helper_pods
 from ffd.plugins._runtime.kubernetes.claim_paths import locate_kept
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings

@@ -11,10 +11,10 @@ from support.doc_pages import FENCE, ROOT
 from support.kubernetes.launches import make_launch
 from support.kubernetes.pod_settings import settings_of
 
-from ffd._cli.main import main
-from ffd._config import settings
-from ffd.core._document.mistakes.variables import gang_variable_names
+from ffd.cli.main import main
+from ffd.compiler.mistakes.variables import gang_variable_names
 from ffd.core.spec import Gang, Resources
+from ffd.host.config import settings
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 
 STEMS = re.compile(r"kubernetes.*|kueue|volcano|platforms|pods|slurm.*|from-sbatch|from-kubernetes|containers|nodes")

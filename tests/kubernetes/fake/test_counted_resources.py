@@ -12,20 +12,20 @@ from support.kubernetes.fake_nodes import MERGE
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster, with_settings
 from support.kubernetes.pod_settings import settings_of
 
-from ffd.core._cluster.capacity import ClusterCapacity
-from ffd.core._scheduler.fit.capacity_arrays import CapacityArrays
-from ffd.core._scheduler.fit.placement import find_places
-from ffd.core._views.why import explain
+from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.events import ItemAdmitted
 from ffd.core.model import NOTHING_USED, Node, Use
 from ffd.core.reports import InventoryReported
+from ffd.core.scheduler.fit.capacity_arrays import CapacityArrays
+from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources, Task
 from ffd.plugins._runtime.kubernetes.client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
 from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of
 from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 from ffd.testing.conformance.runtime import opened
+from ffd.views.why import explain
 
 pytestmark = pytest.mark.process
 

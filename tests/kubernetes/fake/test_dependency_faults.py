@@ -24,18 +24,18 @@ from support.kubernetes.outages import Outage, short_delays  # noqa: F401
 from support.kubernetes.process_pods import process_pods
 from support.waiting import eventually_async
 
-from ffd._config.settings import build
-from ffd._daemon import blob_space, bootstrap, log_directory
-from ffd._daemon.export import feed
-from ffd._daemon.jobs import log_shipper
-from ffd._daemon.write_path import controller
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.core.events import AttemptStopping
 from ffd.core.model import AttemptId
+from ffd.daemon import blob_space, bootstrap, log_directory
+from ffd.daemon.export import feed
+from ffd.daemon.jobs import log_shipper
+from ffd.daemon.write_path import controller
 from ffd.errors import Refusal
-from ffd.plugins._blobs.directory import DirectoryBlobStore
-from ffd.sdk._blobs.client import BlobClient, exchange
-from ffd.testing._ports import free_ports
+from ffd.host.config.settings import build
+from ffd.plugins.blobs.directory import DirectoryBlobStore
+from ffd.sdk.blobs.client import BlobClient, exchange
+from ffd.testing.ports import free_ports
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from support.kubernetes.launches import make_launch
 from support.kubernetes.pod_settings import settings_of
 
-from ffd._api.limits import ApiLimits
-from ffd._api.submit.submission_compiler import SubmissionCompiler
-from ffd.core._roles import role_tasks
+from ffd.api.limits import ApiLimits
+from ffd.api.submit.submission_compiler import SubmissionCompiler
+from ffd.core.roles import role_tasks
 from ffd.errors import FfdError
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of

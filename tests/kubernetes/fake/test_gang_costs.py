@@ -18,8 +18,8 @@ from support.kubernetes.kubernetes_world import NODES_COUNT, KubernetesWorld, fa
 from support.kubernetes.outages import REQUESTS, running_daemon, short_delays
 from support.waiting import eventually_async
 
-from ffd._daemon.write_path import gang_batches
 from ffd.core.model import AttemptId
+from ffd.daemon.write_path import gang_batches
 from ffd.plugins.ports import Batch
 
 pytestmark = [

@@ -28,7 +28,6 @@ from support.waiting import eventually_async
 from ffd.core.effects import Launch, Stop, Waiting
 from ffd.core.spec import Gang, Resources, Task, _GangRole
 from ffd.errors import Unavailable
-from ffd.plugins._interfaces import optional
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota
 from ffd.plugins._runtime.kubernetes.capacity.autoscaling import placeholder_pod
 from ffd.plugins._runtime.kubernetes.capacity.resource_quota import QuotaLine, QuotaStatus, ResourceQuota, Shortage
@@ -40,6 +39,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate, PoolSettings
 from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins.interfaces import optional
 from ffd.testing.conformance.runtime import attempt_of, exits_of, opened
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]

@@ -23,7 +23,7 @@ from support.servers.redis import redis_server
 from support.servers.s3 import s3_server
 from support.waiting import eventually_async
 
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 PATIENCE_S = 120
@@ -70,7 +70,7 @@ def logs_command(daemon: RealDaemon, task: Task, *options: str) -> list[str]:
         f"FFD_ADDRESS={daemon.address}",
         sys.executable,
         "-m",
-        "ffd._cli.main",
+        "ffd.cli.main",
         "logs",
         task.workflow,
         *options,

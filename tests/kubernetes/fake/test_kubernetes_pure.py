@@ -23,11 +23,11 @@ from support.kubernetes.launches import (
     status_unknown,
 )
 
-from ffd._config.settings import build, load
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Use
 from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
+from ffd.host.config.settings import build, load
 from ffd.plugins._runtime.exit_report import Outputs, parse_outputs
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, classify_error
 from ffd.plugins._runtime.kubernetes.client.api import Refused

@@ -20,9 +20,9 @@ from support.kubernetes.fake_sidecars import sending_logs
 from support.kubernetes.kubernetes_world import KubernetesWorld, fake_world
 from support.waiting import eventually_async
 
-from ffd.client._client import Client
-from ffd.testing._polling import next_poll
-from ffd.testing._postgres import new_database
+from ffd.client.client import Client
+from ffd.testing.polling import next_poll
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 

@@ -13,12 +13,12 @@ from support.kubernetes.daemon_runs import config_of, doctor
 from support.kubernetes.fake_api import error_response
 from support.kubernetes.kubernetes_world import fake_world, with_settings
 
-from ffd._config.settings import build
 from ffd.core.effects import Stop
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._interfaces import optional
+from ffd.host.config.settings import build
 from ffd.plugins._runtime.kubernetes.lifecycle import previous_namespaces
+from ffd.plugins.interfaces import optional
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = pytest.mark.process

@@ -20,8 +20,8 @@ from support.kubernetes.fake_nodes import Life
 from support.kubernetes.fake_sidecars import sending_logs
 from support.kubernetes.kubernetes_world import NODES_COUNT, KubernetesWorld, in_cluster
 
-from ffd.client._client import Client
-from ffd.testing._polling import next_poll
+from ffd.client.client import Client
+from ffd.testing.polling import next_poll
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 

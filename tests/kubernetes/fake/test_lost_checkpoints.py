@@ -16,19 +16,19 @@ from support.kubernetes.daemon_runs import config_of
 from support.kubernetes.kubernetes_world import fake_world
 from support.kubernetes.launches import SETTINGS
 
-from ffd._api.submit import checkpoint_programs
-from ffd._api.submit.lost_checkpoints import check_checkpoint_programs, check_checkpoints, tasks_without_directory
+from ffd.api.submit import checkpoint_programs
+from ffd.api.submit.lost_checkpoints import check_checkpoint_programs, check_checkpoints, tasks_without_directory
 from ffd.core import effects as ef
 from ffd.core import reports as rp
-from ffd.core._state.apply import State
-from ffd.core._step import step
+from ffd.core.state.apply import State
+from ffd.core.step import step
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_link, checkpoint_storage
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import checkpoint_path
-from ffd.plugins._support.tenant_policy import with_unwatched_checkpoints
 from ffd.plugins.ports import Capabilities
-from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.plugins.support.tenant_policy import with_unwatched_checkpoints
+from ffd.testing.builders import from_yaml, nodes, submit
 
 VOLUMES = [{"claim": "own", "mount": "/data"}]
 BARE = replace(SETTINGS, claims=("own",), checkpoint_claim="", run_claim="")

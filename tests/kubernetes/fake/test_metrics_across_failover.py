@@ -22,8 +22,8 @@ from support.servers.python39 import python39
 from support.servers.s3 import s3_server
 from support.waiting import eventually_async
 
-from ffd._host.sdk_files import sdk_files
-from ffd.testing._postgres import new_database
+from ffd.host.sdk_files import sdk_files
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 # Reports 100 steps for each line of input. A forked worker reports the last 100.

@@ -9,10 +9,8 @@ import pytest
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster
 from support.kubernetes.pod_settings import settings_of
 
-from ffd._cli.authoring.fit_check import verdict
-from ffd.core._cluster.capacity import could_host
-from ffd.core._views.cluster import node_pages
-from ffd.core._views.why import explain
+from ffd.cli.authoring.fit_check import verdict
+from ffd.core.cluster.capacity import could_host
 from ffd.core.events import ItemAdmitted
 from ffd.core.model import Node, Use
 from ffd.core.pages import Explain
@@ -22,8 +20,10 @@ from ffd.plugins._runtime.kubernetes.checks.node_report import MAX_GROUPS, node_
 from ffd.plugins._runtime.kubernetes.client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
 from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of, sum_uses, use_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.testing._builders import from_yaml, gpus, spec, submit, task
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import from_yaml, gpus, spec, submit, task
+from ffd.testing.cluster import Cluster
+from ffd.views.cluster import node_pages
+from ffd.views.why import explain
 
 pytestmark = pytest.mark.process
 

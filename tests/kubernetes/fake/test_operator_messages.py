@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ffd._view import formatting
 from ffd.core.pages import NodePage
+from ffd.display import formatting
 from ffd.plugins._runtime.kubernetes.api_errors import as_retryable
 from ffd.plugins._runtime.kubernetes.client.api import Refused
 

@@ -11,7 +11,7 @@ import pytest
 from support.kubernetes.launches import A, command_of, make_launch
 from support.kubernetes.pod_settings import GIB, request_of, settings_of
 
-from ffd.core._cluster.node_capacity import could_host
+from ffd.core.cluster.node_capacity import could_host
 from ffd.core.model import NOTHING_USED
 from ffd.core.spec import Checkpoint, Resources, Spec, Task, Volume
 from ffd.errors import Refusal
@@ -21,7 +21,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of, tombstone_
 from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._runtime.launch import NO_BASH
-from ffd.plugins._support import tenant_policy
+from ffd.plugins.support import tenant_policy
 
 
 def container_of(settings: KubernetesSettings, **fields: Any) -> dict[str, Any]:

@@ -13,11 +13,11 @@ from support.kubernetes.kubernetes_world import KubernetesWorld, fake_world, in_
 from support.kubernetes.outages import ENDLESS, degraded, running_daemon
 from support.waiting import eventually_async
 
-from ffd._config.settings import build
-from ffd._daemon import bootstrap
+from ffd.daemon import bootstrap
 from ffd.errors import WrongSettings, only_error
+from ffd.host.config.settings import build
 from ffd.plugins._runtime.kubernetes.lifecycle.ownership import STORE
-from ffd.testing._postgres import new_database
+from ffd.testing.postgres import new_database
 
 pytestmark = [pytest.mark.process, pytest.mark.safety]
 

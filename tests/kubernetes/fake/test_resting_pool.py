@@ -16,7 +16,7 @@ from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster
 from support.kubernetes.node_pool import POOL
 from support.waiting import eventually_async
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.plugins._runtime.kubernetes.capacity.autoscaling import INTERVAL_S, SETTLE_S
 
 pytestmark = [pytest.mark.full, pytest.mark.process]

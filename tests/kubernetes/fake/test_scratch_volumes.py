@@ -16,12 +16,12 @@ from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import fake_world
 from support.kubernetes.launches import SETTINGS, make_launch
 
-from ffd._api.submit.capability_warnings import capability_warnings, required_claim
-from ffd._api.submit.shells import fields_of
-from ffd.core._document import compile_document
-from ffd.core._packed_env import pack_artifact
-from ffd.core._workflow.files.path_claims import claims_of
+from ffd.api.submit.capability_warnings import capability_warnings, required_claim
+from ffd.api.submit.shells import fields_of
+from ffd.compiler import compile_document
+from ffd.core.packed_env import pack_artifact
 from ffd.core.spec import Resources, Spec
+from ffd.core.workflow.files.path_claims import claims_of
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.manifest import checkpoint_storage
@@ -30,9 +30,9 @@ from ffd.plugins._runtime.kubernetes.manifest.sidecar import with_sidecar_share
 from ffd.plugins._runtime.kubernetes.pod_overlay import overlay_errors
 from ffd.plugins._runtime.kubernetes.settings import PodTemplate
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._support import tenant_policy
-from ffd.plugins._support.local_capabilities import local_capabilities
 from ffd.plugins.ports import Capabilities
+from ffd.plugins.support import tenant_policy
+from ffd.plugins.support.local_capabilities import local_capabilities
 
 SCRATCH = {"mount": "/work", "scratch": True}
 CREDENTIALS = {"FFD_ADDRESS": "http://127.0.0.1:1", "FFD_TOKEN": "t"}

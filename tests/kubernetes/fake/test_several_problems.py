@@ -12,7 +12,7 @@ from support.kubernetes.outages import ENDLESS, REQUESTS, Outage, degraded, runn
 from support.kubernetes.outages import short_delays as short_delays
 from support.waiting import eventually_async
 
-from ffd.plugins._interfaces.degradation import Degradation, Kind
+from ffd.plugins.interfaces.degradation import Degradation, Kind
 
 
 @pytest.mark.process

@@ -11,7 +11,7 @@ from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, final_report, in_cluster
 from support.kubernetes.launches import SETTINGS, TERMINATING, classify, disrupted, exited, make_launch, status_unknown
 
-from ffd.core._cluster.node_capacity import NodeCapacity, could_host
+from ffd.core.cluster.node_capacity import NodeCapacity, could_host
 from ffd.core.model import NODE_CAUSES, NOTHING_USED, Node, Use
 from ffd.core.reports import ReplicaExited
 from ffd.core.spec import Resources, Task, Volume

@@ -9,11 +9,11 @@ import pytest
 from msgspec.structs import replace
 from support.kubernetes.launches import SETTINGS, A, make_launch
 
-from ffd._cli.debugging.shell import use_shell
-from ffd._cli.debugging.shell_session import ShellSession
-from ffd._host.sdk_files import sdk_files
+from ffd.cli.debugging.shell import use_shell
+from ffd.cli.debugging.shell_session import ShellSession
 from ffd.core.effects import Staging
 from ffd.errors import Refusal
+from ffd.host.sdk_files import sdk_files
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 
 

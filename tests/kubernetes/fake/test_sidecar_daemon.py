@@ -16,7 +16,7 @@ from support.kubernetes.kubernetes_world import DAEMON_HOST, KubernetesWorld, in
 from support.kubernetes.local_container import run_container
 
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
-from ffd.testing._ports import free_ports
+from ffd.testing.ports import free_ports
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 

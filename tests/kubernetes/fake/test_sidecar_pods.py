@@ -19,15 +19,12 @@ from support.kubernetes.pod_logs import log_of
 from support.kubernetes.pod_settings import GIB, request_of, settings_of
 from support.kubernetes.sidecar_checks import CREDENTIALS
 
-from ffd._config.settings import load
-from ffd._daemon import bootstrap
 from ffd._runner.sidecar.remainder import format_line
-from ffd.core._document.item_requests import request_of as item_request
-from ffd.core._views.why import explain
+from ffd.compiler.item_requests import request_of as item_request
 from ffd.core.spec import Resources, Task
+from ffd.daemon import bootstrap
 from ffd.errors import Refusal, Unavailable, WrongSettings
-from ffd.plugins._blobs.memory import MemoryBlobStore
-from ffd.plugins._interfaces.log_batches import LogBatch
+from ffd.host.config.settings import load
 from ffd.plugins._runtime import log_receiver
 from ffd.plugins._runtime.kubernetes import pod_client
 from ffd.plugins._runtime.kubernetes.client.objects import ForeignSpec, Pod
@@ -38,10 +35,13 @@ from ffd.plugins._runtime.kubernetes.pod_status import SIDECAR, classify_pod
 from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins._runtime.kubernetes.streams.container_log import GAP
 from ffd.plugins._runtime.lost_output import CUT
-from ffd.plugins._support import tenant_policy
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.interfaces.log_batches import LogBatch
+from ffd.plugins.support import tenant_policy
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Cluster
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
+from ffd.views.why import explain
 
 pytestmark = pytest.mark.process
 
@@ -374,7 +374,7 @@ async def test_batches_that_a_full_disk_refuses_are_reported_as_lost(world: Kube
         runtime = await start(watched, world)
         await runtime.receive_log(A, LogBatch(offset=0, data=b"kept\n"))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("ffd.plugins._logs.files._write", refuse)
+            patch.setattr("ffd.plugins.logs.files._write", refuse)
             with pytest.raises(Unavailable):
                 await runtime.receive_log(A, LogBatch(offset=5, data=b"lost\n", is_last=True))
             await world.nodes.write(world.name(A), "kept", "lost")

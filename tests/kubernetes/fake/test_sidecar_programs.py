@@ -25,10 +25,10 @@ from ffd._runner.sidecar.shipper import Shipper
 from ffd._runner.sidecar.spool import SpoolReader, SpoolWriter
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._interfaces.log_batches import LogBatch
-from ffd.plugins._logs.files import FileLogs
 from ffd.plugins._runtime import log_receiver
 from ffd.plugins._runtime.log_receiver import GAP, LogReceiver
+from ffd.plugins.interfaces.log_batches import LogBatch
+from ffd.plugins.logs.files import FileLogs
 from ffd.sdk.errors import Superseded
 
 pytestmark = pytest.mark.process

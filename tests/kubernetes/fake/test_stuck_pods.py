@@ -40,7 +40,7 @@ EVICTED = {
     "status": {"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"}]}
 }
 IMPATIENT_DAEMON = f"""
-from ffd._cli.main import main
+from ffd.cli.main import main
 from ffd.plugins._runtime.kubernetes.lifecycle import stuck_pods
 stuck_pods.MIN_PATIENCE_S = {PATIENCE_MS / 1000}
 main()

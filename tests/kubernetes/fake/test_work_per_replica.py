@@ -18,13 +18,13 @@ from support.kubernetes.device_claims import install, order_on, requests_of
 from support.kubernetes.kubernetes_world import A, fake_world
 
 from ffd.errors import Unavailable
-from ffd.plugins._logs.files import FileLogs
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.lifecycle.pod_exits import PodExits
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import ROLE
 from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome
 from ffd.plugins._runtime.kubernetes.replica import Replica
 from ffd.plugins._runtime.kubernetes.streams import pod_logs
+from ffd.plugins.logs.files import FileLogs
 from ffd.testing.conformance.runtime import opened
 
 

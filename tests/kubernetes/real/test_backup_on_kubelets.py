@@ -18,7 +18,7 @@ from support.servers import helm
 from support.servers.s3 import GARAGE_KEYS, garage_server
 from support.waiting import eventually
 
-from ffd.testing import _postgres
+from ffd.testing import postgres as _postgres
 
 GUIDE = REPOSITORY / "docs/how-to/helm-backup.md"
 FFD = "kubectl -n ffd exec -i service/ffd-daemon -- ffd"

@@ -31,14 +31,14 @@ from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
-from ffd.plugins._interfaces import optional
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
-from ffd.sdk._blobs.client import BlobClient
-from ffd.testing._polling import next_poll
-from ffd.testing._ports import free_ports
-from ffd.testing._postgres import new_database
+from ffd.plugins.interfaces import optional
+from ffd.sdk.blobs.client import BlobClient
 from ffd.testing.conformance.runtime import CHECKS, Check, Wish, attempt_of, launched_waiting, opened
+from ffd.testing.polling import next_poll
+from ffd.testing.ports import free_ports
+from ffd.testing.postgres import new_database
 
 __all__ = ["kubeconfig", "plane"]  # fixtures
 
@@ -286,7 +286,7 @@ def test_ffd_cannot_uncordon_nodes_cordoned_by_kubectl(plane: ControlPlane, kube
             await daemon.start()
 
             async def ffd(*arguments: str) -> str:
-                command = (sys.executable, "-m", "ffd._cli.main", *arguments, "--address", daemon.address)
+                command = (sys.executable, "-m", "ffd.cli.main", *arguments, "--address", daemon.address)
                 result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=True)
                 return result.stdout
 

@@ -25,7 +25,7 @@ from support.kubernetes.real_nodes import GATEWAY, real_cluster
 from support.servers.lifecycle import free_ports
 from support.servers.package_index import PROJECT, package_index, wheels
 
-from ffd.plugins._auth.tokens import add_token
+from ffd.plugins.auth.tokens import add_token
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 
@@ -80,7 +80,7 @@ def team_daemon(home: Path, address: str, settings: str) -> Iterator[dict[str, s
 
 
 def ffd(user: dict[str, str], *arguments: object) -> str:
-    command = [sys.executable, "-m", "ffd._cli.main", *map(str, arguments)]
+    command = [sys.executable, "-m", "ffd.cli.main", *map(str, arguments)]
     result = subprocess.run(command, env=os.environ | user, capture_output=True, text=True, timeout=300)
     assert result.returncode == 0 and "warning" not in result.stderr, result.stdout + result.stderr
     return result.stdout

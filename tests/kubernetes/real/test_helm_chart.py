@@ -28,10 +28,10 @@ from support.kubernetes.helm_chart import (
 )
 
 import ffd
-from ffd._api.server import SERVICES
-from ffd.plugins._auth.tokens import TokenAuth, add_token
+from ffd.api.server import SERVICES
 from ffd.plugins._runtime.kubernetes.credentials import generate
-from ffd.plugins._support.tenant_policy import expand_tenant
+from ffd.plugins.auth.tokens import TokenAuth, add_token
+from ffd.plugins.support.tenant_policy import expand_tenant
 
 pytestmark = pytest.mark.server
 

@@ -21,7 +21,7 @@ from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import real_cluster
 from support.kubernetes.shared_cluster import apply
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 
 pytestmark = [pytest.mark.full, pytest.mark.safety]
 

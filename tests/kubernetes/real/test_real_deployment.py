@@ -35,7 +35,7 @@ from support.servers.package_index import PROJECT, package_index, wheels
 from support.servers.s3 import GARAGE_KEYS, garage_server
 from support.waiting import eventually
 
-from ffd.testing import _postgres
+from ffd.testing import postgres as _postgres
 from tools.binary.build import PYTHON
 
 WAIT_S = 600

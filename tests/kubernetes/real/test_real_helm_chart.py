@@ -26,7 +26,7 @@ from support.kubernetes.helm_chart import (
     run_helm,
 )
 
-from ffd.testing._ports import free_ports
+from ffd.testing.ports import free_ports
 
 pytestmark = pytest.mark.full
 

@@ -17,9 +17,9 @@ from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import real_cluster
 from support.kubernetes.shared_cluster import apply, container, injecting
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.plugins._runtime.launch import NO_BASH
-from ffd.testing._polling import next_poll
+from ffd.testing.polling import next_poll
 
 pytestmark = pytest.mark.full
 

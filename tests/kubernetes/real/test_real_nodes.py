@@ -26,7 +26,7 @@ from support.kubernetes.kubelet_scripts import VOLUMES, run_in_namespaces
 from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import GATEWAY, real_cluster
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.plugins._runtime.launch import NO_BASH
 
 LINES_COUNT, PARTS_COUNT = 60_000, 4

@@ -15,8 +15,8 @@ from support.kubernetes.kubernetes_world import A, KubernetesWorld, real_world
 from support.kubernetes.secret_objects import VALUE, objects
 
 from ffd.core.reports import LaunchFailed
-from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
+from ffd.testing.polling import next_poll
 
 pytestmark = pytest.mark.safety
 

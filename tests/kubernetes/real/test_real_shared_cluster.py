@@ -28,9 +28,9 @@ from support.kubernetes.shared_cluster import apply, shared_profile
 from support.kubernetes.volumes import ZONE, zonal_volume
 from support.tiers import full_except
 
-from ffd.client._client import Client
-from ffd.testing._polling import next_poll
+from ffd.client.client import Client
 from ffd.testing.conformance.runtime import CHECKS, Check
+from ffd.testing.polling import next_poll
 
 LABELS = {"team": "{tenant}"}
 PLACEHOLDERS = "/api/v1/namespaces/ffd-autoscaling/pods"

@@ -21,8 +21,8 @@ from support.waiting import eventually
 
 import ffd
 from ffd.errors import Refusal
-from ffd.protocol._stack_text import format_report
-from ffd.testing._polling import next_poll
+from ffd.protocol.stack_text import format_report
+from ffd.testing.polling import next_poll
 
 pytestmark = pytest.mark.full
 

@@ -87,7 +87,7 @@ def main(directory: Path) -> None:
             f"-addext subjectAltName=IP:{GATEWAY} -keyout tls.key -out tls.crt"
         )
         subprocess.run(openssl.split(), check=True)
-        subprocess.run([sys.executable, "-m", "ffd._cli.main", "daemon", "token", "me", "--config", config], check=True)
+        subprocess.run([sys.executable, "-m", "ffd.cli.main", "daemon", "token", "me", "--config", config], check=True)
         daemon = RealDaemon(directory / "d", "--config", str(config), "--listen", DAEMON)
         anyio.run(daemon.start)
         try:

@@ -18,8 +18,8 @@ from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import real_cluster
 
 import ffd
-from ffd._config.settings import load
 from ffd._runner.sidecar.directory_check import WARNINGS
+from ffd.host.config.settings import load
 from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins._runtime.launch import NO_BASH
 

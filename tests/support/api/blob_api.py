@@ -10,12 +10,12 @@ from anyio.from_thread import start_blocking_portal
 
 import ffd
 import ffd.aio
-from ffd._config import settings
-from ffd._daemon.bootstrap import running
 from ffd.core.model import AttemptId
+from ffd.daemon.bootstrap import running
 from ffd.errors import Refusal
-from ffd.plugins._auth.tokens import add_token
-from ffd.sdk._blobs.client import BlobClient
+from ffd.host.config import settings
+from ffd.plugins.auth.tokens import add_token
+from ffd.sdk.blobs.client import BlobClient
 
 
 @contextmanager

@@ -10,10 +10,10 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 
-from ffd._config.limits import Limits
-from ffd._config.settings import DaemonSettings, LocalSettings, Settings
-from ffd._daemon import bootstrap
-from ffd.client._client import Client
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.host.config.limits import Limits
+from ffd.host.config.settings import DaemonSettings, LocalSettings, Settings
 
 
 @asynccontextmanager

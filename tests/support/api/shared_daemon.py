@@ -8,13 +8,13 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from ffd._api.auth.authz import TokenMinter
-from ffd._api.server import ApiServer
-from ffd._daemon.app import Daemon
-from ffd._daemon.clock import SystemClock
-from ffd.client._client import Client
-from ffd.plugins._auth.local import LocalAuth
-from ffd.plugins._auth.tokens import TokenAuth, digest
+from ffd.api.auth.authz import TokenMinter
+from ffd.api.server import ApiServer
+from ffd.client.client import Client
+from ffd.daemon.app import Daemon
+from ffd.daemon.clock import SystemClock
+from ffd.plugins.auth.local import LocalAuth
+from ffd.plugins.auth.tokens import TokenAuth, digest
 from support.daemon.world import FaultyStore, World
 from support.daemon.world import ended as ended
 

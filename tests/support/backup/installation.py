@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 import ffd
-from ffd._cli.main import main
+from ffd.cli.main import main
 from support.waiting import eventually
 
 WAIT_S = 120.0
@@ -72,7 +72,7 @@ class Installation:
         self.config.write_text("\n".join(lines))
 
     def spawn(self, *words: object, source: str = ROOT, **options) -> subprocess.Popen:
-        command = [sys.executable, "-m", "ffd._cli.main", *map(str, words), "--config", str(self.config)]
+        command = [sys.executable, "-m", "ffd.cli.main", *map(str, words), "--config", str(self.config)]
         return subprocess.Popen(command, cwd=self.home, env={**os.environ, "PYTHONPATH": source}, **options)
 
     def start(self, *flags: str) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from support.forked_cli import run_ffd
 from support.waiting import TIMEOUT_S, eventually
 
-COMMAND = (sys.executable, "-W", "error", "-m", "ffd._cli.main")
+COMMAND = (sys.executable, "-W", "error", "-m", "ffd.cli.main")
 # The signals are reset because the tests may run under nohup or in a shell's background.
 LOGIN = """
 import os, signal, sys

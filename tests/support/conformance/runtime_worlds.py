@@ -18,8 +18,8 @@ from ffd.plugins._runtime.local.runtime import LocalRuntime
 from ffd.plugins._runtime.local.supervisor import LOCK
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins._runtime.virtual.settings import VirtualSettings
-from ffd.plugins._support.simulated_task import Behaviour
 from ffd.plugins.ports import Found
+from ffd.plugins.support.simulated_task import Behaviour
 from ffd.testing.conformance.runtime import PATIENCE_S, Wish, attempt_of, opened
 
 FOREVER_MS = 1e9

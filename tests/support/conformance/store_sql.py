@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing
 
-from ffd.plugins._store.sqlite.store import SqliteStore
+from ffd.plugins.store.sqlite.store import SqliteStore
 
 
 async def sql(store, statement):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import Store
-from ffd.testing._postgres import new_database
-from ffd.testing.conformance._store_setup import Opener
+from ffd.plugins.store.postgres.settings import PostgresSettings
+from ffd.plugins.store.postgres.store import PostgresStore
+from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.testing.conformance.store_setup import Opener
+from ffd.testing.postgres import new_database
 
 
 def sqlite(directory: Path) -> Opener:

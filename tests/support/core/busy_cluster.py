@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.core._views.why import explain
 from ffd.core.commands import SetQuota
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.core.spec import Checkpoint, Gang, Retry
-from ffd.testing._builders import gpus, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
 
 SECOND, MINUTE, HOUR, FOREVER = 1_000, 60_000, 3_600_000, 1 << 40
 

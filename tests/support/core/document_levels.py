@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ffd.core._document.raw import RawCache, RawDocument, RawGang, RawResources, RawRetry, RawTask, RawTimeout
+from ffd.compiler.raw import RawCache, RawDocument, RawGang, RawResources, RawRetry, RawTask, RawTimeout
 
 Samples = dict[str, tuple[Any, set[str]]]
 DOCUMENT: Samples = {

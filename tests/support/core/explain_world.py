@@ -6,20 +6,20 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from ffd._cli.refs import parse
-from ffd._cli.viewing.why import text
-from ffd._source import parse_source
-from ffd.core._document import compile_document
-from ffd.core._document.scalars import duration_ms
-from ffd.core._policy import Policy
-from ffd.core._state.apply import State
-from ffd.core._views.why import explain
+from ffd.cli.refs import parse
+from ffd.cli.viewing.why import text
+from ffd.compiler import compile_document
+from ffd.compiler.scalars import duration_ms
+from ffd.compiler.source import parse_source
 from ffd.core.commands import Cancel, Cordon, Drain, Retry, SetPriority, SetQuota, SetTenant, Suspend
 from ffd.core.model import Node
 from ffd.core.pages import Explain
+from ffd.core.policy import Policy
+from ffd.core.state.apply import State
 from ffd.errors import Refusal
-from ffd.testing._builders import submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing.builders import submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.why import explain
 
 DIRECTORY = Path(__file__).parents[2] / "golden" / "explain"
 SEPARATOR = "\nexpected:\n"

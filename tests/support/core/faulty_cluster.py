@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from ffd.core import events as ev
-from ffd.core._policy import Policy
-from ffd.testing._builders import gpus, nodes, spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.policy import Policy
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 USERS = ("ann", "bob", "cy")

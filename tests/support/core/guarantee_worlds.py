@@ -15,23 +15,23 @@ from random import Random
 
 from msgspec.structs import replace
 
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import events as ev
-from ffd.core._decision import Decision
-from ffd.core._policy import Policy
-from ffd.core._queue.groups import ENTRY_WORKFLOW
-from ffd.core._role_request import by_rank
-from ffd.core._scheduler.preemption import may_preempt
-from ffd.core._scheduler.queue_order import head_of
-from ffd.core._state.apply import State
-from ffd.core._views.why import explain
 from ffd.core.commands import Restart, Resume, SetQuota
+from ffd.core.decision import Decision
 from ffd.core.model import Node, Rows
+from ffd.core.policy import Policy
+from ffd.core.queue.groups import ENTRY_WORKFLOW
 from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CheckpointFound
+from ffd.core.role_request import by_rank
+from ffd.core.scheduler.preemption import may_preempt
+from ffd.core.scheduler.queue_order import head_of
 from ffd.core.spec import Checkpoint, Gang, Resources, Timeouts
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import spec, submit, task
-from ffd.testing._role_builders import with_roles
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.testing.builders import spec, submit, task
+from ffd.testing.role_builders import with_roles
+from ffd.views.why import explain
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 NODE_GPUS, NODE_CPUS = 8, 64

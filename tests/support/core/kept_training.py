@@ -16,16 +16,16 @@ from typing import Any
 import pytest
 import yaml
 
-from ffd._daemon.backend.kept_checkpoints import scan_answer, scan_report
 from ffd._runner.kept.files import find_markers
 from ffd._runner.kept.keeper import CheckpointKeeper
 from ffd._runner.kept.links import CheckpointLinks
-from ffd._source import compile_source
+from ffd.compiler.source import compile_source
 from ffd.core import events as ev
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import ReplicaExited
-from ffd.testing._builders import submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.daemon.backend.kept_checkpoints import scan_answer, scan_report
+from ffd.testing.builders import submit
+from ffd.testing.cluster import Behaviour, Cluster
 
 SAVE_BYTES = 100
 PATTERN = "checkpoint-*/trainer_state.json"

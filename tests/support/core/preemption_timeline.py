@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota
-from ffd.testing._cluster import Cluster
+from ffd.testing.cluster import Cluster
 
 
 def quota(tenant: str, nominal: int, borrow_max: int | None = None) -> SetQuota:

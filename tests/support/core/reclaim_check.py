@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Literal
 
-from ffd.core._policy import Policy
+from ffd.core.policy import Policy
 from support import effort
 from support.core.guarantee_worlds import (
     FAULTS,

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from ffd.core._views.workflows import item_pages, task_pages
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaStarted
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.cluster import Cluster
+from ffd.views.workflows import item_pages, task_pages
 
 FIRST = AttemptId(1, "t", 0, 1)
 

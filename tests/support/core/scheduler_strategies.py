@@ -8,13 +8,13 @@ from typing import Any
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from ffd.core._policy import Policy
 from ffd.core.commands import SetQuota, SetTenant
 from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
 from ffd.core.spec import Checkpoint, Gang, Need, Resources, Retry, Spec, Task, Timeouts
-from ffd.testing._builders import spec
-from ffd.testing._cluster import Behaviour
-from ffd.testing._role_builders import with_roles
+from ffd.testing.builders import spec
+from ffd.testing.cluster import Behaviour
+from ffd.testing.role_builders import with_roles
 
 PROJECTS = ("a/x", "a/y", "b", "b/z")
 TENANTS = ("a", "a/x", "a/y", "b", "b/z")

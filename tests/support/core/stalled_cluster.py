@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 
 from ffd.core.commands import Submit
-from ffd.testing._builders import from_yaml, submit
+from ffd.testing.builders import from_yaml, submit
 
 OVERTAKES = {"overtakes_count": 1}
 NAMES = {"apps": "endpoint.1/serve of apps", "llm": "pretrain.1/train of llm"}

@@ -10,17 +10,17 @@ from typing import Any, NamedTuple
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from ffd.core._explain.what_if import Changes, parse_changes
-from ffd.core._scheduler.pending_item import subject_of
-from ffd.core._workflow.dag import Dag
-from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.commands import Cordon, SetPriority, SetQuota, SetTenant, Suspend, Uncordon
 from ffd.core.model import Node, Quota
 from ffd.core.reports import InventoryReported, Poke
+from ffd.core.scheduler.pending_item import subject_of
 from ffd.core.spec import Gang, Request, Resources, Task, Timeouts
-from ffd.testing._builders import spec, submit, task
-from ffd.testing._cluster import Behaviour, Cluster
-from ffd.testing._role_builders import with_roles
+from ffd.core.workflow.dag import Dag
+from ffd.core.workflow.live import LiveWorkflow
+from ffd.testing.builders import spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing.role_builders import with_roles
+from ffd.views.explain.what_if import Changes, parse_changes
 
 PROJECTS = ("own/x", "own/y", "secret", "secret/z")
 LONG_MS = 3_600_000

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from ffd.core._document import compile_document
-from ffd.core._state.apply import State
-from ffd.core._views.workflows import task_pages
+from ffd.compiler import compile_document
 from ffd.core.commands import Cancel, CancelItem, Drain, Restart, Retry, Uncordon
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited, _ValueRequested
-from ffd.testing._builders import nodes, submit
-from ffd.testing._cluster import Behaviour, Cluster
+from ffd.core.state.apply import State
+from ffd.testing.builders import nodes, submit
+from ffd.testing.cluster import Behaviour, Cluster
+from ffd.views.workflows import task_pages
 
 OLD, NEW = "a" * 64, "b" * 64
 

@@ -8,14 +8,14 @@ import anyio.to_thread
 import msgspec
 import pytest
 
-from ffd._config import settings
-from ffd._daemon.jobs.log_shipper import read_database_id
-from ffd._daemon.jobs.retention import Retention
+from ffd.daemon.jobs.log_shipper import read_database_id
+from ffd.daemon.jobs.retention import Retention
 from ffd.errors import Unavailable
-from ffd.plugins._blobs.memory import MemoryBlobStore
-from ffd.plugins._logs.cold_blobs import BlobColdLogs
-from ffd.plugins._logs.files import FileLogs
-from ffd.plugins._logs.tiered import TieredLogs
+from ffd.host.config import settings
+from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.logs.cold_blobs import BlobColdLogs
+from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.logs.tiered import TieredLogs
 from support.daemon.world import World, ended, submit
 
 HOUR_MS = 3_600_000

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd._config.settings import Retention
-from ffd.plugins._support.export_settings import ExportSettings
+from ffd.host.config.settings import Retention
 from ffd.plugins.event_sink import SinkSettings, SinkTraits
+from ffd.plugins.support.export_settings import ExportSettings
 from support.daemon.world import ended, submit
 
 HOUR_S = 3_600

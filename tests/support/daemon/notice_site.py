@@ -9,13 +9,13 @@ import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
-from ffd._api.access import Access
-from ffd._api.limits import ApiLimits
-from ffd._api.operations.notices import Notices
-from ffd._daemon.app import Daemon
-from ffd._daemon.notices.sink import NoticeSinkType
-from ffd.plugins._support.export_settings import ExportSettings, SinkSettings
+from ffd.api.access import Access
+from ffd.api.limits import ApiLimits
+from ffd.api.operations.notices import Notices
+from ffd.daemon.app import Daemon
+from ffd.daemon.notices.sink import NoticeSinkType
 from ffd.plugins.ports import Principal
+from ffd.plugins.support.export_settings import ExportSettings, SinkSettings
 from support.daemon.world import World, submit, task
 
 MINUTE_S, HOUR_S = 60, 3_600

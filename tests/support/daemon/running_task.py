@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ffd._daemon.app import Daemon
 from ffd.core.model import AttemptId
+from ffd.daemon.app import Daemon
 from support.daemon.world import pages, submit
 
 

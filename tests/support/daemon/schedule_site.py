@@ -6,13 +6,13 @@ from contextlib import asynccontextmanager
 
 import anyio
 
-from ffd._api.access import Access
-from ffd._api.operations.schedules import Schedules
-from ffd._api.submit.submission import Submitter
-from ffd._config.limits import Limits
-from ffd._daemon.jobs.schedule_runner import ScheduleRunner
-from ffd.plugins._store.memory import MemoryStore
+from ffd.api.access import Access
+from ffd.api.operations.schedules import Schedules
+from ffd.api.submit.submission import Submitter
+from ffd.daemon.jobs.schedule_runner import ScheduleRunner
+from ffd.host.config.limits import Limits
 from ffd.plugins.ports import Capabilities, Principal
+from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 from support.daemon.world import World

@@ -1,6 +1,6 @@
 """Test harness for daemons that share a virtual clock, a virtual cluster and an in-memory database.
 
-Tests run in `ffd.testing._simloop`, which advances the clock only when every coroutine is blocked. Sleeping therefore
+Tests run in `ffd.testing.simloop`, which advances the clock only when every coroutine is blocked. Sleeping therefore
 takes no real time.
 """
 
@@ -13,22 +13,22 @@ from typing import Any, cast
 import anyio
 import structlog
 
-from ffd._config.settings import DaemonSettings, Limits, Scheduling, Settings
-from ffd._daemon.app import Daemon
-from ffd._daemon.clock import Alarm
-from ffd._daemon.dependencies import Dependencies
-from ffd._daemon.failpoints import Failpoints
-from ffd._daemon.running_term import RunningTerm
 from ffd.core.commands import Accepted, Submit
 from ffd.core.effects import Launch
 from ffd.core.model import Node
 from ffd.core.spec import Need, Spec, Task
-from ffd.plugins._logs.memory import MemoryLogs
+from ffd.daemon.app import Daemon
+from ffd.daemon.clock import Alarm
+from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.failpoints import Failpoints
+from ffd.daemon.running_term import RunningTerm
+from ffd.host.config.settings import DaemonSettings, Limits, Scheduling, Settings
 from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
+from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Head, Store
+from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.protocol.shapes import WatchPage
-from ffd.testing._simloop import SimLoop, simulate
+from ffd.testing.simloop import SimLoop, simulate
 
 TTL_MS = 10_000
 

@@ -24,7 +24,7 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 from msgspec.structs import replace
 
 from ffd.client import Client
-from ffd.client._code_client import with_snapshot
+from ffd.client.code_client import with_snapshot
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Submission
 from support.differential.random_pipelines import (
@@ -182,7 +182,7 @@ def running_daemon(state: Path) -> Iterator[Runner]:
     """Start a daemon with 16 pretend GPUs and its state in `state`, and stop it afterward."""
     python = os.environ.get("FFD_DAEMON_PYTHON", sys.executable)
     address = f"unix:{state}/s"
-    command = [python, "-m", "ffd._cli.main", "daemon", "run", "--state", str(state), "--listen", address]
+    command = [python, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", address]
     environment = os.environ | {"PATH": f"{state}/bin:{Path(python).parent}:{os.environ['PATH']}"}
     write_launchers(state / "bin")
     index_url = _write_config(state)

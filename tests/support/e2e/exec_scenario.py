@@ -49,7 +49,7 @@ NO_SLEEPERS = "for pid in $(cat pids); do while grep -qs 601 /proc/$pid/cmdline;
 
 class Cli:
     def __init__(self, address: str) -> None:
-        self._prefix = [sys.executable, "-m", "ffd._cli.main", "--address", address]
+        self._prefix = [sys.executable, "-m", "ffd.cli.main", "--address", address]
 
     def start(self, *args: str, **files: Any) -> Popen[bytes]:
         return Popen([*self._prefix, *args], **{"stdin": PIPE, "stdout": PIPE, "stderr": PIPE, **files})

@@ -11,7 +11,7 @@ import anyio
 import anyio.lowlevel
 from click.testing import CliRunner
 
-from ffd._cli.main import main
+from ffd.cli.main import main
 from support.e2e.harness import RealDaemon
 from support.servers.lifecycle import free_ports
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 from typing import Any
 
-from ffd.core._scheduler.recovery_holds import MAX_HOLDS_IN_A_ROW
+from ffd.core.scheduler.recovery_holds import MAX_HOLDS_IN_A_ROW
 from support.e2e.training_scenario import PROGRAMS, SAVE_EVERY
 from support.waiting import eventually
 

@@ -36,7 +36,7 @@ class Terminal:
         self._ours, self._theirs = os.openpty()
         termios.tcsetwinsize(self._ours, (30, 100))
         self._modes, self._position, self.screen = termios.tcgetattr(self._theirs), 0, ""
-        command = [sys.executable, "-m", "ffd._cli.main", "--address", address, "shell", *args]
+        command = [sys.executable, "-m", "ffd.cli.main", "--address", address, "shell", *args]
         files = dict.fromkeys(("stdin", "stdout", "stderr"), self._theirs)
         self._process = stack.enter_context(Popen(command, start_new_session=True, **files))
         for callback in (self._process.kill, lambda: os.close(self._ours), lambda: os.close(self._theirs)):

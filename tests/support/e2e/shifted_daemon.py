@@ -10,9 +10,9 @@ import os
 import runpy
 from pathlib import Path
 
-from ffd._daemon.blob_collector import BlobCollector
-from ffd._daemon.clock import SystemClock
-from ffd._daemon.jobs.retention import Retention
+from ffd.daemon.blob_collector import BlobCollector
+from ffd.daemon.clock import SystemClock
+from ffd.daemon.jobs.retention import Retention
 
 DAY_MS = 86_400_000
 LONG_SLEEP_MS = 10_000

@@ -33,7 +33,7 @@ needs_openssh = pytest.mark.skipif(
     sys.platform != "linux" or not all(map(shutil.which, ("ssh", "scp", "rsync", "git", SFTP_SERVER))),
     reason="needs Linux, and the packages openssh-client, openssh-sftp-server, rsync and git",
 )
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 HOST = "box.1.work.ffd"
 TASK = {"command": ["sleep", "3000"], "env": {"TEXT": "it's $(two) words", "LANG": "C"}}
 PER_COMMAND = (b"FFD_EXEC_ID=", b"SHLVL=", b"_=")  # variables that differ between any two commands

@@ -12,8 +12,8 @@ from typing import Any
 
 import anyio
 
-from ffd.plugins._auth.tokens import add_token
-from ffd.testing._ports import free_ports
+from ffd.plugins.auth.tokens import add_token
+from ffd.testing.ports import free_ports
 from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
 

@@ -10,13 +10,13 @@ import uuid
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from urllib.parse import quote
 
-from ffd.plugins._sinks.clickhouse import ClickHouseSink
-from ffd.plugins._sinks.kafka import KafkaSink, key_hash
-from ffd.plugins._sinks.nats import NatsSink
-from ffd.plugins._sinks.otlp import OtlpSink
-from ffd.plugins._sinks.redis import RedisSink
-from ffd.plugins._sinks.webhook import WebhookSink
 from ffd.plugins.event_sink import SinkContext, SinkSettings
+from ffd.plugins.sinks.clickhouse import ClickHouseSink
+from ffd.plugins.sinks.kafka import KafkaSink, key_hash
+from ffd.plugins.sinks.nats import NatsSink
+from ffd.plugins.sinks.otlp import OtlpSink
+from ffd.plugins.sinks.redis import RedisSink
+from ffd.plugins.sinks.webhook import WebhookSink
 from support.servers import otlp, webhook
 from support.servers.certificates import write_certificate
 from support.servers.lifecycle import free_ports

@@ -20,7 +20,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from ffd.testing._ports import free_ports
+from ffd.testing.ports import free_ports
 from support.tiers import refuse_in_quick_tier
 from support.timeouts import timeout_paused
 

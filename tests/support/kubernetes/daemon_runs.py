@@ -12,9 +12,9 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 
-from ffd.client._client import Client
+from ffd.client.client import Client
 from ffd.errors import Unavailable
-from ffd.testing._polling import next_poll
+from ffd.testing.polling import next_poll
 from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
 from support.kubernetes.fake_nodes import Life

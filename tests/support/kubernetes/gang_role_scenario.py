@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import ffd
-from ffd._source import parse_source
+from ffd.compiler.source import parse_source
 from support.e2e.harness import RealDaemon
 from support.kubernetes.control_plane import ControlPlane
 from support.kubernetes.images import BUSYBOX, PYTHON

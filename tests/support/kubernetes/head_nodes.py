@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from ffd.testing._postgres import FAST, PASSWORD, USER, PostgresServer
+from ffd.testing.postgres import FAST, PASSWORD, USER, PostgresServer
 from support.forked_cli import run_ffd
 from support.kubernetes.control_plane import ControlPlane
 from support.kubernetes.images import PYTHON, SIDECAR
@@ -69,7 +69,7 @@ image = "{image}"
 sidecar_image = "{sidecar_image}"
 claims = ["runs"]
 """
-FFD = (sys.executable, "-m", "ffd._cli.main")
+FFD = (sys.executable, "-m", "ffd.cli.main")
 
 
 class HeadNodes:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import yaml
 
-from ffd._config import settings
+from ffd.host.config import settings
 from support.servers import helm
 
 CONFIG = Path(__file__).parents[3] / "config"

@@ -7,8 +7,8 @@ import contextlib
 
 from ffd.core.effects import Launch
 from ffd.errors import Unavailable
-from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import Watched
+from ffd.testing.polling import next_poll
 from support.kubernetes.fake_api import Json
 from support.kubernetes.gang_role_checks import launch
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from ffd.errors import Unavailable
-from ffd.plugins._logs.cold_blobs import BlobColdLogs
-from ffd.plugins._logs.files import FileLogs
-from ffd.plugins._logs.tiered import TieredLogs
+from ffd.plugins.logs.cold_blobs import BlobColdLogs
+from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.logs.tiered import TieredLogs
 from support.kubernetes.kubernetes_world import KubernetesWorld, TeamRuntime
 
 

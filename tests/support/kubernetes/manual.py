@@ -18,7 +18,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from ffd.core._workflow.one_line import ONE_LINE_ARTIFACT, ONE_LINE_TASK
+from ffd.core.workflow.one_line import ONE_LINE_ARTIFACT, ONE_LINE_TASK
 from support.doc_pages import FENCE, PageRunner, first_missing
 
 PYTHON_TIMEOUT_S = 600
@@ -65,7 +65,7 @@ class Reader(PageRunner):
 
     def _ffd(self, *words: str) -> subprocess.CompletedProcess[str]:
         if words[0] in ("run", "retry", "wait"):  # These can outlast the time limit of a forked command.
-            return self._python("-P", "-m", "ffd._cli.main", *words)
+            return self._python("-P", "-m", "ffd.cli.main", *words)
         return super()._ffd(*words)
 
     def observe_runs(self) -> None:

@@ -12,10 +12,10 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import web
 
-from ffd._config.settings import build
-from ffd._daemon import bootstrap
-from ffd._daemon.execution import launcher
-from ffd.client._client import Client
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.daemon.execution import launcher
+from ffd.host.config.settings import build
 from ffd.plugins._runtime.kubernetes.client import health, optional_watch, reflector
 from support.kubernetes.fake_api import TOKEN, error_response
 from support.kubernetes.fake_nodes import Life

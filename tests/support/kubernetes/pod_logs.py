@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ffd.plugins._logs.files import FileLogs
+from ffd.plugins.logs.files import FileLogs
 from support.kubernetes.kubernetes_world import A, KubernetesWorld
 
 

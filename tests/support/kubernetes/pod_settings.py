@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from ffd._config.settings import load
 from ffd.core.spec import Resources, Spec, Task
+from ffd.host.config.settings import load
 from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._support import tenant_policy
+from ffd.plugins.support import tenant_policy
 
 GIB = 1 << 30
 

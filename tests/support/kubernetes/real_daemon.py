@@ -36,7 +36,7 @@ def configure_daemon(plane: ControlPlane, directory: Path, settings: str, sideca
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=ffd "
         f"-addext subjectAltName=IP:{GATEWAY} -keyout tls.key -out tls.crt"
     )
-    token = [sys.executable, "-m", "ffd._cli.main", "daemon", "token", "me", "--config", str(config)]
+    token = [sys.executable, "-m", "ffd.cli.main", "daemon", "token", "me", "--config", str(config)]
     for command in (openssl.split(), token):
         subprocess.run(command, check=True, capture_output=True)
     return RealDaemon(directory / "d", "--config", str(config), "--listen", DAEMON)

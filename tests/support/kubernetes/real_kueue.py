@@ -28,7 +28,7 @@ from typing import Any
 
 import yaml
 
-from ffd.testing._ports import free_ports
+from ffd.testing.ports import free_ports
 from support.kubernetes.control_plane import CACHE, ControlPlane, NotInstalled
 
 MODULE = "sigs.k8s.io/kueue"

@@ -131,7 +131,7 @@ def check(client: ffd.Daemon, plane: ControlPlane, project: Path, name: str, tas
     run = submit(client, project, {**task, "run": script, "checkpoint": {"grace": "2m"}})
     await_starts(run, 1)
     if launcher == "ray":
-        status = [sys.executable, "-m", "ffd._cli.main", "exec", f"{run.handle}/{TASK}", "--", *RAY_STATUS]
+        status = [sys.executable, "-m", "ffd.cli.main", "exec", f"{run.handle}/{TASK}", "--", *RAY_STATUS]
         result = subprocess.run(status, capture_output=True, text=True)
         assert "/10.0 GPU" in result.stdout, result
     plane.kubectl("delete", "pod", "-n", "ffd", "--wait=false", pod_of_rank_1(plane))

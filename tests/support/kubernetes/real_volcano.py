@@ -25,7 +25,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-from ffd.testing._ports import free_ports
+from ffd.testing.ports import free_ports
 from support.kubernetes.control_plane import CACHE, ControlPlane, NotInstalled
 from support.kubernetes.real_kueue import BUILD_ENV, BUILD_S, FAST_BUILD, apply
 

@@ -8,15 +8,15 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import anyio.to_thread
 import msgspec
 
-from ffd._api.auth.authz import TokenMinter
-from ffd._api.operations.schedules import PAGES
-from ffd._api.server import ApiServer
-from ffd._daemon.clock import SystemClock
-from ffd.client._client import Client
-from ffd.plugins._auth.local import LocalAuth
-from ffd.plugins._auth.oidc.auth import OidcAuth
-from ffd.plugins._auth.oidc.settings import OidcSettings
-from ffd.plugins._auth.tokens import TokenAuth, digest
+from ffd.api.auth.authz import TokenMinter
+from ffd.api.operations.schedules import PAGES
+from ffd.api.server import ApiServer
+from ffd.client.client import Client
+from ffd.daemon.clock import SystemClock
+from ffd.plugins.auth.local import LocalAuth
+from ffd.plugins.auth.oidc.auth import OidcAuth
+from ffd.plugins.auth.oidc.settings import OidcSettings
+from ffd.plugins.auth.tokens import TokenAuth, digest
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 from support.daemon.world import World

@@ -19,9 +19,9 @@ import jwt
 from click.testing import CliRunner
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from ffd._cli.main import main
-from ffd._config import settings
-from ffd._daemon import bootstrap
+from ffd.cli.main import main
+from ffd.daemon import bootstrap
+from ffd.host.config import settings
 
 WRITERS = {"group": "/research/llm", "project": "research/llm", "role": "write"}
 WAIT_S = 60

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ffd._portable.credentials import LoginFile
-from ffd.client._login_flows import LoginFlow
+from ffd.client.login_flows import LoginFlow
 from ffd.proto.ffd.v1.login_pb2 import Provider
 from support.oidc.fake_issuer import WRITERS, get
 

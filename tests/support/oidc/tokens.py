@@ -8,10 +8,10 @@ import time
 
 import pytest
 
-from ffd._config import settings
 from ffd.errors import Refusal
-from ffd.plugins._auth.local import LocalAuth
-from ffd.plugins._auth.oidc.auth import OidcAuth
+from ffd.host.config import settings
+from ffd.plugins.auth.local import LocalAuth
+from ffd.plugins.auth.oidc.auth import OidcAuth
 from support.oidc.fake_issuer import WRITERS
 
 

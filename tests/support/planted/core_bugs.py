@@ -19,7 +19,7 @@ BUGS = [
     Bug(
         "a report from a stale attempt is accepted",
         "KeyError",
-        "core/_state/indexes.py",
+        "core/state/indexes.py",
         "if item.number != attempt.attempt:\n            return None\n        running =",
         "running =",
         golden("stale_reports"),
@@ -27,7 +27,7 @@ BUGS = [
     Bug(
         "capacity is released as soon as a stop is requested",
         "S7",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "        item.live.stop_cause = e.cause\n",
         "        item.live.stop_cause = e.cause\n"
         "        live = self.workflows[e.attempt.workflow]\n"
@@ -37,7 +37,7 @@ BUGS = [
     Bug(
         "an infrastructure failure counts against the retry limit",
         "golden retry_infrastructure",
-        "core/_handlers/completion.py",
+        "core/handlers/completion.py",
         "work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES, is_free))",
         "work.now_ms + delay_ms, False, is_free))",
         golden("retry_infrastructure"),
@@ -45,7 +45,7 @@ BUGS = [
     Bug(
         "a skipped dependency is treated as successful",
         "S21",
-        "core/_workflow/outcomes.py",
+        "core/workflow/outcomes.py",
         '"success": frozenset({"succeeded", "allowed"})',
         '"success": frozenset({"succeeded", "allowed", "skipped"})',
         golden("rule_1_skip_cascade"),
@@ -53,7 +53,7 @@ BUGS = [
     Bug(
         "only part of a gang is admitted",
         "S8",
-        "core/_scheduler/gang_admission.py",
+        "core/scheduler/gang_admission.py",
         "return Proposal(next_attempt_id(workflow, task_name, candidate), places, lane)",
         "return Proposal(next_attempt_id(workflow, task_name, candidate), places[:2], lane)",
         golden("rule_5_gang"),
@@ -61,7 +61,7 @@ BUGS = [
     Bug(
         "cancelling a workflow does not cancel its waiting tasks",
         "S16",
-        "core/_handlers/completion.py",
+        "core/handlers/completion.py",
         'work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, failed_task=failing_inner_task(live, name)))\n',
         "continue\n",
         golden("rule_6_cancel"),
@@ -69,7 +69,7 @@ BUGS = [
     Bug(
         "a retry does not require a new approval",
         "S28",
-        "core/_handlers/control.py",
+        "core/handlers/control.py",
         "if new_dag.tasks[name].approve)",
         "if False)",
         golden("rule_11_approve"),
@@ -77,7 +77,7 @@ BUGS = [
     Bug(
         "the idempotency check ignores the payload",
         "test_key_reused_with_different_payload_is_conflict",
-        "core/_handlers/preconditions.py",
+        "core/handlers/preconditions.py",
         "if first_digest == command.payload_digest:",
         "if state.keys[scope]:",
         core("step", "test_key_reused_with_different_payload_is_conflict"),
@@ -85,7 +85,7 @@ BUGS = [
     Bug(
         "a failure handler hides the failure of its upstream task",
         "S10",
-        "core/_workflow/dag.py",
+        "core/workflow/dag.py",
         "return self.tasks[name].allow_failure",
         'return any("failed" in ends for _, ends in self.vertices[name].children)',
         golden("rule_2_unused_repair"),
@@ -93,7 +93,7 @@ BUGS = [
     Bug(
         "a failure upstream of a skipped task is ignored",
         "S21",
-        "core/_handlers/completion.py",
+        "core/handlers/completion.py",
         "if not vertex.awaits_all_needs:",
         "if True:",
         golden("rule_1_not_failed_behind"),
@@ -101,7 +101,7 @@ BUGS = [
     Bug(
         "a retry keeps the results of downstream tasks",
         "S10",
-        "core/_workflow/retries/retry_plan.py",
+        "core/workflow/retries/retry_plan.py",
         "    dag.add_downstream(rerun)\n    if main:",
         "    if main:",
         golden("rule_7_retry_behind"),
@@ -109,7 +109,7 @@ BUGS = [
     Bug(
         "a retried task does not wait for its dependencies",
         "S21",
-        "core/_workflow/retries/retry_plan.py",
+        "core/workflow/retries/retry_plan.py",
         "items = () if is_downstream or name in reset else",
         "items = () if name in reset else",
         golden("rule_7_retry_waits"),
@@ -117,7 +117,7 @@ BUGS = [
     Bug(
         "item state changes are not validated",
         "test_illegal_transition_error_names_state_and_event",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "ITEM.get((item.state, trigger)) or advance(ITEM, item.state, trigger, attempt.label())",
         'ITEM.get((item.state, trigger), "backoff")',
         core("state", "test_illegal_transition_error_names_state_and_event"),
@@ -125,7 +125,7 @@ BUGS = [
     Bug(
         "an item that ends while queued leaks its max_parallel slot",
         "S7",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "self._release_slot(live, attempt.task, attempt.item)  # an item that ends while queued still holds its slot",
         "pass",
         golden("max_parallel_cancelled"),
@@ -133,7 +133,7 @@ BUGS = [
     Bug(
         "attempt numbers restart at one after a workflow retry",
         "S4",
-        "core/_state/apply_retry.py",
+        "core/state/apply_retry.py",
         "Task(attempts_before=attempts, forgotten_count=forgotten_count, since_round=since_round, skips=skips)",
         "Task(since_round=since_round, skips=skips)",
         golden("rule_7_retry"),
@@ -141,7 +141,7 @@ BUGS = [
     Bug(
         "a retry drops other workflow changes from the same step",
         "test_retry_preserves_other_changes_in_same_step",
-        "core/_state/persistence.py",
+        "core/state/persistence.py",
         "        live = self._add_workflow(row, tasks, dag)\n",
         "        live = self._add_workflow(row, tasks, dag)\n        self._dirty_workflows = {}\n",
         core("state", "test_retry_preserves_other_changes_in_same_step"),
@@ -149,7 +149,7 @@ BUGS = [
     Bug(
         "a finished workflow is removed from memory too early",
         "KeyError",
-        "core/_handlers/completion.py",
+        "core/handlers/completion.py",
         "        work.emit(ev.WorkflowEnded(row.id, state, cause))\n",
         "        work.emit(ev.WorkflowEnded(row.id, state, cause))\n        work.emit(ev.WorkflowForgotten(row.id))\n",
         golden("max_parallel_cancelled"),
@@ -157,7 +157,7 @@ BUGS = [
     Bug(
         "the outputs of a failed attempt are kept",
         "S20",
-        "core/_state/apply_outcome.py",
+        "core/state/apply_outcome.py",
         "item.outputs = attempt.outputs if is_success else None",
         "item.outputs = attempt.outputs",
         golden("rule_4_outputs"),
@@ -165,7 +165,7 @@ BUGS = [
     Bug(
         "cancel --now does not cancel finally tasks",
         "S16",
-        "core/_workflow/live.py",
+        "core/workflow/live.py",
         "return self.row.skip_finally or not self.is_finally(task)",
         "return not self.is_finally(task)",
         golden("rule_6_cancel_now"),
@@ -173,7 +173,7 @@ BUGS = [
     Bug(
         "a stopped attempt is retried after its workflow is cancelled",
         "S16",
-        "core/_handlers/completion.py",
+        "core/handlers/completion.py",
         "    if live.is_aborted(attempt.task):\n        work.emit(ev.ItemEnded(attempt, *_aborted_outcome",
         "    if False:\n        work.emit(ev.ItemEnded(attempt, *_aborted_outcome",
         golden("node_drain_cancelled"),
@@ -181,7 +181,7 @@ BUGS = [
     Bug(
         "a priority change leaves stale queue entries",
         "test_repeated_priority_changes_leave_one_queue_entry_per_item",
-        "core/_state/indexes.py",
+        "core/state/indexes.py",
         "            self.ready_queue.discard(live.row.id, lane)\n",
         "            pass\n",
         core("state", "test_repeated_priority_changes_leave_one_queue_entry_per_item"),
@@ -189,7 +189,7 @@ BUGS = [
     Bug(
         "a gang keeps running after a replica fails",
         "S8",
-        "core/_handlers/report_handlers.py",
+        "core/handlers/report_handlers.py",
         "    if cause is not None:\n        work.emit(ev.AttemptStopping(attempt_id, cause, work.stop_grace_ms(spec)))",
         "    if cause is not None:\n        return",
         golden("rule_5_gang"),
@@ -197,7 +197,7 @@ BUGS = [
     Bug(
         "tasks are stopped in a nondeterministic order",
         "test_decisions_do_not_depend_on_hash_seed",
-        "core/_handlers/completion.py",
+        "core/handlers/completion.py",
         "    names = live.dag.names\n",
         "    names = list(set(live.dag.names))\n",
         core("plan", "test_decisions_do_not_depend_on_hash_seed"),
@@ -205,7 +205,7 @@ BUGS = [
     Bug(
         "allocations are not restored after a restart",
         "S22",
-        "core/_state/persistence.py",
+        "core/state/persistence.py",
         "        state._restore_allocations()\n",
         "",
         golden("restart"),
@@ -213,7 +213,7 @@ BUGS = [
     Bug(
         "running attempts are launched again after a restart",
         "test_recovery_requests_status_of_running_attempts",
-        "core/_handlers/daemon_restart.py",
+        "core/handlers/daemon_restart.py",
         '    if item.state == "launching":\n        _launch_again(work, attempt, item, running, task)',
         '    if item.state in ("launching", "running"):\n        _launch_again(work, attempt, item, running, task)',
         core("step", "test_recovery_requests_status_of_running_attempts"),
@@ -221,7 +221,7 @@ BUGS = [
     Bug(
         "recovery does not stop orphaned processes",
         "test_recovery_stops_orphaned_replicas",
-        "core/_handlers/daemon_restart.py",
+        "core/handlers/daemon_restart.py",
         "        if not work.state.is_live(attempt):\n",
         "        if work.state.find(attempt) is None:\n",
         core("step", "test_recovery_stops_orphaned_replicas"),
@@ -229,7 +229,7 @@ BUGS = [
     Bug(
         "a resumed workflow is not requeued",
         "L2",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "        end_suspension(live.row, at_ms)\n        self._requeue(live)\n",
         "        end_suspension(live.row, at_ms)\n",
         golden("rule_8_suspended"),
@@ -237,7 +237,7 @@ BUGS = [
     Bug(
         "an inventory update drops existing allocations",
         "S7",
-        "core/_state/node_capacities.py",
+        "core/state/node_capacities.py",
         "    for attempt_id, attempt, live in state.active_attempts():\n",
         "    for attempt_id, attempt, live in ():\n",
         core("state", "test_changed_node_keeps_its_allocations"),
@@ -245,7 +245,7 @@ BUGS = [
     Bug(
         "an item is not requeued after its backoff",
         "L2",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "        self._queue(live, e.attempt.task, (e.attempt.item,))\n",
         "",
         golden("retry_backoff"),
@@ -253,7 +253,7 @@ BUGS = [
     Bug(
         "the next attempt does not receive the checkpoint",
         "golden checkpoint",
-        "core/_handlers/launch.py",
+        "core/handlers/launch.py",
         "restored=running.restored,",
         "restored=None,",
         golden("checkpoint"),
@@ -261,7 +261,7 @@ BUGS = [
     Bug(
         "the first matrix key varies fastest",
         "golden fanout_order",
-        "core/_workflow/fanout.py",
+        "core/workflow/fanout.py",
         "for key in reversed(task.matrix):",
         "for key in task.matrix:",
         golden("fanout_order"),
@@ -269,7 +269,7 @@ BUGS = [
     Bug(
         "a replica that started and exited is counted twice",
         "test_a_rank_that_started_and_ended_is_counted_once",
-        "core/_handlers/report_handlers.py",
+        "core/handlers/report_handlers.py",
         "not _have_started(attempt, len(attempt.places) - 1):",
         "len(attempt.started) + len(attempt.exited) + 1 < len(attempt.places):",
         core("step", "test_a_rank_that_started_and_ended_is_counted_once"),
@@ -277,7 +277,7 @@ BUGS = [
     Bug(
         "an item is not persisted when one replica starts",
         "S22",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item\n        return running",
         "return running",
         core("step", "test_one_replicas_start_is_stored"),
@@ -285,7 +285,7 @@ BUGS = [
     Bug(
         "a cordoned node accepts tasks",
         "S7",
-        "core/_cluster/capacity.py",
+        "core/cluster/capacity.py",
         "                node_capacity.is_closed = name in self.closed\n",
         "                node_capacity.is_closed = False\n",
         golden("node_cordon"),
@@ -293,7 +293,7 @@ BUGS = [
     Bug(
         "the scheduler places tasks on unschedulable nodes",
         "test_a_closed_node_takes_no_work",
-        "core/_scheduler/fit/capacity_arrays.py",
+        "core/scheduler/fit/capacity_arrays.py",
         "        counts[self.closed[at]] = 0\n",
         "",
         core("node_health"),
@@ -301,7 +301,7 @@ BUGS = [
     Bug(
         "a quarantine never ends",
         "golden node_quarantine_again",
-        "core/_handlers/cluster/nodes.py",
+        "core/handlers/cluster/nodes.py",
         "    work.effect(effects.SetTimer(quarantine_timer(event.node), event.until_at_ms))\n",
         "    pass\n",
         golden("node_quarantine_again"),
@@ -309,7 +309,7 @@ BUGS = [
     Bug(
         "a node drain counts against the retry limit",
         "golden node_drain",
-        "core/_handlers/completion.py",
+        "core/handlers/completion.py",
         "is_requeued = cause.kind in REQUEUED_CAUSES",
         "is_requeued = False",
         golden("node_drain"),
@@ -317,7 +317,7 @@ BUGS = [
     Bug(
         "node health records are lost after a restart",
         "S22",
-        "core/_state/persistence.py",
+        "core/state/persistence.py",
         'elif kind == "node":',
         'elif kind == "no such":',
         core("node_health"),
@@ -325,7 +325,7 @@ BUGS = [
     Bug(
         "admission ignores quotas",
         "S6",
-        "core/_quota/admission.py",
+        "core/quota/admission.py",
         "    if not tenant.has_quota:\n        return None\n    spent =",
         "    if tenant.has_quota:\n        return None\n    spent =",
         core("tenants", "test_quota_is_enforced_at_every_level_and_released_on_completion"),
@@ -333,7 +333,7 @@ BUGS = [
     Bug(
         "admission ignores the quotas of parent tenants",
         "S6",
-        "core/_quota/admission.py",
+        "core/quota/admission.py",
         "    for node in tenant.chain():\n        used =",
         "    for node in (tenant,):\n        used =",
         core("tenants", "test_quota_is_enforced_at_every_level_and_released_on_completion"),
@@ -341,7 +341,7 @@ BUGS = [
     Bug(
         "borrowing ignores lending limits",
         "test_cohort_lends_idle_quota_up_to_lending_limit",
-        "core/_quota/admission.py",
+        "core/quota/admission.py",
         "withheld = reserve if borrows else 0",
         "withheld = 0",
         core("tenant_tree", "test_cohort_lends_idle_quota_up_to_lending_limit"),
@@ -349,7 +349,7 @@ BUGS = [
     Bug(
         "disabling a tenant does not disable its descendants",
         "S17",
-        "core/_quota/tenant_tree.py",
+        "core/quota/tenant_tree.py",
         "node.is_open = node.row.enabled and (parent is None or parent.is_open)",
         "node.is_open = node.row.enabled",
         core("tenants", "test_disabled_tenant_blocks_new_work_but_keeps_running_tasks"),
@@ -357,7 +357,7 @@ BUGS = [
     Bug(
         "the old parent is still charged for a moved tenant",
         "S7",
-        "core/_quota/tenant_tree.py",
+        "core/quota/tenant_tree.py",
         "            add_amounts(ancestor.usage, node.usage, -1)\n",
         "            pass\n",
         core("tenants", "test_moved_tenant_keeps_its_usage_and_name"),
@@ -365,7 +365,7 @@ BUGS = [
     Bug(
         "lowering a quota does not record the existing excess usage",
         "S6",
-        "core/_quota/tenant_tree.py",
+        "core/quota/tenant_tree.py",
         "if quota.bound is not None and node.usage.get(resource, 0) > quota.bound",
         "if quota.bound is None",
         core("tenants", "test_lowering_quota_blocks_admission_without_stopping_tasks"),
@@ -373,7 +373,7 @@ BUGS = [
     Bug(
         "a finished workflow still uses its tenant's quota",
         "S7",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "        self.tenancy.discharge(live.tenant, ONE_WORKFLOW)\n",
         "",
         core("tenants", "test_live_workflows_are_counted_from_submit_to_end"),
@@ -381,7 +381,7 @@ BUGS = [
     Bug(
         "quotas are not persisted",
         "S22",
-        "core/_state/apply_tenants.py",
+        "core/state/apply_tenants.py",
         '        self._dirty_meta[f"tenant/{path}"] = _encode(row)\n',
         "",
         core("tenants", "test_restart_preserves_tenant_settings_and_usage"),
@@ -389,7 +389,7 @@ BUGS = [
     Bug(
         "only one replica of a gang is stopped",
         "S8",
-        "core/_handlers/launch.py",
+        "core/handlers/launch.py",
         "effects.Stop(event.attempt, ranks, event.grace_ms,",
         "effects.Stop(event.attempt, 1, event.grace_ms,",
         golden("rule_5_gang"),
@@ -397,7 +397,7 @@ BUGS = [
     Bug(
         "a finished attempt keeps its allocation",
         "S9",
-        "core/_state/apply.py",
+        "core/state/apply.py",
         "        item.live = None\n",
         "",
         golden("rule_5_gang"),
@@ -405,7 +405,7 @@ BUGS = [
     Bug(
         "fair share ignores tenant weights",
         "S24",
-        "core/_quota/fair_share.py",
+        "core/quota/fair_share.py",
         "    return _dominant(tenancy, _effective_usage(tenancy, tenant))[1] * 1_000 // tenant.row.weight_millis\n",
         "    return _dominant(tenancy, _effective_usage(tenancy, tenant))[1]\n",
         core("fairness", "test_each_admission_goes_to_the_lowest_normalized_share"),
@@ -413,7 +413,7 @@ BUGS = [
     Bug(
         "capacity freed by preemption goes to the wrong gang",
         "test_reservation_passes_to_next_item_when_first_starts_elsewhere",
-        "core/_scheduler/cycle.py",
+        "core/scheduler/cycle.py",
         "        while self._completed_preemptions:\n",
         "        while False:\n",
         core("preemption_planning", "test_reservation_passes_to_next_item_when_first_starts_elsewhere"),
@@ -421,7 +421,7 @@ BUGS = [
     Bug(
         "quota freed by preemption is not reserved",
         "test_quota_released_in_stages_stays_reserved",
-        "core/_scheduler/gang_admission.py",
+        "core/scheduler/gang_admission.py",
         "        if reserved_quota is not None:\n",
         "        if False:\n",
         core("preemption_planning", "test_quota_released_in_stages_stays_reserved"),
@@ -429,7 +429,7 @@ BUGS = [
     Bug(
         "preemption reservations are only checked individually",
         "test_reservations_on_same_node_are_protected_together",
-        "core/_scheduler/backfill.py",
+        "core/scheduler/backfill.py",
         "    if len(preemptions) > 1:\n",
         "    if False:\n",
         core("preemption_planning", "test_reservations_on_same_node_are_protected_together"),
@@ -437,7 +437,7 @@ BUGS = [
     Bug(
         "dropping a preemption reservation does not wake blocked tenants",
         "test_reservation_is_released_when_no_pending_gang_needs_it",
-        "core/_scheduler/late_reservations.py",
+        "core/scheduler/late_reservations.py",
         "        state.tenancy.touch(reservation.lane.project)",
         "        pass",
         core("preemption_planning", "test_reservation_is_released_when_no_pending_gang_needs_it"),
@@ -445,7 +445,7 @@ BUGS = [
     Bug(
         "a failed victim search is not retried when another tenant borrows",
         "test_victim_search_is_retried_when_tenant_starts_borrowing",
-        "core/_scheduler/cycle.py",
+        "core/scheduler/cycle.py",
         "        if is_possible_victim:\n",
         "        if False:\n",
         core("preemption_planning", "test_victim_search_is_retried_when_tenant_starts_borrowing"),
@@ -453,7 +453,7 @@ BUGS = [
     Bug(
         "a gang that lacks quota and capacity is not rechecked when capacity is freed",
         "test_victim_search_is_retried_when_unrelated_tenant_frees_capacity",
-        "core/_scheduler/preemption_budget.py",
+        "core/scheduler/preemption_budget.py",
         "        if block is not None and not self._is_dry_run:\n",
         "        if False:\n",
         core("preemption_planning", "test_victim_search_is_retried_when_unrelated_tenant_frees_capacity"),
@@ -461,7 +461,7 @@ BUGS = [
     Bug(
         "postponed victim searches are dropped",
         "test_victim_search_over_cycle_limit_runs_in_next_cycle",
-        "core/_scheduler/preemption_budget.py",
+        "core/scheduler/preemption_budget.py",
         "        is_exhausted = self._was_rate_limited or (not self.left_count and",
         "        is_exhausted = self._was_rate_limited or (False and",
         core(
@@ -472,7 +472,7 @@ BUGS = [
     Bug(
         "a reservation with an unknown start time is never enforced",
         "L8",
-        "core/_scheduler/backfill.py",
+        "core/scheduler/backfill.py",
         "    return state.ready_queue.admitted_count - reservation.made_at_count >= state.policy.overtakes_count\n",
         "    return False\n",
         core("fairness", "test_large_gang_is_admitted_despite_a_constant_stream_of_small_tasks"),
@@ -480,7 +480,7 @@ BUGS = [
     Bug(
         "an overdue reservation moves to other nodes",
         "test_a_gang_keeps_its_nodes_when_running_tasks_exceed_their_estimates",
-        "core/_scheduler/late_reservations.py",
+        "core/scheduler/late_reservations.py",
         "    postponed = postpone(state, shape, reservation, now_ms)\n",
         "    postponed = None\n",
         core("backfill", "test_a_gang_keeps_its_nodes_when_running_tasks_exceed_their_estimates"),
@@ -488,7 +488,7 @@ BUGS = [
     Bug(
         "a project's high-priority tasks are preempted first",
         "test_lower_priority_task_in_project_is_preempted_first",
-        "core/_scheduler/victim_rules.py",
+        "core/scheduler/victim_rules.py",
         "        max_cost = max(max_cost, cost)\n",
         "        max_cost = cost\n",
         core("preemption_planning", "test_lower_priority_task_in_project_is_preempted_first"),
@@ -496,7 +496,7 @@ BUGS = [
     Bug(
         "the queue is not reordered when a tenant's share grows",
         "S24",
-        "core/_queue/groups.py",
+        "core/queue/groups.py",
         "            self.is_stale = True\n            self.parent.fresh.append(self)\n",
         "            self.is_stale = True\n",
         core("fairness", "test_each_admission_goes_to_the_lowest_normalized_share"),
@@ -504,7 +504,7 @@ BUGS = [
     Bug(
         "a blocked lane is never rechecked",
         "test_gang_limited_by_model_quota_starts_when_allowed_gpus_are_freed",
-        "core/_scheduler/queue_order.py",
+        "core/scheduler/queue_order.py",
         "        state.ready_queue.retry_blocked(state.capacity.version)\n",
         "        pass\n",
         core("fairness", "test_gang_limited_by_model_quota_starts_when_allowed_gpus_are_freed"),
@@ -512,7 +512,7 @@ BUGS = [
     Bug(
         "a cached placement is used twice",
         "cannot be applied",
-        "core/_scheduler/cycle.py",
+        "core/scheduler/cycle.py",
         "        self._admitter.forget_placements()\n        if self._has_held_back",
         "        if self._has_held_back",
         core("plan", "test_every_proposal_can_be_applied"),
@@ -520,7 +520,7 @@ BUGS = [
     Bug(
         "a gang queued after similar gangs never preempts",
         "golden schedule_preempt_priority",
-        "core/_scheduler/cycle.py",
+        "core/scheduler/cycle.py",
         "return self._preempt_for_skipped_gangs()\n",
         "return None\n",
         golden("schedule_preempt_priority"),
@@ -528,7 +528,7 @@ BUGS = [
     Bug(
         "an explanation reveals projects that the caller cannot view",
         "test_explanation_hides_projects_that_user_cannot_read",
-        "core/_scheduler/pending_item.py",
+        "core/scheduler/pending_item.py",
         "return self.projects is None or project in self.projects",
         "return True",
         core("why", "test_explanation_hides_projects_that_user_cannot_read"),
@@ -536,7 +536,7 @@ BUGS = [
     Bug(
         "a dry run does not undo its allocations",
         "test_explanation_has_no_side_effects",
-        "core/_state/dry_run.py",
+        "core/state/dry_run.py",
         "            state.allocations.remove(attempt)\n",
         "            pass\n",
         core("why", "test_explanation_has_no_side_effects"),
@@ -544,7 +544,7 @@ BUGS = [
     Bug(
         "time spent suspended counts toward the queue timeout",
         "golden timeout_queue_suspended",
-        "core/_workflow/live.py",
+        "core/workflow/live.py",
         "            if resumed_ms > since_ms\n",
         "            if False\n",
         golden("timeout_queue_suspended"),
@@ -552,7 +552,7 @@ BUGS = [
     Bug(
         "an infeasible item keeps its max_parallel slot",
         "cannot run on this cluster",
-        "core/_workflow/live.py",
+        "core/workflow/live.py",
         "        self.slot_holders -= held\n",
         "",
         golden("max_parallel_never"),
@@ -560,7 +560,7 @@ BUGS = [
     Bug(
         "a new duration estimate is not applied to pending items",
         "test_pending_items_backfill_once_known_to_be_short",
-        "core/_state/apply_outcome.py",
+        "core/state/apply_outcome.py",
         "        reorder_queue(state, live, task.name)\n",
         "",
         core("queue_timeouts", "test_pending_items_backfill_once_known_to_be_short"),

@@ -10,7 +10,7 @@ BUGS = [
     Bug(
         "effects are dispatched before the commit is durable",
         "S4",
-        "_daemon/write_path/controller.py",
+        "daemon/write_path/controller.py",
         '                await self._deps.failpoints.reach("commit.before")\n',
         "                self._execute_decision(prepared.decision, None)\n"
         '                await self._deps.failpoints.reach("commit.before")\n',
@@ -19,7 +19,7 @@ BUGS = [
     Bug(
         "clients get a response before the commit is durable",
         "DID NOT RAISE",
-        "_daemon/write_path/controller.py",
+        "daemon/write_path/controller.py",
         '                await self._deps.failpoints.reach("commit.before")\n',
         "                for index, answer in prepared.decision.answers:\n"
         "                    resolve_waiter(prepared.entries[index].waiter, answer)\n"
@@ -29,7 +29,7 @@ BUGS = [
     Bug(
         "idempotency keys are lost after a restart",
         "S2",
-        "core/_state/persistence.py",
+        "core/state/persistence.py",
         'if name.startswith("key/")',
         'if name.startswith("no-such-key/")',
         SIM,
@@ -37,7 +37,7 @@ BUGS = [
     Bug(
         "launch requests are not re-sent after a restart",
         "L6",
-        "core/_handlers/daemon_restart.py",
+        "core/handlers/daemon_restart.py",
         "        work.effect(build_launch_request(work, attempt))\n",
         "        build_launch_request(work, attempt)\n",
         SIM,
@@ -45,7 +45,7 @@ BUGS = [
     Bug(
         "backoff timers are not restored after a restart",
         "L6",
-        "core/_handlers/daemon_restart.py",
+        "core/handlers/daemon_restart.py",
         "        _wait_backoffs(work, live)\n",
         "",
         SIM,
@@ -53,7 +53,7 @@ BUGS = [
     Bug(
         "a commit to an unavailable store is treated as successful",
         "S4",
-        "_daemon/write_path/controller.py",
+        "daemon/write_path/controller.py",
         '            self._deps.log.warning("the store is unavailable; retrying", reason=error.message)\n',
         "            return True\n",
         SIM,
@@ -61,7 +61,7 @@ BUGS = [
     Bug(
         "quarantine timers are not restored after a restart",
         "L6",
-        "core/_handlers/daemon_restart.py",
+        "core/handlers/daemon_restart.py",
         "        work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))\n",
         "        pass\n",
         SIM,
@@ -69,7 +69,7 @@ BUGS = [
     Bug(
         "clearing one quarantine timer clears the timers of all nodes",
         "test_each_node_has_a_separate_quarantine_timer",
-        "core/_cluster/node_health.py",
+        "core/cluster/node_health.py",
         'return Timer("quarantine", AttemptId(0, node, 0, 0))',
         'return Timer("quarantine", AttemptId(0, node, -1, 0))',
         "tests/daemon/test_daemon_timers.py::test_each_node_has_a_separate_quarantine_timer",

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
-from ffd.testing._postgres import USER, PostgresServer
+from ffd.testing.postgres import USER, PostgresServer
 
 # "cut" closes the connection instead of forwarding the message, and "cut reply" closes it instead of forwarding the
 # answer. "hang" forwards nothing more but keeps the connection open, like a frozen client.

@@ -13,7 +13,9 @@ from support.sdk.sdk_fakes import TIMEOUT_S, Task
 ROOT = Path(__file__).parents[3]
 NO_GRPC = "import sys; sys.modules['grpclib'] = None\n"
 # The fake daemon has a Unix socket, for which the SDK would not choose gRPC.
-AS_ON_TCP = "import ffd.sdk.link as _link; _link.kind_of_wire = lambda address, choose=_link.kind_of_wire: choose()\n"
+AS_ON_TCP = (
+    "import ffd.sdk.task_api.link as _link; _link.kind_of_wire = lambda address, choose=_link.kind_of_wire: choose()\n"
+)
 
 
 def program(code: str, task: Task | None) -> str:

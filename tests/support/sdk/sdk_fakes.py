@@ -22,20 +22,20 @@ from typing import Any, NamedTuple
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from ffd._api.auth.authz import TokenMinter
-from ffd._api.connections.listen import Tls
-from ffd._api.server import ApiServer
-from ffd._daemon.execution.ephemeral import Ephemeral
+from ffd.api.auth.authz import TokenMinter
+from ffd.api.connections.listen import Tls
+from ffd.api.server import ApiServer
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
+from ffd.daemon.execution.ephemeral import Ephemeral
 from ffd.errors import FfdError, Refusal
-from ffd.plugins._auth.local import LocalAuth
-from ffd.protocol._report_pace import ReportPace
-from ffd.protocol._work_queue import TakenValue
+from ffd.plugins.auth.local import LocalAuth
+from ffd.protocol.report_pace import ReportPace
 from ffd.protocol.series_shapes import PointBatch
 from ffd.protocol.shapes import BarrierState, TaskInputs
+from ffd.protocol.work_queue import TakenValue
 from ffd.sdk.context import read_env
-from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
+from ffd.sdk.task_api.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
 
 TIMEOUT_S = 60  # a timeout that a passing test never reaches
 MINTER = TokenMinter(bytes(range(32)), time.time)
@@ -72,7 +72,7 @@ class Gate(NamedTuple):
 
 
 class Daemon:
-    """A fake daemon that implements the task-facing part of `_api.engine.Engine`.
+    """A fake daemon that implements the task-facing part of `api.engine.Engine`.
 
     Attributes:
         calls: The calls received so far, in order.

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd.testing._ports import free_ports as free_ports
+from ffd.testing.ports import free_ports as free_ports
 from support.tiers import refuse_in_quick_tier
 from support.timeouts import timeout_paused
 

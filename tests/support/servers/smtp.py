@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import AuthResult
 
-from ffd.testing._ports import free_ports
+from ffd.testing.ports import free_ports
 from support.servers.certificates import write_certificate
 
 USER, PASSWORD = "ffd", "mail-pass-123"

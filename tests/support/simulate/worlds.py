@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any, get_args
 
-from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import events as ev
-from ffd.core._limits import Limits
-from ffd.core._state.apply import State
 from ffd.core.effects import Launch
+from ffd.core.limits import Limits
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Spec
-from ffd.plugins._support.simulated_task import Behaviour
-from ffd.testing._builders import gpus, nodes, spec, task
+from ffd.core.state.apply import State
+from ffd.plugins.support.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.testing.builders import gpus, nodes, spec, task
 
 S = 1_000  # ms
 

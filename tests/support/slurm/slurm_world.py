@@ -20,13 +20,13 @@ from msgspec.structs import replace
 from ffd.core.effects import Launch, _BatchWaiting
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Gang, Resources
-from ffd.plugins._logs.files import FileLogs
 from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
+from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Credentials, Found, StoreIdentity
-from ffd.testing._polling import next_poll
 from ffd.testing.conformance import runtime as suite
 from ffd.testing.conformance.runtime import CHECKS, PATIENCE_S, Check, Wish
+from ffd.testing.polling import next_poll
 from support.conformance.runtime_worlds import LocalWorld
 
 PARALLEL_COUNT = 3

@@ -12,7 +12,7 @@ from textual import events
 from textual.keys import _character_to_key
 from textual.pilot import Pilot
 
-from ffd.tui._app import Dashboard
+from ffd.tui.app import Dashboard
 
 WAIT_S = 30.0
 SOON_S = 0.06  # covers the delay of a repaint and of the map's highlight, but not the polling intervals

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import ffd
 
-STATIC = Path(ffd.__file__).parent / "_web/static"
+STATIC = Path(ffd.__file__).parent / "api/web/static"
 # A program for the installation's Python. It starts a daemon with the command in its first argument, fetches the paths
 # in the other arguments, and prints their digests.
 FETCH = """

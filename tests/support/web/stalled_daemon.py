@@ -8,9 +8,9 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from ffd._daemon.queries import gpu_sampler
-from ffd.core._views import reserved_gpus
-from ffd.plugins._auth.tokens import digest
+from ffd.daemon.queries import gpu_sampler
+from ffd.plugins.auth.tokens import digest
+from ffd.views import reserved_gpus
 from support.core.stalled_cluster import OVERTAKES, documents
 from support.waiting import eventually
 from support.web import web_daemon

@@ -12,9 +12,9 @@ from unittest import mock
 
 import anyio.from_thread
 
-from ffd._config import settings
-from ffd._daemon import bootstrap
-from ffd.plugins._auth.tokens import digest
+from ffd.daemon import bootstrap
+from ffd.host.config import settings
+from ffd.plugins.auth.tokens import digest
 
 WAITS = {"name": "waits", "tasks": {"t": {"run": "a", "approve": ["user:writer"]}}}
 ROLES = {"reader": '["read"]', "writer": '["read", "write"]'}

@@ -78,7 +78,7 @@ namespace ffd, and "ffd-prod-" and a hash in the namespace prod.
 {{- printf "database: %s, blobs: %s, logs: %s" $database (.Values.blobs.url | default $files | trimSuffix "/") $files -}}
 {{- end -}}
 
-{{/* The tenants' namespaces, as a JSON array. This must agree with `tenant_name` in ffd/plugins/_support/tenant_policy.py. */}}
+{{/* The tenants' namespaces, as a JSON array. This must agree with `tenant_name` in ffd/plugins/support/tenant_policy.py. */}}
 {{- define "ffd.tenantNamespaces" -}}
 {{- $namespaces := list -}}
 {{- range $project := .Values.tenants.projects -}}

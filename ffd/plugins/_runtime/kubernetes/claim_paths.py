@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 from ffd._portable.checkpoint_dir import KEPT_SUFFIX, is_inside
 from ffd.core.spec import Volume
-from ffd.plugins._interfaces.optional import ClaimPath
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import KEPT, RUN_DIR
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.interfaces.optional import ClaimPath
 
 
 def locate_kept(settings: KubernetesSettings, workflow: int, volumes: Sequence[Volume], path: str) -> ClaimPath:

@@ -44,7 +44,7 @@ def generate(hosts: list[str]) -> dict[str, str]:
     """Return the files of a new Secret, with a certificate for `hosts` and for loopback."""
     files = _certificate_files(hosts)
     files["tokens.toml"] = ""
-    for key, (user, permission) in TOKENS.items():  # in the format of `ffd.plugins._auth.tokens`
+    for key, (user, permission) in TOKENS.items():  # in the format of `ffd.plugins.auth.tokens`
         files[key] = f"ffd_{secrets.token_urlsafe(32)}"
         digest = hashlib.sha256(files[key].encode()).hexdigest()
         files["tokens.toml"] += f'[[token]]\nname = "{user}"\nsha256 = "{digest}"\nprojects = ["*"]\n{permission}\n\n'

@@ -24,7 +24,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import escape
 from ffd.plugins._runtime.kubernetes.pod_client import API, Pods, collection, path_of
 from ffd.plugins._runtime.kubernetes.pod_status import CONTAINER, classify_pod
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
-from ffd.plugins._support import tenant_policy
+from ffd.plugins.support import tenant_policy
 
 START_TIMEOUT_S, POLL_S, DELETE_TIMEOUT_S = 600.0, 0.5, 5.0  # The node may have to pull the image.
 LIFE_S = 12 * 3_600

@@ -1,4 +1,4 @@
-"""The cluster's mark (see `plugins._interfaces.marks`), which is the ConfigMap `NAME-mark`.
+"""The cluster's mark (see `plugins.interfaces.marks`), which is the ConfigMap `NAME-mark`.
 
 Pods are deleted when they end, but their directories on volume claims stay, so the pods alone cannot reveal a restore.
 """
@@ -10,9 +10,9 @@ from typing import Any
 
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._interfaces.marks import REMOTE_INTERVAL_MS
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
 from ffd.plugins._runtime.kubernetes.pod_client import API, collection
+from ffd.plugins.interfaces.marks import REMOTE_INTERVAL_MS
 
 MERGE_PATCH = "application/merge-patch+json"
 

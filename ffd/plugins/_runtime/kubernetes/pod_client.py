@@ -18,7 +18,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_spec import FINALIZER, Key, ke
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map, sdk_map_with
 from ffd.plugins._runtime.kubernetes.manifest.sidecar import explain_rejection
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._support.tenant_policy import TENANT, expand_tenant
+from ffd.plugins.support.tenant_policy import TENANT, expand_tenant
 
 API = "/api/v1"
 STRATEGIC_PATCH = "application/strategic-merge-patch+json"  # This patch type can remove a single list element.

@@ -10,7 +10,7 @@ file's first content. Nor is its issuer: the key and the pod's UID identify the 
 pods run, as when AKS enables its OIDC issuer.
 
 Signatures are verified locally against the cluster's public keys (JWKS). The keys are cached and are fetched again when
-a token names an unknown key. Tokens issued by ffd itself are handled in `ffd._api.auth.authz`.
+a token names an unknown key. Tokens issued by ffd itself are handled in `ffd.api.auth.authz`.
 """
 
 from __future__ import annotations

@@ -29,9 +29,6 @@ from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaStarted
 from ffd.core.spec import Volume
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins._interfaces.degradation import Degradation
-from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
-from ffd.plugins._interfaces.optional import ClaimPath
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins._runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins._runtime.kubernetes.capacity.autoscaling import Placeholders
@@ -80,8 +77,11 @@ from ffd.plugins._runtime.kubernetes.streams.pod_logs import PodLogs
 from ffd.plugins._runtime.kubernetes.streams.pod_streams import PodStreams
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.log_receiver import OffsetLogs
-from ffd.plugins._support.python_envs import PythonSettings
+from ffd.plugins.interfaces.degradation import Degradation
+from ffd.plugins.interfaces.log_batches import LogBatch, LogReceipt
+from ffd.plugins.interfaces.optional import ClaimPath
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
+from ffd.plugins.support.python_envs import PythonSettings
 
 SYNC_TIMEOUT_S = 20.0
 # The first inventory waits this long for the list of other workloads' pods, whose GPUs would otherwise appear free.
@@ -626,7 +626,7 @@ class KubernetesRuntime(PodStreams):
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
-    from ffd.plugins._interfaces import log_batches, optional
+    from ffd.plugins.interfaces import log_batches, optional
 
     _runtime: type[ports.Runtime] = KubernetesRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = KubernetesRuntime

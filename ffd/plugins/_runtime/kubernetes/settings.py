@@ -14,9 +14,9 @@ from ffd.plugins._runtime.kubernetes.device_kinds import (
     resource_claim_errors,
 )
 from ffd.plugins._runtime.kubernetes.pod_overlay import overlay_errors
-from ffd.plugins._support.python_envs import ENVS_BYTES, INPUTS_BYTES
-from ffd.plugins._support.tenant_policy import TENANT, TENANT_CHARS, allowlist_errors
 from ffd.plugins.ports import Offer
+from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES
+from ffd.plugins.support.tenant_policy import TENANT, TENANT_CHARS, allowlist_errors
 
 TENANT_NAME_PATTERN = re.compile(r"(?!-)[a-z0-9-]*\{tenant\}[a-z0-9-]*(?<!-)")
 NAMED_CHARS = 63 - TENANT_CHARS  # Maximum length of a name pattern, excluding `{tenant}`.

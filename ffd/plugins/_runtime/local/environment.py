@@ -7,10 +7,10 @@ import os
 from collections.abc import Collection, Mapping
 from hashlib import sha256
 
-from ffd._host.atomic_file import replace_file
-from ffd._host.variables import inheritable
 from ffd._portable.shell_files import load_shell
-from ffd.core._packed_env import INHERITS_ENV_IN_SHELL
+from ffd.core.packed_env import INHERITS_ENV_IN_SHELL
+from ffd.host.atomic_file import replace_file
+from ffd.host.variables import inheritable
 
 APPTAINER_PREFIXES = ("APPTAINER_", "SINGULARITY_")
 SRUN = load_shell(__file__, "srun.sh", INHERITS_ENV=INHERITS_ENV_IN_SHELL)

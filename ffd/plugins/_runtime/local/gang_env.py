@@ -10,9 +10,9 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from ffd._host.atomic_file import replace_file
 from ffd._runner.launchers.options import MPI_DEFAULTS
 from ffd.core.effects import Launch
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.gang_roles import rendezvous_variables, role_variables
 
 HOST = "127.0.0.1"

@@ -1,6 +1,6 @@
 """Store the file `runs/mark`, with which the daemon detects that its database was restored from a backup.
 
-The file holds a *mark*: a note of how far the database has come (see `plugins._interfaces.marks`). For example, if the
+The file holds a *mark*: a note of how far the database has come (see `plugins.interfaces.marks`). For example, if the
 mark is from commit 900 but the database ends at commit 700, the database has lost commits.
 """
 

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import msgspec
 
-from ffd._host.atomic_file import replace_file
 from ffd.core.effects import Launch
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.local.prepare import STOP
 from ffd.plugins._runtime.local.records import Key
 from ffd.plugins._runtime.local.supervisor_client import SupervisorClient

@@ -15,8 +15,8 @@ from collections.abc import Collection
 from functools import cached_property
 from itertools import chain, islice
 
-from ffd._host.atomic_file import replace_file
 from ffd.core.model import AttemptId
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local.records import key_of, name_of
 

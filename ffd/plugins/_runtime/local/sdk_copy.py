@@ -17,15 +17,15 @@ import sys
 from functools import partial
 from pathlib import Path
 
-from ffd._host.installation import bundle_dir
-from ffd._host.read_recorder import SETTINGS_VARIABLE
-from ffd._host.sdk_files import content_digest, sdk_files, write_copy
-from ffd._host.submitted.hook import DIRECTORY_VARIABLE
 from ffd._portable.program_files import read_file, shell_scripts
 from ffd.core.effects import Launch
+from ffd.host.installation import bundle_dir
+from ffd.host.read_recorder import SETTINGS_VARIABLE
+from ffd.host.sdk_files import content_digest, sdk_files, write_copy
+from ffd.host.submitted.hook import DIRECTORY_VARIABLE
 from ffd.plugins._runtime import stack_hook, submitted_hook
 from ffd.plugins._runtime.local.python_path import has_default, path_before_shim
-from ffd.plugins._support import py_spy
+from ffd.plugins.support import py_spy
 
 
 class SdkCopy:

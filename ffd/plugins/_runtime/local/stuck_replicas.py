@@ -21,18 +21,18 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from ffd._host.atomic_file import replace_file
-from ffd.core._cluster.node_health import gpus_text
-from ffd.core._cluster.node_problems import with_problems
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.cluster.node_health import gpus_text
+from ffd.core.cluster.node_problems import with_problems
 from ffd.core.model import Node
 from ffd.core.reports import AnyReport, InventoryReported
-from ffd.plugins._interfaces.degradation import Degradation
+from ffd.core.row_parts.node_problem import NodeProblem
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.local.exits import Exits
 from ffd.plugins._runtime.local.records import Records
 from ffd.plugins._runtime.local.replica import Replica
 from ffd.plugins._runtime.stuck import PATIENCE_S, stuck_text
+from ffd.plugins.interfaces.degradation import Degradation
 
 CHECK_INTERVAL_S = 5.0
 SUFFIX = ".stuck"

@@ -12,8 +12,8 @@ from pathlib import Path
 import anyio.to_thread
 import msgspec
 
-from ffd._host.open_files import INHERITED_FILES_COUNT
 from ffd.errors import PluginError, Unavailable
+from ffd.host.open_files import INHERITED_FILES_COUNT
 from ffd.plugins._runtime.local import mask_secrets
 from ffd.plugins._runtime.local.log_pipes import read_capacity
 from ffd.plugins._runtime.local.prepare import INHERITED, Prepared

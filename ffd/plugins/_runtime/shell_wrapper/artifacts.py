@@ -21,10 +21,10 @@ import msgspec
 
 from ffd._portable.report_lines import UNKNOWN
 from ffd._portable.shell_files import load_shell
-from ffd.core._packed_env import artifact_variable
-from ffd.core._workflow.files.artifact_changes import may_be_directory
 from ffd.core.effects import Artifact, Launch, _ArtifactDirectory, split_variables
+from ffd.core.packed_env import artifact_variable
 from ffd.core.spec import SCHEME
+from ffd.core.workflow.files.artifact_changes import may_be_directory
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.shell_wrapper.artifact_history import CHANGES, EARLIER_FILES, EARLIER_RUNS, LEFTOVERS, SHARING
 from ffd.plugins._runtime.shell_wrapper.artifact_shell import FINGERPRINT_BY_STAT, SHELL

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Notice that an input has changed while the program ran (see `ffd.core._workflow.files.artifact_changes`).
+# Notice that an input has changed while the program ran (see `ffd.core.workflow.files.artifact_changes`).
 #
 # * `watch` verifies an input like `check`, and prints it to descriptor 3 if it is intact. A directory that the task
 #   only mentions need not be intact. A dot ends the line, because `read` would drop a path's trailing spaces.

@@ -1,4 +1,4 @@
-"""Shell commands that warn of files in `Launch.upstream_run_dirs` (see `core._workflow.files.upstream_run_dirs`)."""
+"""Shell commands that warn of files in `Launch.upstream_run_dirs` (see `core.workflow.files.upstream_run_dirs`)."""
 
 from __future__ import annotations
 

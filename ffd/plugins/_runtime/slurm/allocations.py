@@ -38,11 +38,11 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from ffd._host.atomic_file import replace_file
-from ffd.core._cluster.batch_pools import usable_ms
-from ffd.core._row_parts.node_problem import NodeProblem
-from ffd.core._text import some
+from ffd.core.cluster.batch_pools import usable_ms
 from ffd.core.effects import Waiting, _BatchWaiting
+from ffd.core.row_parts.node_problem import NodeProblem
+from ffd.core.text import some
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.slurm import commands, layout, login_node, planner, protocol, resting_hosts, sbatch
 from ffd.plugins._runtime.slurm.commands import JobStatus, SlurmError
 from ffd.plugins._runtime.slurm.job import Job

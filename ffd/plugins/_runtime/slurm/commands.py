@@ -12,7 +12,7 @@ from typing import NamedTuple
 import anyio
 from anyio.abc import ByteReceiveStream, Process
 
-from ffd.core._cluster.batch_pools import UNLIMITED_MS
+from ffd.core.cluster.batch_pools import UNLIMITED_MS
 from ffd.plugins._runtime.slurm import job_env
 from ffd.plugins._runtime.slurm.temporary_dirs import USER_TMPDIR
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, cast
 import anyio
 from msgspec.structs import replace
 
-from ffd.core._cluster.batch_pools import UNLIMITED_MS
-from ffd.core._text import counted, duration_text, some
+from ffd.core.cluster.batch_pools import UNLIMITED_MS
 from ffd.core.effects import _BatchWaiting
 from ffd.core.spec import Gang, Resources
+from ffd.core.text import counted, duration_text, some
 from ffd.errors import FfdError
 from ffd.plugins._runtime.slurm.pools import Pool
 from ffd.plugins._runtime.slurm.settings import SlurmSettings

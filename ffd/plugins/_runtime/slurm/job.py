@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from ffd.core._cluster.batch_pools import LOGIN_POOL
-from ffd.core._cluster.substitute_gpus import is_substitute
-from ffd.core._text import counted
+from ffd.core.cluster.batch_pools import LOGIN_POOL
+from ffd.core.cluster.substitute_gpus import is_substitute
 from ffd.core.effects import _BatchWaiting
+from ffd.core.text import counted
 from ffd.plugins._runtime.slurm import protocol
 from ffd.plugins._runtime.slurm.commands import JobStatus
 from ffd.plugins._runtime.slurm.workers import Worker

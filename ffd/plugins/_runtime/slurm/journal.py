@@ -14,8 +14,8 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from ffd._host.atomic_file import replace_file
 from ffd.core.model import AttemptId
+from ffd.host.atomic_file import replace_file
 
 SPARE_LINES_COUNT = 4_096
 

@@ -14,9 +14,8 @@ from typing import Any
 
 import msgspec
 
-from ffd._host.atomic_file import replace_file
 from ffd.errors import Unavailable, WrongSettings
-from ffd.plugins._interfaces.use_samples import ReplicaSample
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.slurm import layout, login_node, protocol, tls
 from ffd.plugins._runtime.slurm.allocations import Allocations
 from ffd.plugins._runtime.slurm.job import Job
@@ -26,6 +25,7 @@ from ffd.plugins._runtime.slurm.replicas import Replicas
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins._runtime.slurm.streams import RemoteStream
 from ffd.plugins._runtime.slurm.workers import JobFiles, Worker, ended_hosts, on_shared_disk
+from ffd.plugins.interfaces.use_samples import ReplicaSample
 from ffd.plugins.replica_access import Command, not_running
 
 TICK_S = 0.25

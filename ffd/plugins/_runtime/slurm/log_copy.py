@@ -11,7 +11,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from ffd._host.atomic_file import replace_file
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, Log, check_logs
 from ffd.plugins._runtime.slurm.protocol import Key
 from ffd.plugins._runtime.sparse_files import punch_hole

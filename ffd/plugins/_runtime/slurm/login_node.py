@@ -13,7 +13,7 @@ import threading
 
 from msgspec.structs import replace
 
-from ffd.core._cluster.batch_pools import LOGIN_POOL, POOL_LABEL, USUAL_TIME_MS
+from ffd.core.cluster.batch_pools import LOGIN_POOL, POOL_LABEL, USUAL_TIME_MS
 from ffd.core.model import Node, _BatchPool
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.slurm import commands, layout, protocol, sbatch

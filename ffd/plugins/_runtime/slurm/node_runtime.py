@@ -18,13 +18,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from ffd._host.atomic_file import replace_file
 from ffd._runner.launchers.options import HOST_VARIABLE
-from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.effects import Launch
 from ffd.core.model import Node
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.errors import PluginError, Unavailable
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.gang_roles import rendezvous_variables, replica_ranks, role_variables
 from ffd.plugins._runtime.local import visible_gpus
 from ffd.plugins._runtime.local.files.directory_pool import DirectoryPool

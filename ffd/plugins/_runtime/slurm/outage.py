@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-from ffd.core._text import duration_text, some
+from ffd.core.text import duration_text, some
 from ffd.plugins._runtime.slurm import layout
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.protocol import HEARTBEATS_PER_LEASE, SILENT_SHARE

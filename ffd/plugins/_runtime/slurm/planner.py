@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ffd.core._cluster.batch_pools import (
+from ffd.core.cluster.batch_pools import (
     UNLIMITED_MS,
     USUAL_TIME_MS,
     gpu_share,
@@ -37,10 +37,10 @@ from ffd.core._cluster.batch_pools import (
     replicas_per_node,
     usable_ms,
 )
-from ffd.core._cluster.topology import SAME_NODE
-from ffd.core._role_request import RoleRequest
+from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.effects import _BatchWaiting
 from ffd.core.model import Node
+from ffd.core.role_request import RoleRequest
 from ffd.core.spec import Gang, Resources
 from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, Pool
 from ffd.plugins._runtime.slurm.protocol import Size

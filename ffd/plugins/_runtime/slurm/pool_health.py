@@ -24,8 +24,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from ffd.core._cluster.batch_pools import LOGIN_POOL
-from ffd.core._text import counted, duration_text, some
+from ffd.core.cluster.batch_pools import LOGIN_POOL
+from ffd.core.text import counted, duration_text, some
 from ffd.plugins._runtime.exit_report import read_tail
 from ffd.plugins._runtime.slurm import commands, layout, planner
 from ffd.plugins._runtime.slurm.job import Job

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ffd.core._cluster.batch_pools import POOL_LABEL, UNLIMITED_MS
+from ffd.core.cluster.batch_pools import POOL_LABEL, UNLIMITED_MS
 from ffd.core.model import Node, _BatchPool
 from ffd.errors import WrongSettings
 from ffd.plugins._runtime.gpu_models import product_name, short_model

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
-from ffd.core._text import some
+from ffd.core.text import some
 from ffd.plugins._runtime.launch import Unstartable
 
 

@@ -20,15 +20,15 @@ import msgspec
 from msgspec.structs import replace
 
 from ffd._portable import tcp
-from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
-from ffd.plugins._interfaces.use_samples import ReplicaSample
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.plugins._runtime.local.images import Images
-from ffd.plugins._support.python_envs import INPUTS_BYTES, PythonSettings
+from ffd.plugins.interfaces.use_samples import ReplicaSample
 from ffd.plugins.replica_access import Command, TerminalSize
+from ffd.plugins.support.python_envs import INPUTS_BYTES, PythonSettings
 
 MAX_MESSAGE_BYTES = 256 << 20
 COPY_BYTES = 1 << 16

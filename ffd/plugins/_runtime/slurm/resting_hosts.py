@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from ffd._host.atomic_file import replace_file
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.slurm import commands, layout, sbatch
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.pools import Pool

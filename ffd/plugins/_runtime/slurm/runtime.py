@@ -21,17 +21,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import anyio.to_thread
 from msgspec.structs import replace
 
-from ffd._host.atomic_file import replace_file
 from ffd._portable.checkpoint_dir import is_inside
-from ffd.core._cluster.batch_pools import SBATCH_POOL
+from ffd.core.cluster.batch_pools import SBATCH_POOL
 from ffd.core.effects import Artifact, Launch, Waiting, _BatchWaiting
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaExited, _BatchPoolsReported
 from ffd.errors import PluginError, Refusal, Unavailable
+from ffd.host.atomic_file import replace_file
 from ffd.plugins import checksums
-from ffd.plugins._interfaces.degradation import Degradation, summarize
-from ffd.plugins._interfaces.task_files import FileRequest, Sender
-from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime.local.files.file_copy import LocalFiles
 from ffd.plugins._runtime.local.files.secret_files import secret_warning
 from ffd.plugins._runtime.local.images import Images
@@ -51,10 +48,13 @@ from ffd.plugins._runtime.slurm.scripts.jobs import ScriptJobs
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins._runtime.slurm.streams import RemoteConnection, RemoteProcess
 from ffd.plugins._runtime.slurm.workers import Worker, on_shared_disk
-from ffd.plugins._support import workflow_directories
-from ffd.plugins._support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings
+from ffd.plugins.interfaces.degradation import Degradation, summarize
+from ffd.plugins.interfaces.task_files import FileRequest, Sender
+from ffd.plugins.interfaces.use_samples import ReplicaSample
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
 from ffd.plugins.replica_access import Command, Connection, Process
+from ffd.plugins.support import workflow_directories
+from ffd.plugins.support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings
 
 RECONNECT_S = 3.0  # how long a new daemon waits for the workers of an earlier one
 SAMPLES_INTERVAL_S = 2.0
@@ -466,7 +466,7 @@ def _unavailable(error: OSError) -> Unavailable:
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports, replica_access
-    from ffd.plugins._interfaces import optional
+    from ffd.plugins.interfaces import optional
 
     _runtime: type[ports.Runtime] = SlurmRuntime
     _supports_demand: type[ports.SupportsDemand] = SlurmRuntime

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import shlex
 
-from ffd._host.installation import module_command
-from ffd.core._text import counted, duration_text
+from ffd.core.text import counted, duration_text
+from ffd.host.installation import module_command
 from ffd.plugins._runtime.slurm import layout
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.planner import MINUTE_MS, WORKER_BYTES

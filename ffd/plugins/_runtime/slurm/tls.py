@@ -10,7 +10,7 @@ import datetime
 import os
 import ssl
 
-from ffd._host.atomic_file import replace_file
+from ffd.host.atomic_file import replace_file
 
 HANDSHAKE_S = 20.0
 LIFE = datetime.timedelta(days=36_500)

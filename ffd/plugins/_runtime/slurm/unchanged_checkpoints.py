@@ -6,8 +6,8 @@ import os
 
 from ffd.core.effects import Launch
 from ffd.errors import Refusal
-from ffd.plugins._interfaces.task_files import FileRequest
 from ffd.plugins._runtime.local.files.file_copy import directories_of
+from ffd.plugins.interfaces.task_files import FileRequest
 
 MAX_ENTRIES_COUNT = 10_000
 

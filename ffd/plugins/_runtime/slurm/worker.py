@@ -33,13 +33,13 @@ import msgspec
 from msgspec.structs import replace
 
 import ffd
-from ffd._host.atomic_file import replace_file
 from ffd._portable import tcp
-from ffd.core._text import duration_text
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
+from ffd.core.text import duration_text
 from ffd.errors import FfdError
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.driver import CUDA_TIMEOUT_S, Driver
 from ffd.plugins._runtime.slurm import layout, protocol, tls

@@ -23,10 +23,10 @@ import msgspec
 from msgspec.structs import replace
 
 import ffd
-from ffd.core._cluster.node_problems import with_problems
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.cluster.node_problems import with_problems
 from ffd.core.model import Node
 from ffd.core.reports import ReplicaExited
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.plugins._runtime.exit_report import read_tail
 from ffd.plugins._runtime.slurm import layout, protocol
 from ffd.plugins._runtime.slurm.journal import Journal

@@ -12,11 +12,11 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from ffd.core._cluster.node_capacity import NodeCapacity, could_host
+from ffd.core.cluster.node_capacity import NodeCapacity, could_host
 from ffd.core.effects import Waiting
 from ffd.core.model import Node
 from ffd.plugins._runtime.virtual.settings import VirtualSettings
-from ffd.plugins._support.pretend import parse_pretend
+from ffd.plugins.support.pretend import parse_pretend
 
 
 class Clock(Protocol):

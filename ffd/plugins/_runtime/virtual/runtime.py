@@ -1,7 +1,7 @@
 """The virtual runtime: deterministic, simulated nodes and tasks under the real scheduler.
 
 Tests, demos, benchmarks and simulations use this runtime, which starts no processes. A task's environment variables set
-its duration and failures (see `ffd.plugins._support.simulated_task`). Time comes from the event loop or from an
+its duration and failures (see `ffd.plugins.support.simulated_task`). Time comes from the event loop or from an
 injected clock. The `[virtual]` settings let the cluster choose nodes itself or add spare nodes.
 
 `VirtualCluster` is separate from `VirtualRuntime`, so that a new daemon can adopt running replicas after a crash.
@@ -29,9 +29,9 @@ from ffd.core.reports import (
 )
 from ffd.plugins._runtime.virtual.autoscaler import SpareNodes
 from ffd.plugins._runtime.virtual.settings import VirtualSettings
-from ffd.plugins._support.pretend import parse_pretend
-from ffd.plugins._support.simulated_task import Behaviour, behavior_from_env, runs_until_stopped
 from ffd.plugins.ports import Capabilities, Credentials, Found, LogWriter, Reports
+from ffd.plugins.support.pretend import parse_pretend
+from ffd.plugins.support.simulated_task import Behaviour, behavior_from_env, runs_until_stopped
 
 TERM, KILL = 15, 9
 Behave = Callable[[Launch, int], Behaviour]

@@ -3,7 +3,7 @@
 Both autoscalers add nodes only for pods that Kubernetes cannot schedule, but ffd creates a task's pods only once it has
 chosen their nodes. For a pending gang of 2 x 8 GPUs, the steps are:
 
-1. The core assigns the gang to a node pool (`core._scheduler.demand`), and ffd creates two placeholders of 8 GPUs.
+1. The core assigns the gang to a node pool (`core.scheduler.demand`), and ffd creates two placeholders of 8 GPUs.
 2. The autoscaler adds a node, and Kubernetes binds one placeholder to it. That keeps the node from being removed.
 3. The second node arrives. ffd's inventory ignores placeholders, so both nodes look free and the gang starts.
 4. The gang's pods preempt the placeholders, which have a lower priority. ffd also deletes them.
@@ -47,7 +47,7 @@ from ffd.plugins._runtime.kubernetes.manifest.task_resources import template_of
 from ffd.plugins._runtime.kubernetes.pod_client import Pods
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._support.tenant_policy import TENANT
+from ffd.plugins.support.tenant_policy import TENANT
 
 Json = dict[str, Any]
 

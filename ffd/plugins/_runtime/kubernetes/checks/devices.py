@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable
 
-from ffd.core._text import some
 from ffd.core.model import NOTHING_USED, Node
+from ffd.core.text import some
 from ffd.plugins._runtime.kubernetes.claims import compute_domains
 from ffd.plugins._runtime.kubernetes.claims.quota import quota_name, quotas_in
 from ffd.plugins._runtime.kubernetes.client.api import Api

@@ -32,8 +32,8 @@ from ffd.plugins._runtime.kubernetes.manifest.sidecar import explain_rejection
 from ffd.plugins._runtime.kubernetes.pod_client import API, Pods, collection
 from ffd.plugins._runtime.kubernetes.pod_tokens import PodTokens
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._support.tenant_policy import TENANT, expand_tenant
 from ffd.plugins.ports import Finding
+from ffd.plugins.support.tenant_policy import TENANT, expand_tenant
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 NAMESPACE = "ffd"  # The namespace that config/kubernetes creates.

@@ -13,8 +13,8 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from ffd._host.installation import extra_hint
 from ffd.errors import PluginError
+from ffd.host.installation import extra_hint
 from ffd.plugins._runtime.kubernetes.client.kubeconfig_file import Exec, InvalidKubeconfig, Selection
 
 TIMEOUT_S = 30.0

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Hashable
 
 from ffd.core.model import AttemptId
-from ffd.plugins._interfaces.degradation import Degradation, Kind, summarize
+from ffd.plugins.interfaces.degradation import Degradation, Kind, summarize
 
 FIRST_RETRY_S, MAX_RETRY_S = 0.1, 10.0
 # How the daemon classifies each `kind` of operation, by its first words. Any other has the kind "runtime".

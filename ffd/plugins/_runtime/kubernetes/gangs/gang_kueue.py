@@ -43,8 +43,8 @@ from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import (
 from ffd.plugins._runtime.kubernetes.pod_client import collection
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._support.tenant_policy import TENANT, expand_tenant
 from ffd.plugins.ports import Finding
+from ffd.plugins.support.tenant_policy import TENANT, expand_tenant
 
 GROUP, VERSIONS = "kueue.x-k8s.io", ("v1beta2", "v1beta1")
 QUEUE, NAME, COUNT = f"{GROUP}/queue-name", f"{GROUP}/pod-group-name", f"{GROUP}/pod-group-total-count"

@@ -34,8 +34,8 @@ from ffd.plugins._runtime.kubernetes.pod_client import collection, path_of
 from ffd.plugins._runtime.kubernetes.pod_events import PodEvent
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._support.tenant_policy import TENANT, expand_tenant
 from ffd.plugins.ports import Finding
+from ffd.plugins.support.tenant_policy import TENANT, expand_tenant
 
 GROUP, VERSION = "scheduling.volcano.sh", "v1beta1"
 ROOT = f"/apis/{GROUP}/{VERSION}"

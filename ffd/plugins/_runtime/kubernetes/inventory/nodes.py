@@ -16,10 +16,10 @@ from decimal import Decimal
 
 from msgspec.structs import replace
 
-from ffd.core._cluster.node_capacity import condition_state
-from ffd.core._cluster.node_problems import with_problems
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.cluster.node_capacity import condition_state
+from ffd.core.cluster.node_problems import with_problems
 from ffd.core.model import NOTHING_USED, Node, NodePool, Use
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.plugins._runtime.kubernetes import gpu_labels
 from ffd.plugins._runtime.kubernetes.client.api import Api
 from ffd.plugins._runtime.kubernetes.client.objects import (

@@ -18,7 +18,7 @@ from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, Meta, Pod
 from ffd.plugins._runtime.kubernetes.client.reflector import Reflector
 from ffd.plugins._runtime.kubernetes.manifest.task_resources import claim_key
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._support.tenant_policy import TENANT
+from ffd.plugins.support.tenant_policy import TENANT
 
 SHARED_MODES = frozenset({"ReadWriteMany", "ReadOnlyMany"})
 

@@ -13,7 +13,7 @@ import json
 import re
 from collections.abc import Collection
 
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.plugins._runtime.kubernetes import gpu_labels
 from ffd.plugins._runtime.kubernetes.client.objects import KubeNode, quantity
 from ffd.plugins._runtime.kubernetes.devices.node_devices import NodeDevices

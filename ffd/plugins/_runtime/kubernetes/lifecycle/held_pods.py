@@ -17,9 +17,9 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from ffd.core._row_parts.node_problem import NodeProblem, ProblemKind
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport
+from ffd.core.row_parts.node_problem import NodeProblem, ProblemKind
 from ffd.plugins._runtime.kubernetes.client.health import Health
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes

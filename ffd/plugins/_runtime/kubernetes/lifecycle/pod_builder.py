@@ -10,7 +10,7 @@ from ffd.plugins._runtime.kubernetes.lifecycle.pod_secrets import refer_to_secre
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import refer_to_sdk_map
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._support.python_envs import PythonSettings
+from ffd.plugins.support.python_envs import PythonSettings
 
 
 class PodBuilder:

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from ffd.core._causes.program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
+from ffd.core.causes.program_error import SEARCHED_BYTES, SUCCESS_SEARCHED_BYTES, excerpt, uncaught_exception
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.errors import FfdError

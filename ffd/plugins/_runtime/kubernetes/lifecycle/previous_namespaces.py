@@ -20,13 +20,13 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from ffd._host.atomic_file import replace_file
 from ffd.errors import PluginError
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.client.reflector import PAGE_SIZE, Page, Reflector
 from ffd.plugins._runtime.kubernetes.pod_client import API, Pods, collection
-from ffd.plugins._support.tenant_policy import TENANT
+from ffd.plugins.support.tenant_policy import TENANT
 
 FILE = "namespaces"
 PERMISSION_RETRY_S = 60.0  # Delay before retrying after a permission error.

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
 from ffd.plugins._runtime.kubernetes.mark_map import MarkMap

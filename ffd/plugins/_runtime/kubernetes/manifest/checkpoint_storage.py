@@ -15,8 +15,8 @@ once the program has created it, and the program can rename or delete it. Its pl
 from __future__ import annotations
 
 from ffd._portable.checkpoint_dir import is_inside
-from ffd.core._workflow.files.path_claims import is_in_scratch
 from ffd.core.effects import Launch
+from ffd.core.workflow.files.path_claims import is_in_scratch
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     CHECKPOINT_PARENT,
     CHECKPOINTS,

@@ -2,7 +2,7 @@
 
 The container's own file system is private, so a file there is simply written. A working directory on a volume is shared
 with other pods and with the user. If `workdir` names the volume, the core guarantees that no other active attempt needs
-different content (`core._workflow.files.path_claims`), and `<mount>/.ffd/written/` has a copy of each written file and
+different content (`core.workflow.files.path_claims`), and `<mount>/.ffd/written/` has a copy of each written file and
 the attempt that was last given it. An existing file with different content is then treated like this:
 
     The file                                                        Action
@@ -23,8 +23,8 @@ from hashlib import sha256
 
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.shell_files import load_shell
-from ffd.core._workflow.files.path_claims import volume_of
 from ffd.core.effects import Launch
+from ffd.core.workflow.files.path_claims import volume_of
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.shell_wrapper.artifacts import RECORDS_DIR, directory_patterns
 

@@ -41,7 +41,7 @@ from ffd.plugins._runtime.shell_wrapper.artifacts import (
 )
 from ffd.plugins._runtime.shell_wrapper.run_dir_check import run_dir_check
 from ffd.plugins._runtime.staging import sharing_plan, wrap
-from ffd.plugins._support.python_envs import PythonSettings, pod_host
+from ffd.plugins.support.python_envs import PythonSettings, pod_host
 
 SHELL = (
     f'if command -v bash >/dev/null; then exec bash -euo pipefail -c "$1"; fi; echo "{NO_BASH}"; exec sh -eu -c "$1"'

@@ -22,10 +22,10 @@ from __future__ import annotations
 import hashlib
 import re
 
-from ffd.core._workflow.files.path_claims import volume_of
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import SCHEME
+from ffd.core.workflow.files.path_claims import volume_of
 from ffd.plugins._runtime.kubernetes.pod_status import OUTPUT_BYTES
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 

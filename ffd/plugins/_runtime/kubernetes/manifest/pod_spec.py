@@ -47,8 +47,8 @@ from ffd.plugins._runtime.kubernetes.pod_overlay import check_scratch_dirs, with
 from ffd.plugins._runtime.kubernetes.pod_status import CONTAINER, TOMBSTONE
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins._runtime.launch import Unstartable, has_substitution
-from ffd.plugins._support import tenant_policy
-from ffd.plugins._support.python_envs import PythonSettings
+from ffd.plugins.support import tenant_policy
+from ffd.plugins.support.python_envs import PythonSettings
 
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"

@@ -28,8 +28,8 @@ from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins._runtime.kubernetes.manifest.sidecar import task_share
 from ffd.plugins._runtime.kubernetes.pod_overlay import SCRATCH_VOLUME
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
+from ffd.plugins.support import tenant_policy
 
 TOKEN_S = 3_600  # The kubelet renews the task's token within this time.
 

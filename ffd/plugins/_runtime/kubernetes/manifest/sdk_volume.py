@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from ffd._host.sdk_files import sdk_archive, sdk_files
+from ffd.host.sdk_files import sdk_archive, sdk_files
 from ffd.plugins._runtime import stack_hook
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import escape
 from ffd.plugins._runtime.kubernetes.manifest.stop_hook import HOOK_FILES

@@ -17,14 +17,14 @@ from decimal import Decimal
 from msgspec.structs import replace
 
 from ffd._portable.checkpoint_dir import is_inside
-from ffd.core._roles import map_roles, role_tasks
+from ffd.core.roles import map_roles, role_tasks
 from ffd.core.spec import SCHEME, Resources, Task, Text
 from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.client.objects import quantity
 from ffd.plugins._runtime.kubernetes.manifest.sidecar import with_extra_containers, with_sidecar_share
 from ffd.plugins._runtime.kubernetes.pod_overlay import check_scratch_dirs
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
-from ffd.plugins._support.tenant_policy import TENANT, expand_tenant, may_use
+from ffd.plugins.support.tenant_policy import TENANT, expand_tenant, may_use
 
 VISIBLE_GPUS = "NVIDIA_VISIBLE_DEVICES"  # The container gets the GPUs that this names, whatever the pod requests.
 CPU_ONLY = "ffd/cpu-only"  # Marks a node without GPUs.

@@ -15,7 +15,6 @@ import shlex
 from ffd._portable.checkpoint_dir import can_link, is_inside
 from ffd.core.spec import SCHEME
 from ffd.errors import Refusal
-from ffd.plugins._interfaces.task_files import FileRequest, no_checkpoint_directory
 from ffd.plugins._runtime.kubernetes.manifest import sidecar
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     CHECKPOINTS,
@@ -28,6 +27,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
 from ffd.plugins._runtime.kubernetes.manifest.pod_volumes import ClaimMount, claim_mount_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins._runtime.sender_program import ARGUMENTS, sender_program
+from ffd.plugins.interfaces.task_files import FileRequest, no_checkpoint_directory
 from ffd.plugins.replica_access import Command
 
 # A task's pod has the sidecar's Python, so its image needs none. A helper pod uses that of its image.

@@ -25,7 +25,6 @@ from typing import TypeVar
 
 from ffd._runner.sidecar import remainder
 from ffd.errors import FfdError, Unavailable
-from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import Key
 from ffd.plugins._runtime.kubernetes.pod_client import path_of
@@ -43,7 +42,8 @@ from ffd.plugins._runtime.kubernetes.streams.container_log import (
 from ffd.plugins._runtime.kubernetes.streams.silence_check import SilenceCheck
 from ffd.plugins._runtime.log_receiver import LogReceiver, OffsetLogs, closed_error
 from ffd.plugins._runtime.lost_output import mark_incomplete
-from ffd.plugins._support.file_io import Disk
+from ffd.plugins.interfaces.log_batches import LogBatch, LogReceipt
+from ffd.plugins.support.file_io import Disk
 
 READS_COUNT = 5  # Tries to read a container's log.
 STALL_S = 60.0  # A read that waits for its turn is given up once no read has succeeded for this long.

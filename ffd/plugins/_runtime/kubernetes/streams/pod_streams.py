@@ -19,7 +19,6 @@ import msgspec
 
 from ffd.core.model import AttemptId
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.plugins._interfaces.task_files import FileRequest, Sender
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused, Status
 from ffd.plugins._runtime.kubernetes.pod_client import Pods, path_of
 from ffd.plugins._runtime.kubernetes.pod_status import CONTAINER
@@ -29,6 +28,7 @@ from ffd.plugins._runtime.kubernetes.streams import file_copy
 from ffd.plugins._runtime.kubernetes.streams.checkpoint_reader import checkpoint_reader
 from ffd.plugins._runtime.kubernetes.streams.exec_shell import GUARD, MARKER_START, RUN, TAG
 from ffd.plugins._runtime.kubernetes.streams.pod_logs import PodLogs
+from ffd.plugins.interfaces.task_files import FileRequest, Sender
 from ffd.plugins.replica_access import (
     Command,
     Connection,
@@ -53,7 +53,7 @@ PING_S = 20.0  # Load balancers close idle connections.
 
 
 class PodStreams:
-    """A mixin for the runtime that implements the interfaces of `replica_access` and `_interfaces.task_files`."""
+    """A mixin for the runtime that implements the interfaces of `replica_access` and `interfaces.task_files`."""
 
     _api: Api | None
     _logs: PodLogs

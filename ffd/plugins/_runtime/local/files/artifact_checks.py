@@ -9,7 +9,7 @@ import anyio.to_thread
 from ffd.core.effects import Artifact
 from ffd.plugins import checksums
 from ffd.plugins._runtime.local.prepare import CHECKSUMS_DIR
-from ffd.plugins._support import workflow_directories
+from ffd.plugins.support import workflow_directories
 
 
 async def find_stale_in_thread(runs_dir: str, workflow: int, artifacts: Sequence[Artifact]) -> tuple[Artifact, ...]:

@@ -17,9 +17,9 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd._portable.contexts import user_path
 from ffd.core.spec import SCHEME
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._interfaces.task_files import FileRequest, no_checkpoint_directory
 from ffd.plugins._runtime.local.prepare import replica_path, run_dir_of
 from ffd.plugins._runtime.sender_program import ARGUMENTS, sender_program
+from ffd.plugins.interfaces.task_files import FileRequest, no_checkpoint_directory
 from ffd.plugins.replica_access import Output
 
 READ_BYTES = 1 << 18

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ffd._portable.contexts import user_path
 from ffd.plugins._runtime.launch import Unstartable
-from ffd.plugins._secrets.values import MissingSecretWarning, value_of, value_warning
+from ffd.plugins.secrets.values import MissingSecretWarning, value_of, value_warning
 
 
 class _MissingSecret(Unstartable):

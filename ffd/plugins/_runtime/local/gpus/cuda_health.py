@@ -19,9 +19,9 @@ from pathlib import Path
 
 import msgspec
 
-from ffd._host.atomic_file import replace_file
-from ffd.core._row_parts.node_problem import NodeProblem
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.errors import Unavailable
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.local.gpus.driver import Driver
 from ffd.plugins._runtime.local.processes import boot_id
 

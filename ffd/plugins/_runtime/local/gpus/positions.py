@@ -16,12 +16,12 @@ from collections.abc import Mapping, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core._cluster.node_problems import with_problems
-from ffd.core._row_parts.node_problem import NodeProblem
-from ffd.core._text import exit_status_text
+from ffd.core.cluster.node_problems import with_problems
 from ffd.core.effects import Launch
 from ffd.core.model import Node
 from ffd.core.reports import AnyReport, ReplicaExited
+from ffd.core.row_parts.node_problem import NodeProblem
+from ffd.core.text import exit_status_text
 from ffd.plugins._runtime.gang_roles import replica_ranks
 from ffd.plugins._runtime.local.gpus.cuda_health import CudaHealth
 from ffd.plugins._runtime.local.gpus.driver import GpuStatus

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import anyio.to_thread
 
-from ffd.core._row_parts.node_problem import NodeProblem
 from ffd.core.effects import Launch
 from ffd.core.model import Node
 from ffd.core.reports import AnyReport, InventoryReported
+from ffd.core.row_parts.node_problem import NodeProblem
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.local.gpus.cuda_watcher import CudaWatcher
 from ffd.plugins._runtime.local.gpus.driver import CUDA_TIMEOUT_S, Driver

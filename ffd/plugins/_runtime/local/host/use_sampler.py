@@ -12,7 +12,6 @@ from anyio.to_thread import run_sync
 
 from ffd._runner.sampling.gpus import GpuMonitor
 from ffd.core.reports import AnyReport
-from ffd.plugins._interfaces.use_samples import MAX_COVERED_MS, GpuUse, ReplicaSample, UseSample
 from ffd.plugins._runtime.local.gpus.unassigned import AssignmentCheck
 from ffd.plugins._runtime.local.host.process_use import ProcessMeter, ProcessScanner
 from ffd.plugins._runtime.local.prepare import STOP, HostContext
@@ -20,6 +19,7 @@ from ffd.plugins._runtime.local.processes import variable_of
 from ffd.plugins._runtime.local.records import Key
 from ffd.plugins._runtime.local.replica import Replica
 from ffd.plugins._runtime.local.visible_gpus import UUID_PREFIXES, UUIDS, VARIABLE
+from ffd.plugins.interfaces.use_samples import MAX_COVERED_MS, GpuUse, ReplicaSample, UseSample
 
 INTERVAL_S = 5.0
 

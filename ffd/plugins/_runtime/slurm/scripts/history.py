@@ -21,7 +21,7 @@ from collections import Counter
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core._text import exit_status_text, some
+from ffd.core.text import exit_status_text, some
 from ffd.plugins._runtime.exit_report import Exit
 from ffd.plugins._runtime.slurm.scripts.status import Row
 

@@ -20,15 +20,15 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd._host.atomic_file import replace_file
-from ffd._host.file_changes.submitted import doubt_about_edits, find_edits
-from ffd._host.submitted.hook import older_text_notice
 from ffd._portable.masker import mask_file
-from ffd.core._packed_env import metric_output_key
-from ffd.core._workflow.doubts import Doubts, new_doubt
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
+from ffd.core.packed_env import metric_output_key
 from ffd.core.reports import AnyReport, ReplicaExited, ReplicaStarted, _DoubtFound, _JobSubmitted
+from ffd.core.workflow.doubts import Doubts, new_doubt
+from ffd.host.atomic_file import replace_file
+from ffd.host.file_changes.submitted import doubt_about_edits, find_edits
+from ffd.host.submitted.hook import older_text_notice
 from ffd.plugins._runtime.exit_report import Exit, collect_journal, exit_report
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local.prepare import replica_path

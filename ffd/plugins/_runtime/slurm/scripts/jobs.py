@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core._cluster.batch_pools import SBATCH_POOL
+from ffd.core.cluster.batch_pools import SBATCH_POOL
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport

@@ -8,10 +8,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ffd._host.atomic_file import replace_file
-from ffd._host.variables import slurm_settings
-from ffd.core._packed_env import without_entries
 from ffd.core.effects import Launch
+from ffd.core.packed_env import without_entries
+from ffd.host.atomic_file import replace_file
+from ffd.host.variables import slurm_settings
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local.environment import whole_environment
 from ffd.plugins._runtime.local.prepare import expand_self_references, replica_path, run_dir_of

@@ -23,7 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from ffd._host.atomic_file import replace_file
+from ffd.host.atomic_file import replace_file
 from ffd.plugins._runtime.exit_report import USERS_ERRNOS, read_tail
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.slurm import commands

@@ -10,7 +10,7 @@ import os
 import re
 from collections.abc import Collection
 
-from ffd.core._text import some
+from ffd.core.text import some
 from ffd.plugins._runtime.slurm import commands
 from ffd.plugins._runtime.slurm.scripts.history import History
 from ffd.plugins._runtime.slurm.scripts.status import FINAL_STATES, UNIX_TIMES, cluster_option

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from ffd._host.installation import module_command
+from ffd.host.installation import module_command
 
 RESPONSE_S = 1_800.0  # All jobs share the process, so a request that hangs would hold back every result.
 EXIT_S = 5.0  # A process that hangs in a file system can outlast SIGKILL.

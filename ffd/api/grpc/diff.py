@@ -1,0 +1,20 @@
+"""The `Diffs` gRPC service."""
+
+from __future__ import annotations
+
+from ffd.api.access import Access
+from ffd.api.grpc.server import unary
+from ffd.api.operations import diff
+from ffd.api.server_context import ServerContext
+from ffd.proto.ffd.v1 import diff_grpc
+from ffd.proto.ffd.v1 import diff_pb2 as pb
+from ffd.protocol.diff_shapes import RunDiff
+
+
+class Diffs(diff_grpc.DiffsBase):
+    def __init__(self, serving: ServerContext) -> None:
+        self.serving = serving
+
+    @unary("diff")
+    async def Compare(self, access: Access, request: pb.DiffRequest) -> RunDiff:
+        return await diff.compare(access, self.serving.diffs, request.ref, request.other, request.project)

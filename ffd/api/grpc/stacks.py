@@ -1,0 +1,26 @@
+"""The `Stacks` gRPC service."""
+
+from __future__ import annotations
+
+import msgspec
+
+from ffd.api.access import Access
+from ffd.api.grpc.server import unary
+from ffd.api.operations.stacks import stacks
+from ffd.api.server_context import ServerContext
+from ffd.proto.ffd.v1 import stacks_grpc
+from ffd.proto.ffd.v1 import stacks_pb2 as pb
+
+
+class Stacks(stacks_grpc.StacksBase):
+    def __init__(self, serving: ServerContext) -> None:
+        self.serving = serving
+
+    @unary("stack")
+    async def Get(self, access: Access, request: pb.StacksRequest) -> pb.StackReport:
+        item = request.item if request.HasField("item") else -1
+        replica = request.replica if request.HasField("replica") else -1
+        report = await stacks(
+            access, request.ref, request.project, request.task, item, request.attempt, replica, request.role
+        )
+        return pb.StackReport(**msgspec.to_builtins(report))

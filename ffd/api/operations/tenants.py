@@ -1,0 +1,166 @@
+"""The tenant, quota and fair share operations shared by the gRPC and HTTP APIs.
+
+A caller can see its own projects, their subprojects and their ancestors in the tenant tree. The names and usage of
+other tenants are hidden, except as part of a common ancestor's totals (invariant S23). Permissions are checked in
+`authz`, and changes are applied in `core.handlers.cluster.tenants`.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import Any, TypeVar
+
+import msgspec
+
+from ffd.api.access import Access
+from ffd.api.limits import check_name
+from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
+from ffd.core.pages import QuotaPage, SharePage, TenantPage
+from ffd.core.quota.parsing import parse_preempt
+from ffd.core.resources import parse_amount
+from ffd.errors import Refusal
+from ffd.views.quota_warnings import all_quota_warnings, unused_quotas
+
+ROOTS = ("/", "-")  # names for the root tenant; `-` is for URL paths, where `/` is a separator
+P = TypeVar("P", TenantPage, QuotaPage, SharePage)
+
+
+async def tenants(access: Access) -> list[TenantPage]:
+    return await _filter_visible(access, await access.engine.tenants())
+
+
+async def quotas(access: Access, tenant: str = "") -> list[QuotaPage]:
+    """List the quotas of `tenant`, or of all visible tenants if it is empty.
+
+    Raises `Refusal` (`not_found`) if the tenant does not exist or is hidden from the caller.
+    """
+    if not tenant:
+        return await _filter_visible(access, await access.engine.quotas())
+    label = path_of(access, tenant) or "/"
+    if all(page.tenant != label for page in await tenants(access)):
+        raise Refusal(f"there is no tenant {label[:80]!r}", code="not_found", field="tenant")
+    return [page for page in await access.engine.quotas() if page.tenant == label]
+
+
+async def shares(access: Access) -> list[SharePage]:
+    return await _filter_visible(access, await access.engine.shares())
+
+
+async def _filter_visible(access: Access, pages: list[P]) -> list[P]:
+    if access.sees_all:
+        return pages
+    parents: dict[str, str] = {page.tenant: page.parent for page in await access.engine.tenants()}
+    visible: dict[str, None] = {}
+    for tenant in (*access.projects, *[path for path in parents if access.may_use(path)]):
+        while tenant not in parents:  # the project has no tenant yet, so use its nearest existing ancestor
+            tenant = tenant.rpartition("/")[0] or "/"
+        while tenant and tenant not in visible:
+            visible[tenant] = None
+            tenant = parents[tenant]
+    return [page for page in pages if page.tenant in visible]
+
+
+async def set_tenant(
+    access: Access,
+    tenant: str,
+    key: str,
+    *,
+    weight: float | None,
+    enabled: bool | None,
+    parent: str | None,
+    **rules: int | None,
+) -> TenantSet:
+    """Create or update a tenant. `key` is an idempotency key, and `rules` holds values for `TENANT_RULES`.
+
+    Raises `Refusal` with the code `invalid`, `conflict` or `limit` if the change is rejected.
+    """
+    path, parent_path = path_of(access, tenant), None if parent is None else path_of(access, parent)
+    if weight is not None and not 0 < weight <= 1e6:  # also rejects NaN
+        raise Refusal(f"weight must be greater than 0 and at most 1000000, got {weight:g}", field="weight")
+    weight_millis = None if weight is None else max(1, round(weight * 1_000))
+    changed = {name: value for name, value in rules.items() if value is not None}
+    return await _send_command(
+        access, SetTenant, path, key, weight_millis=weight_millis, enabled=enabled, parent=parent_path, **changed
+    )
+
+
+async def set_quota(
+    access: Access, tenant: str, key: str, changes: dict[str, Any], *, replace: bool = False
+) -> TenantSet:
+    """Change a tenant's quotas.
+
+    Args:
+        key: An idempotency key.
+        changes: The new quota for each resource, in human-readable units. For example:
+            `{"gpus": 64, "memory": {"nominal": "2Ti", "lend_max": None}}`. None removes a resource's quota, or a single
+            bound such as `lend_max`.
+        replace: If true, remove the quotas of all resources that are not in `changes`.
+    """
+    fields = {resource: _quota_fields(resource, change) for resource, change in changes.items()}
+    return await _send_command(access, SetQuota, path_of(access, tenant), key, changes=fields, replace=replace)
+
+
+async def preview_quota(
+    access: Access, tenant: str, changes: dict[str, Any], *, replace: bool = False
+) -> tuple[str, ...]:
+    """Return warnings that name the running tasks that `set_quota` would stop. Change nothing."""
+    fields = {resource: _quota_fields(resource, change) for resource, change in changes.items()}
+    return await access.engine.preview_quota(SetQuota(tenant=path_of(access, tenant), changes=fields, replace=replace))
+
+
+async def quota_warnings(access: Access, tenant: str) -> tuple[str, ...]:
+    """Return the warnings that `ffd quota set` prints after a change of `tenant`."""
+    label = path_of(access, tenant) or "/"
+    pages = await quotas(access)
+    gpus = await access.engine.gpus(access.may_use) if unused_quotas(pages, label) else []
+    return tuple(all_quota_warnings(await tenants(access), pages, [gpu.model for gpu in gpus], label))
+
+
+async def remove_tenant(access: Access, tenant: str, key: str) -> TenantSet:
+    """Delete an unused tenant. `key` is an idempotency key.
+
+    Raises `Refusal` if the tenant does not exist (`not_found`) or is still in use (`conflict`).
+    """
+    return await _send_command(access, RemoveTenant, path_of(access, tenant), key)
+
+
+async def _send_command(
+    access: Access, kind: type[AnyTenantCommand], tenant: str, key: str, **arguments: Any
+) -> TenantSet:
+    check_name(key, "key", access.limits)
+    payload = msgspec.json.encode([kind.__name__, tenant, sorted(arguments.items())])
+    command = kind(
+        by=access.principal.name,
+        project=tenant,
+        key=key,
+        payload_digest=sha256(payload).hexdigest(),
+        tenant=tenant,
+        **arguments,
+    )
+    answer = await access.ask(command)
+    assert isinstance(answer, TenantSet)
+    return TenantSet(answer.tenant or "/", answer.duplicate)
+
+
+def path_of(access: Access, text: str) -> str:
+    """Convert a tenant name from a request to its internal path, which is "" for the root.
+
+    Raises `Refusal` if the name is empty or too long.
+    """
+    if not text:
+        raise Refusal("a tenant name is required", field="tenant", hint="use / for the root tenant")
+    return "" if text in ROOTS else check_name(text, "tenant", access.limits)
+
+
+def _quota_fields(resource: str, change: Any) -> dict[str, int | None] | None:
+    if change is None:
+        return None
+    if not isinstance(change, dict):
+        return {"nominal": parse_amount(resource, change), "borrow_max": 0, "lend_max": None}
+    fields: dict[str, int | None] = {}
+    for name, value in change.items():
+        if name == "preempt":
+            fields[name] = int(parse_preempt(resource, value))
+        else:
+            fields[name] = None if value is None else parse_amount(resource, value)
+    return fields

@@ -1,0 +1,376 @@
+"""The state shared by a server's request handlers, and the authorization check that runs before each handler."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
+
+import anyio
+from msgspec.structs import replace
+
+from ffd.api.access import Access
+from ffd.api.auth import identities, roles
+from ffd.api.auth.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
+from ffd.api.auth.blocks import BlockList, blocked_error, exempt_peers
+from ffd.api.auth.forwarding import DIRECT, Forwarding, TrustedProxies
+from ffd.api.auth.operation_table import OPERATIONS
+from ffd.api.auth.peers import REMOTE, identify
+from ffd.api.auth.permissions import holds
+from ffd.api.auth.refusal_log import RefusalLog
+from ffd.api.auth.task_callers import TaskCallers
+from ffd.api.connections.inflight import RequestTracker
+from ffd.api.connections.rate_limits import RateLimits
+from ffd.api.connections.team_connections import TeamConnections
+from ffd.api.connections.team_slots import TeamSlots
+from ffd.api.engine import Engine
+from ffd.api.limits import ApiLimits
+from ffd.api.operations.exec_sessions import ExecSession, ExecSessions
+from ffd.api.operations.members import Members
+from ffd.api.operations.notices import Notices
+from ffd.api.operations.project_secrets import ProjectSecrets
+from ffd.api.operations.shared_answers import SharedAnswers
+from ffd.errors import Refusal, Unavailable, only_error
+from ffd.plugins.ports import Capabilities, Principal
+
+if TYPE_CHECKING:
+    from ffd.api.operations.schedules import Schedules
+    from ffd.api.operations.users import Users
+    from ffd.api.submit.submission import Submitter
+
+
+UPLOADS_COUNT, DOWNLOADS_COUNT = 16, 32  # concurrent blob transfers; each holds a few megabytes of memory
+DIFFS_COUNT = 2  # concurrent comparisons of runs; each can hold two code snapshots in memory
+REAUTH_INTERVAL_S = 15.0  # how often the caller of an open stream is authenticated again
+EXPIRY_MARGIN_S = 0.1  # do not authenticate again this close to the expiry, which would end the stream for good
+NO_TEAM = "*"  # for a caller that is identified but has no known team; no project has this name
+# Only the leader can read stored roles, but these operations also work on a standby or during an outage.
+STATUS_OPERATIONS = tuple(verb for verb, each in OPERATIONS.items() if each.stored_roles == "last_resort")
+LEADERLESS_OPERATIONS = tuple(verb for verb, each in OPERATIONS.items() if each.stored_roles != "required")
+NO_TOKEN_HINT = "run `ffd login` or set FFD_TOKEN; the proxy must pass on the Authorization header"
+
+
+class ServerContext:
+    """The state shared by all request handlers of one `ApiServer`.
+
+    Calling `stop` asks the daemon to shut down and returns immediately.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        gate: Authenticator,
+        limits: ApiLimits,
+        stop: Callable[[], None],
+        capabilities: Capabilities,
+        trusted_proxies: Sequence[str] = (),
+        *,
+        exec_own_tasks: bool = False,
+        issuers: Sequence[Any] = (),
+        web: bool = True,
+        public_url: str = "",
+    ) -> None:
+        self.engine = engine
+        self.limits = limits
+        self.stop = stop
+        self.issuers = [issuer for issuer in issuers if issuer.client_id]  # those at which users can sign in
+        self.web = web
+        self.public_url = public_url
+        self._exec_own_tasks = exec_own_tasks
+        self.proxies = TrustedProxies(trusted_proxies)
+        self.rates = RateLimits(limits, on_delayed=self._delayed_by("limits.team_requests_count"))
+        self.connections = TeamConnections(limits.connections_count, lambda by: engine.note_throttled("rejected", by))
+        self.traffic = RequestTracker(limits)
+        self.exec_sessions = ExecSessions()
+        self.shared_answers = SharedAnswers()
+        self.refusals = RefusalLog(engine)
+        self.uploads = TeamSlots(UPLOADS_COUNT, self._delayed_by("concurrent blob uploads"))
+        self.downloads = TeamSlots(DOWNLOADS_COUNT, self._delayed_by("concurrent blob downloads"))
+        self.diffs = TeamSlots(DIFFS_COUNT, self._delayed_by("concurrent comparisons of runs"))
+        self.members = Members(gate.auth)
+        self.secrets = ProjectSecrets(capabilities)
+        self.notices = Notices()
+        self._blocks = BlockList(engine)
+        self._gate = gate
+        self._capabilities = capabilities
+        self._tasks = TaskCallers(engine)
+        self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
+
+    # These three load the workflow compiler, which a reader of the saved state seldom needs.
+
+    @cached_property
+    def submitter(self) -> Submitter:
+        from ffd.api.submit.submission import Submitter
+
+        return Submitter(self.limits, self._capabilities, self.rates, auth=self._gate.auth, public_url=self.public_url)
+
+    @cached_property
+    def schedules(self) -> Schedules:
+        from ffd.api.operations.schedules import Schedules
+
+        return Schedules(self.engine, self.submitter, self._gate.auth, self.limits, lambda: time.time_ns() // 1_000_000)
+
+    @cached_property
+    def users(self) -> Users:
+        from ffd.api.operations.users import Users
+
+        return Users(self._gate.auth, self.schedules)
+
+    def _delayed_by(self, limit: str) -> Callable[[str], None]:
+        return lambda team: self.engine.note_throttled("delayed", limit, team or NO_TEAM)
+
+    async def access(
+        self,
+        verb: str,
+        authorization: str,
+        transport: asyncio.BaseTransport | None,
+        task_token: str = "",
+        *,
+        is_new: bool = True,
+        forwarding: Forwarding = DIRECT,
+    ) -> Access:
+        """Authenticate the caller, and check that it may perform the operation `verb`, such as "submit".
+
+        `authorization` is the value of the Authorization header. Returns an `Access`, through which the handler can
+        reach only the caller's projects. Raises `Refusal` (`unauthenticated` or `forbidden`) if a check fails.
+
+        A local task connects without a token as the daemon's user. If it also sends its `task_token`, its requests are
+        recorded under the name of the user who submitted or last retried its workflow, and refused if that user is
+        blocked. Its permissions do not change.
+
+        Rate limits apply only if `is_new` is true, and not when the caller of an open request is checked again.
+        """
+        if REQUIRED_PERMISSIONS[verb] == "public":
+            return Access(self.engine, ANONYMOUS, self.limits, verb)
+        source = forwarding.client or await self._source(transport)
+        principal = self._tasks.known(transport, authorization)
+        if principal is None:
+            principal = await self._authenticate(authorization, transport, source, is_new, forwarding.is_forwarded)
+        if is_new:
+            with self._noting_rejection(principal):
+                self.rates.check_caller(principal.name)
+        is_exempt = not (authorization or forwarding.is_forwarded) and await self._peer(transport) in exempt_peers()
+        user = principal.name if principal.kind == "user" and not is_exempt else None
+
+        async def refuse_if_blocked() -> None:
+            if user is not None:
+                await self._refuse_if_blocked(user, verb, source)
+
+        await refuse_if_blocked()
+        principal, roles_error = await self._with_stored_roles(principal, verb)
+        checked_s = time.monotonic()
+
+        async def recheck() -> None:
+            await refuse_if_blocked()
+            if time.monotonic() - checked_s > REAUTH_INTERVAL_S:
+                await self._check_unchanged(principal, verb, authorization, transport, forwarding)
+
+        access = Access(
+            self.engine,
+            principal,
+            self.limits,
+            verb,
+            source,
+            self.refusals,
+            roles_error,
+            recheck,
+            forwarding,
+            self._exec_own_tasks,
+            is_daemon_user=is_exempt,
+        )
+        if is_new:
+            await self._admit(access, transport)
+        try:
+            permit(principal, verb, exec_own_tasks=self._exec_own_tasks)
+        except Refusal as refusal:
+            raise access.refused(refusal) from None
+        if task_token and not authorization and (name := await self._user_of_task(task_token)):
+            await self._refuse_if_blocked(name, verb, source)
+            return replace(access, principal=replace(principal, name=name))
+        return access
+
+    async def _refuse_if_blocked(self, name: str, verb: str, source: str) -> None:
+        # A store that is only slow is no reason to skip the check, and a submission can outlast an outage.
+        works_in_outage = verb in STATUS_OPERATIONS or (
+            verb in LEADERLESS_OPERATIONS and verb != "submit" and bool(self.engine.outage())
+        )
+        if await self._blocks.has(name, verb, works_in_outage=works_in_outage):
+            self.refusals.add(name, source, verb, "forbidden")
+            raise blocked_error(name)
+
+    async def _authenticate(
+        self, authorization: str, transport: asyncio.BaseTransport | None, source: str, is_new: bool, is_forwarded: bool
+    ) -> Principal:
+        if authorization:
+            peer = ""
+        elif is_forwarded:
+            peer = REMOTE
+        else:
+            peer = await self._peer(transport)
+        try:
+            principal = await self._gate.principal(authorization, peer)
+            if _seconds_left(principal) <= 0:
+                raise Refusal("your credentials have expired", code="unauthenticated", hint="log in again")
+        except Refusal as refusal:
+            self.refusals.add("", source, "authenticate", refusal.code)
+            if is_forwarded and not authorization:
+                refusal = Refusal("a request through a proxy needs a token", code=refusal.code, hint=NO_TOKEN_HINT)
+            raise (await self.rates.failed_login(source, refusal) if is_new else refusal) from None
+        if principal.attempt is not None:
+            self._tasks.remember(transport, authorization, principal)
+        return principal
+
+    async def _admit(self, access: Access, transport: asyncio.BaseTransport | None) -> None:
+        """Count a request's connection for its team, and make a user's request wait for the team's turn.
+
+        Tasks are not delayed, because their number already limits them, and a late report can fail a task.
+        """
+        principal = access.principal
+        is_task = principal.attempt is not None
+        team = await self._tasks.team(transport, principal) if is_task else access.team
+        with self._noting_rejection(principal, team):
+            self.connections.admit(transport, team, is_task=is_task)
+            if principal.kind == "user" and access.verb not in STATUS_OPERATIONS:
+                await self.rates.wait_for_turn(team)
+
+    @contextmanager
+    def _noting_rejection(self, principal: Principal, team: str = "") -> Iterator[None]:
+        try:
+            yield
+        except Unavailable as error:
+            self.engine.note_throttled("rejected", error.field, team or NO_TEAM, principal.attempt)
+            raise
+
+    async def _with_stored_roles(self, principal: Principal, verb: str) -> tuple[Principal, Unavailable | None]:
+        """Add the roles from `ffd role grant` to a user.
+
+        If they cannot be read but the request may succeed without them, return the unchanged user and the error.
+        """
+        need = REQUIRED_PERMISSIONS[verb]
+        if principal.kind != "user" or need == "task":
+            return principal, None
+        if verb in STATUS_OPERATIONS and (need == "known" or holds(principal, need)):
+            return principal, None
+        try:
+            if verb == "explain" and (outage := self.engine.outage()):
+                raise Unavailable(outage)
+            records = self.engine.records()
+            await identities.remember_groups(records, principal)
+            return await roles.with_stored_roles(records, principal), None
+        except Unavailable as error:
+            if verb in LEADERLESS_OPERATIONS or (holds(principal, "admin") and verb != "can"):
+                return principal, error
+            raise
+
+    async def _source(self, transport: asyncio.BaseTransport | None) -> str:
+        """Return where a request comes from: an IP address, or `unix:uid=N`."""
+        address = transport.get_extra_info("peername") if transport else None
+        return str(address[0]) if isinstance(address, tuple) else await self._peer(transport)
+
+    async def _user_of_task(self, task_token: str) -> str:
+        """Return the user whose request started the current round of a task's workflow, or ""."""
+        with suppress(Refusal):  # the task may belong to another daemon
+            attempt = (await self._gate.principal(f"Bearer {task_token}", "")).attempt
+            if attempt is not None:
+                page = await self.engine.workflow(attempt.workflow)
+                return page.retried_by or page.by
+        return ""
+
+    def stream(
+        self, access: Access, verb: str, authorization: str, transport: asyncio.BaseTransport | None
+    ) -> AbstractAsyncContextManager[None]:
+        """Track an open stream and periodically recheck its caller's credentials.
+
+        If the caller has lost access, the stream fails with the error that a new call would get. If the caller's
+        permissions have only changed, or its credentials expire, the stream fails with `Unavailable`, so that the
+        client reconnects.
+        """
+
+        async def reauthorize() -> None:
+            while True:
+                await anyio.sleep(min(REAUTH_INTERVAL_S, max(0, _seconds_left(access.principal))))
+                await self._check_unchanged(access.principal, verb, authorization, transport, access.forwarding)
+
+        return self._stream_with(access.team, reauthorize)
+
+    def exec_stream(self, session: ExecSession) -> AbstractAsyncContextManager[None]:
+        """Track a stream that its client cannot resume, such as a shell.
+
+        Unlike `stream`, it continues with a renewed token, and after any change of roles that leaves its permission.
+        """
+
+        async def reauthorize() -> None:
+            while True:
+                await anyio.sleep(min(REAUTH_INTERVAL_S, max(0, _seconds_left(session.access.principal))))
+                access = session.access
+                try:
+                    if _seconds_left(access.principal) <= 0:
+                        hint = "use `ffd login` or FFD_TOKEN_FILE, so that ffd can renew the token"
+                        message = "your credentials expired while the session was open"
+                        raise Refusal(message, code="unauthenticated", hint=hint)
+                    session.check(
+                        await self.access(
+                            access.verb,
+                            session.authorization,
+                            session.transport,
+                            is_new=False,
+                            forwarding=access.forwarding,
+                        )
+                    )
+                except Refusal:
+                    if session.access is access:  # Otherwise, a renewal has just passed the same checks.
+                        raise
+
+        return self._stream_with(session.access.team, reauthorize)
+
+    @asynccontextmanager
+    async def _stream_with(
+        self, team: str, reauthorize: Callable[[], Coroutine[None, None, None]]
+    ) -> AsyncIterator[None]:
+        with self.traffic.stream(team):
+            try:
+                async with anyio.create_task_group() as group:
+                    group.start_soon(reauthorize)
+                    yield
+                    group.cancel_scope.cancel()
+            except BaseExceptionGroup as raised:
+                raise only_error(raised) from None
+
+    async def _check_unchanged(
+        self,
+        principal: Principal,
+        verb: str,
+        authorization: str,
+        transport: asyncio.BaseTransport | None,
+        forwarding: Forwarding,
+    ) -> None:
+        """Authenticate the caller of an open request again, and raise an error unless its roles are the same."""
+        if _seconds_left(principal) < EXPIRY_MARGIN_S:
+            await anyio.sleep(EXPIRY_MARGIN_S)
+            raise Unavailable("your credentials expired while the request was open", hint="reconnect to continue")
+        current = (await self.access(verb, authorization, transport, is_new=False, forwarding=forwarding)).principal
+        if replace(current, name=principal.name, expires_at_ms=principal.expires_at_ms) != principal:
+            raise Unavailable("your permissions changed while the request was open", hint="reconnect to continue")
+
+    async def _peer(self, transport: asyncio.BaseTransport | None) -> str:
+        if transport is None:  # the client has already disconnected
+            return REMOTE
+        peer = self._peers.get(transport)
+        if peer is None:
+            peer = self._peers[transport] = await identify(transport)
+        return peer
+
+    async def not_ready(self) -> str:
+        """Return the reason why the daemon cannot accept commands, or "" if it is ready. Health checks use this."""
+        status = await self.engine.status()
+        if status.role != "leader":
+            return f"this daemon is not the leader (its role is {status.role})"
+        return self.engine.blocking_problem()
+
+
+def _seconds_left(principal: Principal) -> float:
+    return principal.expires_at_ms / 1000 - time.time() if principal.expires_at_ms else float("inf")

@@ -1,0 +1,90 @@
+"""Find the files of a code snapshot that decide each Python environment, so that they enter its resolver's cache key.
+
+The compiler cannot do this, because `requirements.txt` may name other files, and the compiler reads none.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd._runner.python_env.requirements_files import RequirementSources
+from ffd.compiler.python_envs import is_known_at_start
+from ffd.core.packed_env import declared_variables, python_lock, python_request, with_entries
+from ffd.core.roles import all_role_tasks
+from ffd.core.spec import Spec, Task, Template, Text
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd.sdk.snapshots.archive import Archive
+
+_WITH_SETTINGS = "uv settings"  # excludes the cached locks of version 0.2, which ignored the project's uv settings
+_WITH_COMMANDS = "commands"  # excludes the cached locks that lack the commands of the project
+_THIS_RUN = Template(("run ", "run.id", ""))  # for a package outside the snapshot, which may have changed for any run
+
+
+def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
+    """Return `spec` with the files and variables that its resolver tasks need, or `spec` itself if they need none.
+
+    Raise `Refusal` if the requirements refer to a file that the snapshot lacks.
+    """
+
+    def exists(path: str) -> bool:
+        if snapshot is None:
+            hint = "add `code: .` to the workflow file, or list the packages, e.g. python: {requirements: [numpy]}"
+            raise Refusal(f"`python` reads {path[:200]} from the code snapshot, but there is none", hint=hint)
+        return bool(snapshot.digest(path))
+
+    def read(path: str) -> bytes:
+        content = snapshot.read(path) if snapshot else None
+        if content is None:
+            hint = "name a requirements file, or use `python.project` for a directory with a uv.lock"
+            raise Refusal(f"`python` expects a file at {path[:200]}, but it is a directory", hint=hint)
+        return content
+
+    def completed(task: Task, section: Sequence[Task]) -> Task:
+        if task.cache is None or not task.resolves_python:
+            return task
+        request = msgspec.json.decode(python_request(task.env))
+        sources = RequirementSources(request, read, exists, lambda: snapshot.paths if snapshot else ())
+        variables = variables_of_users(task, section, sources.variables)
+        key: list[Text] = [*task.cache.key, *itertools.chain(*variables.items())]
+        markers: tuple[tuple[Text, bool], ...] = (
+            (_WITH_SETTINGS, bool(sources.settings) and "project" not in request),
+            (_WITH_COMMANDS, sources.may_have_commands),
+            (_THIS_RUN, sources.has_outside_package),
+        )
+        # A stored definition that gets a new snapshot has its markers already.
+        key += [marker for marker, applies in markers if applies and marker not in task.cache.key]
+        cache = replace(task.cache, key=tuple(key), files=tuple(sources.files))
+        return replace(task, env=with_entries(task.env, variables), cache=cache)
+
+    tasks = tuple(completed(task, spec.tasks) for task in spec.tasks)
+    finally_tasks = tuple(completed(task, spec.finally_tasks) for task in spec.finally_tasks)
+    if (tasks, finally_tasks) == (spec.tasks, spec.finally_tasks):
+        return spec
+    return replace(spec, tasks=tasks, finally_tasks=finally_tasks)
+
+
+def variables_of_users(resolver: Task, section: Sequence[Task], names: Sequence[str]) -> dict[str, Text]:
+    """Return the values that the tasks of a resolver give in `env` to the variables `names` of their requirements."""
+    artifact = f"tasks.{resolver.name}.artifacts.lock.uri"
+    locks = ((task, python_lock(task.env)) for task in all_role_tasks(section if names else ()))
+    users = [task for task, lock in locks if isinstance(lock, Template) and artifact in lock.expressions]
+    declared = [(task, declared_variables(task.env)) for task in users]
+    variables = {}
+    for name in sorted({*names} - {*declared_variables(resolver.env), *resolver.secrets}):
+        values = [(task, own[name]) for task, own in declared if name in own]
+        if not values:
+            continue
+        first, variables[name] = values[0]
+        if not is_known_at_start(variables[name]) or any(own.get(name) != variables[name] for _, own in declared):
+            raise Refusal(
+                f"the Python requirements of {first.name} use ${{{name}}}, which needs one value for all their tasks",
+                hint=f"set {name} in the `env` of `defaults`, with no expressions other than params",
+            )
+    return variables

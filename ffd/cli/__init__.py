@@ -1,0 +1,8 @@
+"""The ffd command-line interface. Each subpackage is a section of `ffd --help`, and they share the modules here.
+
+Commands write data to stdout and status messages to stderr. They leave all workflow decisions to the daemon and wait
+for events instead of polling. To keep startup fast, each command imports heavy modules only when it runs.
+
+Start with `main`, which lists the commands, and `session`, which connects them to the daemon. Output is rendered by
+`output` and `ffd.display.terminal`.
+"""

@@ -1,0 +1,51 @@
+"""The part of `ffd doctor` that lists the problems of a running daemon's nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ffd._portable.contexts import Config
+from ffd.cli.capacity.pending_gpus import read_overview
+from ffd.cli.lifecycle import embedded
+from ffd.cli.session import Session, run_async
+from ffd.core.text import counted
+from ffd.errors import FfdError
+from ffd.plugins.ports import Finding
+
+if TYPE_CHECKING:
+    from ffd.core.overview_pages import OverviewPage
+    from ffd.core.pages import NodePage
+
+
+def check_nodes(session: Session, config: Config) -> list[Finding]:
+    """Return a warning for each kind of problem, with the first node that has it, and for early errors and a stall."""
+
+    async def fetch() -> tuple[list[NodePage], OverviewPage | None]:
+        async with session.client(config) as client:
+            nodes = await client.nodes()
+            return nodes, await read_overview(client) if any(node.reserved_gpu_millis for node in nodes) else None
+
+    try:
+        nodes, overview = run_async(fetch) if embedded.is_listening(config.address.text) else ([], None)
+    except FfdError:  # The check of the daemon reports connection errors.
+        return []
+    by_kind: dict[str, dict[str, str]] = {}
+    for node in nodes:
+        for problem in node.problems:
+            by_kind.setdefault(problem.kind, {}).setdefault(node.name, problem.evidence)
+    findings = []
+    for kind, evidence in by_kind.items():
+        first, *others = evidence
+        detail = f"on {first}, {evidence[first]}" + (f" (and {counted(len(others), 'more node')})" if others else "")
+        findings.append(Finding(kind, "warn", detail, "see `ffd nodes` and `ffd docs node-maintenance#node-problems`"))
+    streaks = [node.streak for node in nodes if node.streak is not None and node.streak.is_suspect]
+    if streaks:
+        detail = max(streaks, key=lambda streak: streak.error_count).text
+        detail += f" (and on {counted(len(streaks) - 1, 'more node')})" if len(streaks) > 1 else ""
+        findings.append(
+            Finding("early-errors", "warn", detail, "see `ffd docs node-maintenance#early-errors-and-rests`")
+        )
+    for alert in overview.alerts if overview else ():
+        if alert.key == "stalled":
+            findings.append(Finding("stalled", "warn", alert.text, "see `ffd gpus` and `ffd docs usage#reserved-gpus`"))
+    return findings

@@ -1,0 +1,24 @@
+"""The table that divides the whole cluster's GPU-hours, which `ffd usage` and `ffd simulate` print."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import TYPE_CHECKING
+
+from ffd.cli import output
+from ffd.cli.output import Column
+from ffd.core.page_types.usage_parts import UsagePart, listed_parts
+from ffd.display import terminal
+
+if TYPE_CHECKING:
+    from ffd.core.pages import ClusterUsage
+
+
+def cluster_usage_table(by_title: Mapping[str, ClusterUsage]) -> str:
+    """Format the hours and the shares of each division, under its title."""
+    columns = [Column("WHOLE CLUSTER", lambda part: part.title)]
+    for title, usage in by_title.items():
+        columns.append(Column(terminal.cell(title), partial(UsagePart.hours_text, usage=usage), right=True))
+        columns.append(Column("SHARE", partial(UsagePart.share_text, usage=usage), right=True))
+    return output.table(listed_parts(*by_title.values()), columns, is_whole=True)

@@ -1,0 +1,30 @@
+"""Decode the client's configuration, and encode replies. `ffd.sdk.installed.child_process` is the other end."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import msgspec
+
+from ffd._portable.contexts import Config, Value
+from ffd.errors import FfdError
+from ffd.sdk.calls import _format_validation_error
+
+
+def decode_config(values: list[list[str]]) -> Config:
+    return Config(*(Value(*value) for value in values))
+
+
+def encode_reply(**fields: Any) -> bytes:
+    return json.dumps(fields).encode() + b"\n"
+
+
+def encode_error(error: FfdError) -> bytes:
+    """Encode an error as its nearest public class. The validation errors of a workflow become its message."""
+    kind = next(kind for kind in type(error).__mro__ if kind.__module__ == FfdError.__module__)
+    fields = {"message": error.message, "code": error.code, "hint": error.hint, "field": error.field}
+    if faults := getattr(error, "faults", ()):
+        fields["message"] = "\n".join(map(_format_validation_error, msgspec.to_builtins(faults)))
+        fields["hint"] = ""
+    return encode_reply(error=kind.__name__, **fields)

@@ -1,0 +1,46 @@
+"""Separate the keys among the `--env` options, which are sent beside the workflow file instead of in it."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import click
+
+from ffd.cli.running.one_line.options import AFTER_DASHES, VARIABLE_NAME
+from ffd.core.key_variables import can_hold_key, is_key
+
+
+def take_keys(options: dict[str, Any]) -> dict[str, str]:
+    """Remove the keys from `options["env"]`, and return their values by name.
+
+    A workflow file or a repeat has no other use for `--env`, so there a key may be of any length.
+    """
+    is_new_job = bool(click.get_current_context().meta.get(AFTER_DASHES)) and not options.get("from_run")
+    placeholders = [f"{{{option.partition('=')[0]}}}" for option in options["sweep"]]
+    keys = {}
+    others = []
+    for name, option in {option.partition("=")[0]: option for option in options["env"]}.items():
+        _, equals, value = option.partition("=")
+        is_swept = any(placeholder in value for placeholder in placeholders)
+        if not VARIABLE_NAME.fullmatch(name) or not can_hold_key(name) or is_swept:
+            others.append(option)
+            continue
+        if not equals and name not in os.environ:
+            raise click.BadParameter(f"{name} is not set; export it, or write {name}=VALUE", param_hint="--env")
+        if not equals:
+            value = os.environ[name]
+        if is_new_job and not is_key(name, value):
+            others.append(option)
+        else:
+            keys[name] = _checked_text(name, value)
+    options["env"] = tuple(others)
+    return keys
+
+
+def _checked_text(name: str, value: str) -> str:
+    try:
+        value.encode()
+    except UnicodeEncodeError:  # The general message for this error would quote the value.
+        raise click.BadParameter(f"the value of {name} is not valid UTF-8", param_hint="--env") from None
+    return value

@@ -1,0 +1,249 @@
+"""A grpclib channel that works through proxies. It adds a path prefix, and follows three rules that grpclib breaks:
+
+* A complete response stays readable after RST_STREAM(NO_ERROR) or the end of the connection (RFC 9113, section 8.1).
+  nginx sends that reset whenever the response ends before the request.
+* After GOAWAY(NO_ERROR), the streams that the server accepted continue, and new ones need a new connection (section
+  6.8). Proxies send it when they reload, and after a number of requests.
+* A gRPC response that ends without a status was cut off, like one whose connection is lost.
+
+All of the client's uses of grpclib's and h2's internals belong here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import ssl
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any, NoReturn
+from weakref import WeakSet
+
+from grpclib.client import Channel, Stream
+from grpclib.config import Configuration
+from grpclib.exceptions import StreamTerminatedError
+from grpclib.protocol import H2Protocol
+from h2.events import StreamEnded
+from hpack import Encoder
+from hyperframe.frame import GoAwayFrame
+
+from ffd._portable import async_tcp, tcp
+from ffd._portable.addresses import Endpoint, forward_proxy
+from ffd._portable.contexts import add_authority
+from ffd.protocol import heartbeats as _heartbeats
+from ffd.protocol.address import Address
+from ffd.protocol.problem import DetailsCodec
+from ffd.protocol.write_coalescing import CoalescingProtocol
+
+PING_POLL_S = 0.25
+
+
+class StreamRefused(StreamTerminatedError):
+    """The server is closing the connection, and has not processed this call."""
+
+
+class PeerSilent(StreamTerminatedError):
+    """The server has stopped answering, without closing the connection."""
+
+
+class _PlainEncoder(Encoder):
+    """A header encoder without Huffman coding, which in pure Python costs more than a whole call for a long token."""
+
+    def encode(self, headers: Any, huffman: bool = False) -> bytes:
+        return super().encode(headers, huffman=False)
+
+
+class _Protocol(CoalescingProtocol):
+    is_draining = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._now_s = asyncio.get_running_loop().time
+        h2 = self.connection._connection
+        h2.encoder = _PlainEncoder()  # no header has been sent yet
+        # If a later h2 lacks this table, GOAWAY closes the connection, and the calls are retried as after any loss.
+        handlers = getattr(h2, "_frame_dispatch_table", {})
+        if GoAwayFrame in handlers:
+            handlers[GoAwayFrame] = partial(self._receive_goaway, handlers[GoAwayFrame])
+        self.processor.processors[StreamEnded] = self._stream_ended
+        self.connection.ack = self._acknowledge  # type: ignore[method-assign]
+        self.connection.close = partial(self._close, transport)  # type: ignore[method-assign]
+
+    def data_received(self, data: bytes) -> None:
+        self.connection.ping_ack_process()  # on a slow link, the answer to a ping waits behind the data
+        super().data_received(data)
+
+    def _close(self, transport: Any) -> None:
+        """Close the connection. After an unanswered ping, do not wait for the dead peer to confirm the end of TLS."""
+        timer = self.connection._close_by_ping_handler
+        is_silent = timer is not None and timer.when() <= self._now_s() and not self.connection.is_closing()
+        type(self.connection).close(self.connection)
+        if is_silent:
+            for stream in self.processor.streams.values():
+                _interrupt(stream, PeerSilent(f"no answer for {self.connection._config._keepalive_timeout:g} s"))
+            transport.abort()
+
+    def _stream_ended(self, event: StreamEnded) -> None:
+        self.processor.process_stream_ended(event)
+        stream = self.processor.streams.get(event.stream_id)
+        if stream is None:
+            return
+        if ("grpc-status", "0") in (stream.trailers or ()):
+            stream.wrapper = None  # grpclib interrupts a call through its wrapper
+            return
+        fields = dict([*(stream.headers or ()), *(stream.trailers or ())])
+        is_grpc = fields.get(":status") == "200" and fields.get("content-type", "").startswith("application/grpc")
+        if is_grpc and "grpc-status" not in fields:
+            stream.trailers = None  # grpclib would otherwise report the missing status as the server's error
+            stream.__terminated__(_heartbeats.CUT_OFF)
+
+    def _acknowledge(self, stream_id: int, size: int) -> None:
+        if not self.connection.is_closing():
+            type(self.connection).ack(self.connection, stream_id, size)
+
+    def _receive_goaway(self, plain_handler: Callable[[GoAwayFrame], Any], frame: GoAwayFrame) -> Any:
+        h2 = self.connection._connection
+        if frame.error_code:
+            return plain_handler(frame)
+        self.is_draining = True
+        h2.get_next_available_stream_id = _refuse_stream  # type: ignore[method-assign]
+        self.connection.stream_close_waiter.set()  # wakes the calls that are waiting for a free stream
+        for stream_id, stream in self.processor.streams.items():
+            if stream_id > frame.last_stream_id:
+                _interrupt(stream, StreamRefused("the server is closing the connection"))
+        return [], []
+
+
+def _interrupt(stream: Any, error: StreamTerminatedError) -> None:
+    """End a call with `error`, which the later loss of its connection does not replace."""
+    if stream.wrapper is not None:
+        stream.wrapper.cancel(error)
+        stream.wrapper = None
+
+
+def _refuse_stream() -> NoReturn:
+    raise StreamRefused("the server is closing the connection")
+
+
+class DaemonChannel(Channel):
+    """A channel to one address. `connect_s` shortens the time to connect, after which a call raises `OSError`."""
+
+    def __init__(
+        self, address: Address, config: Configuration, connect_s: float | None, keepalive: tcp.Keepalive
+    ) -> None:
+        self._keepalive = keepalive
+        self._connect_s = connect_s
+        self._opened: WeakSet[H2Protocol] = WeakSet()  # includes the connections that are draining
+        self._endpoint: Endpoint | None = None
+        if address.scheme == "unix":
+            super().__init__(path=address.path, status_details_codec=DetailsCodec(), config=config)
+            return
+        context = None
+        if address.is_tls:
+            context = ssl.create_default_context()  # honors SSL_CERT_FILE, for a private CA
+            add_authority(context)
+            context.set_alpn_protocols(["h2"])
+        super().__init__(address.host, address.port, ssl=context, status_details_codec=DetailsCodec(), config=config)
+        self._endpoint = Endpoint(address.scheme, address.host, address.port, address.path)
+        self._authority = self._endpoint.authority
+
+    def request(self, name: str, *args: Any, **kwargs: Any) -> Stream[Any, Any]:
+        return super().request(self._endpoint.prefix + name if self._endpoint else name, *args, **kwargs)
+
+    def close(self) -> None:
+        for protocol in tuple(self._opened):
+            protocol.processor.close()
+        super().close()
+
+    def drain(self) -> None:
+        """Send later calls over a new connection. The calls in progress continue, because some cannot be repeated."""
+        for protocol in tuple(self._opened):
+            if protocol is not self._protocol and not protocol.processor.streams:
+                protocol.processor.close()
+        if isinstance(self._protocol, _Protocol):
+            self._protocol.is_draining = True
+
+    def _protocol_factory(self) -> H2Protocol:
+        template = super()._protocol_factory()
+        return _Protocol(template.handler, template.config, template.h2_config)
+
+    @property
+    def _connected(self) -> bool:
+        return super()._connected and not getattr(self._protocol, "is_draining", False)
+
+    async def _create_connection(self) -> H2Protocol:
+        try:
+            async with asyncio.timeout(self._connect_s):
+                protocol = await (self._connect_tcp(self._endpoint) if self._endpoint else super()._create_connection())
+        except TimeoutError:
+            raise OSError(tcp.TIMED_OUT) from None
+        self._opened.add(protocol)
+        return protocol
+
+    async def _connect_tcp(self, endpoint: Endpoint) -> H2Protocol:
+        if proxy := forward_proxy(endpoint):
+            tunnel = await asyncio.to_thread(tcp.open_tunnel, proxy, endpoint)
+            transport, protocol = await self._loop.create_connection(
+                self._protocol_factory, sock=tunnel, ssl=self._ssl, server_hostname=endpoint.host
+            )
+        else:
+            transport, protocol = await async_tcp.connect(
+                self._protocol_factory, endpoint.host, endpoint.port, self._ssl
+            )
+        if not protocol.connection.is_closing():
+            tcp.keep_alive(transport.get_extra_info("socket"), self._keepalive)
+        return protocol
+
+    async def __connect__(self) -> H2Protocol:
+        """Connect, and raise `StreamTerminatedError` if the peer closed the connection immediately.
+
+        grpclib would otherwise use the closed connection and fail with an `AttributeError`.
+        """
+        protocol = await super().__connect__()
+        if protocol.connection.is_closing():
+            raise StreamTerminatedError("Connection lost")
+        return protocol
+
+
+async def read_status(stream: Stream[Any, Any]) -> None:
+    """Raise the error with which a call ended, if any, even if the request is still open or has been reset."""
+    stream._end_done = True
+    await stream.recv_trailing_metadata()
+
+
+def expecting_heartbeats(stream: Stream[Any, Any], *, outlasts_gaps: bool = False) -> AbstractContextManager[None]:
+    """End a call with `StreamTerminatedError` if the daemon's heartbeats stop during the block.
+
+    With `outlasts_gaps`, the call and its connection wait as long as the daemon waits for a session's client.
+    """
+    limit_count = _heartbeats.MISSED_COUNT
+    if outlasts_gaps:
+        limit_count = _heartbeats.SESSION_MISSED_COUNT
+        connection = stream._stream.connection
+        connection._config = dataclasses.replace(connection._config, _keepalive_timeout=tcp.SESSION_CLIENT.limit_s)
+    interval_s = _heartbeats.interval_s(stream.initial_metadata)
+    return _heartbeats.on_silence(
+        stream, interval_s, lambda: _interrupt(stream._stream, PeerSilent("its heartbeats stopped")), limit_count
+    )
+
+
+async def expect_prompt_answer(stream: Stream[Any, Any], ping_timeout_s: float) -> None:
+    """Give a call that outlasts gaps the limits of an ordinary call, until its next response or heartbeat.
+
+    A ping that has already gone unanswered for `ping_timeout_s` ends the call at once.
+    """
+    raw, loop = stream._stream, asyncio.get_running_loop()
+    received_bytes = raw.data_received
+    with expecting_heartbeats(stream):
+        while raw.data_received == received_bytes:
+            if timer := raw.connection._close_by_ping_handler:
+                sent_at_s = timer.when() - raw.connection._config._keepalive_timeout
+                if (waited_s := loop.time() - sent_at_s) >= ping_timeout_s:
+                    _interrupt(raw, PeerSilent(f"no answer for {waited_s:.0f} s"))
+            await asyncio.sleep(PING_POLL_S)
+
+
+def abandon(stream: Stream[Any, Any]) -> None:
+    """Let a call's block end without waiting for its status. grpclib then resets the stream if it is still open."""
+    stream._cancel_done = True

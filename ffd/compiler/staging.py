@@ -1,0 +1,200 @@
+"""Compile a task's `inputs`, and check the URIs that ffd copies data from and to.
+
+    inputs:                                               paths of the compiled inputs
+      best.bin: ${{ tasks.train.artifacts.model.uri }}    best.bin
+      parts: [s3://data/a, s3://data/b]                   parts/0 and parts/1
+
+Inputs are packed into `env` (see `core.packed_env`), and unpacked at launch (see `core.workflow.files.staging`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec import UNSET
+
+from ffd.compiler.diagnostics import Diagnostics, Path, quote
+from ffd.compiler.interpolation import TextReader
+from ffd.compiler.raw import RawInput, RawTask
+from ffd.compiler.scalars import is_file_path
+from ffd.core.packed_env import artifact_destinations, input_uris, pack_input
+from ffd.core.roles import role_tasks
+from ffd.core.spec import RUN_SCHEME, S3_SCHEME, STORED_SCHEME, Task, Template, Text
+
+MAX_INPUTS: Final = 1_000
+PATH_CHARS: Final = 1_000
+# The URI of an uploaded file ends in its percent-encoded name, as in ffd://default/9f86...#train.csv.
+STORED_URI: Final = re.compile(r"ffd://(\S+)/([0-9a-f]{64})(?:#([A-Za-z0-9_.~%-]{1,1024}))?")
+# Marks a path in a Python workflow. The client replaces it with a URI after a dry run has validated the workflow.
+LOCAL_SCHEME: Final = "ffd-local:"
+BUCKET_SCHEMES: Final = (S3_SCHEME, "gs://", "az://")
+_BUCKET_URI: Final = re.compile(r"(?:s3|gs|az)://[A-Za-z0-9][\w.-]{1,254}(/[^\x00-\x1f]{0,1024})?", re.ASCII)
+_RUN_REFERENCE: Final = re.compile(r"run:([\w.@-]+)/(?:(\w+)(?:\[(\d{1,9})\])?/)?(\w+)", re.ASCII)
+_ARTIFACT_URI: Final = re.compile(r"\btasks\.(\w+)\.(?:succeeded\.)?artifacts\.(\w+)\.uri\b")
+_FETCHED_WHOLE: Final = "a stored directory is fetched whole"
+_SUBPATH_HINT: Final = "remove the path after the URI and open the file inside the input, or store the file by itself"
+
+
+class RunReference(NamedTuple):
+    """The parts of `run:lm@prod/train[2]/model`. `item` is None without one, and `task` is "" for a run's result."""
+
+    run: str
+    task: str
+    item: int | None
+    name: str
+
+
+def parse_run_reference(text: str) -> RunReference | None:
+    match = _RUN_REFERENCE.fullmatch(text)
+    if match is None:
+        return None
+    return RunReference(match[1], match[2] or "", int(match[3]) if match[3] else None, match[4])
+
+
+def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[str, Text]:
+    """Validate the inputs of the task `name`, and return their entries for its `env`."""
+    assert raw.inputs is not UNSET
+    faults = texts.faults
+    entries: dict[str, Text] = {}
+    taken = set(() if raw.files is UNSET else raw.files)
+    directories = {parent for file in taken for parent in _parents(file)}
+    for target, value in raw.inputs.items():
+        where: Path = (*path, "inputs", target)
+        if "${{" in target or len(target) > PATH_CHARS or not is_file_path(target):
+            message = f"expected a relative path without expressions, such as data/train.csv, got {quote(target)}"
+            faults.add(where, message, key=True)
+        elif target in taken or target in directories or not taken.isdisjoint(_parents(target)):
+            faults.add(where, f"{quote(target)} overlaps another path in `inputs` or `files`", key=True)
+        taken.add(target)
+        directories.update(_parents(target))
+        if isinstance(value, RawInput):
+            where = (*where, "uri")
+            value = value.uri
+        if isinstance(value, str):
+            entries |= pack_input(target, read_uri(name, value, where, texts))
+        elif not value:
+            entries |= pack_input(target, "[]")
+        else:
+            for index, uri in enumerate(value):
+                entries |= pack_input(f"{target}/{index}", read_uri(name, uri, (*where, index), texts))
+    if len(entries) > MAX_INPUTS:
+        faults.add((*path, "inputs"), f"the task has more than {MAX_INPUTS} inputs (limit MAX_INPUTS)", code="limit")
+    if entries and raw.workdir is not UNSET and raw.workdir.startswith("/"):
+        hint = "remove `workdir`, or make it relative"
+        faults.add((*path, "workdir"), "inputs need a private working directory, so it cannot be absolute", hint=hint)
+    return entries
+
+
+def read_only_inputs(raw: RawTask) -> tuple[str, ...]:
+    """Return the destination paths of the task's inputs that set `read_only`."""
+    if raw.inputs is UNSET:
+        return ()
+    paths: list[str] = []
+    for target, value in raw.inputs.items():
+        if not isinstance(value, RawInput) or value.read_only is not True:
+            continue
+        if isinstance(value.uri, str):
+            paths.append(target)
+        else:
+            paths += [f"{target}/{index}" for index in range(len(value.uri))]
+    return tuple(paths)
+
+
+def _parents(path: str) -> Iterator[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
+
+
+def read_uri(name: str, value: str, path: Path, texts: TextReader, *, is_destination: bool = False) -> Text:
+    """Parse a URI of the task `name`. One with expressions is validated at launch instead."""
+    text = texts.text(name, value, path)
+    gets_uri_later = not is_destination and (value.startswith(LOCAL_SCHEME) or parse_run_reference(value) is not None)
+    if "${{" not in value and not gets_uri_later and (message := uri_error(value, is_destination=is_destination)):
+        texts.faults.add(path, message)
+    return text
+
+
+def uri_error(uri: str, *, is_destination: bool = False, project: str = "") -> str:
+    """Return why `uri` cannot be an input of a task in `project`, or the `to` of an artifact. Return "" if it can."""
+    if uri.startswith(BUCKET_SCHEMES) or is_destination:
+        match = _BUCKET_URI.fullmatch(uri)
+        key = (match[1] or "")[1:].removesuffix("/") if match else ""
+        is_valid = match and (is_file_path(key) or not (key or is_destination))
+        examples = "s3://bucket/key, gs://bucket/key or az://container/key"
+        return "" if is_valid else f"expected a URI such as {examples}, got {quote(uri)}"
+    if parse_run_reference(uri) is not None:
+        return f"{quote(uri)} must be known at submission, so it cannot depend on a task's output"
+    if uri.startswith(RUN_SCHEME):
+        return f"expected run:RUN/TASK/ARTIFACT, such as run:lm@prod/train/model, got {quote(uri)}; {_FETCHED_WHOLE}"
+    match = STORED_URI.fullmatch(uri)
+    if match is None and (directory := STORED_URI.match(uri)) and uri.startswith("/", directory.end()):
+        return f"{_FETCHED_WHOLE}, so its URI cannot be followed by {quote(uri[directory.end() :])}; {_SUBPATH_HINT}"
+    if match is None and uri.startswith(STORED_SCHEME):
+        return f"expected ffd://PROJECT/DIGEST, as `ffd artifact ls` shows it, got {quote(uri)}"
+    if match is None:
+        hint = "an artifact has one if it sets `store: true`"
+        return f"expected a run:, ffd://, s3://, gs:// or az:// URI, got {quote(uri)}; {hint}"
+    if project and match[1] != project:
+        return f"the artifact belongs to the project {match[1]}, so a task of the project {project} cannot read it"
+    return ""
+
+
+def names_bucket(text: str) -> bool:
+    return any(scheme in text for scheme in BUCKET_SCHEMES)
+
+
+def uses_s3(env: Mapping[str, Text]) -> bool:
+    """Return whether `env` has an input from a bucket or an artifact with `to`. Expressions may hide an input."""
+    starts = (text.parts[0] if isinstance(text, Template) else text for text in input_uris(env).values())
+    return any(map(names_bucket, starts)) or any(to != "" for to in artifact_destinations(env).values())
+
+
+# ------------------------------------------------------------------------------------------------------------- checks
+
+
+def check_staging(main: Sequence[Task], final: Sequence[Task], final_path: Path, faults: Diagnostics) -> None:
+    """Report stored artifacts that are used as paths, inputs that are not stored, and caching that has no effect."""
+    if not any(task.is_staged for task in (*main, *final)):
+        return
+    known = {task.name: task for task in (*main, *final)}
+    for task, path in (*((task, ("tasks",)) for task in main), *((task, final_path) for task in final)):
+        if task.cache is not None and not task.cache.key and uses_s3(task.env):
+            message = "`cache` has no effect because the task copies from or to a bucket, where objects can change"
+            hint = "set `cache.key` to the values that determine the result, such as the version of the data"
+            faults.add((*path, task.name), message, hint=hint, key=True, warning=True)
+        for target, text in input_uris(task.env).items():
+            source = text.parts[1] if isinstance(text, Template) and not text.parts[0] else ""
+            for producer, artifact in _artifacts_in(source, known) if source.startswith("tasks.") else ():
+                if producer.is_file_artifact(artifact):
+                    message = f"the input {quote(target)} needs a stored artifact, but {artifact} is only a path"
+                    hint = f"add `store: true` to the artifact {artifact} of `{producer.name}`"
+                    faults.add((*path, task.name, "inputs"), message, hint=hint, key=True)
+                elif producer.is_stored_artifact(artifact) and _has_subpath(text):
+                    message = f"the input {quote(target)} will fail, because {_FETCHED_WHOLE}"
+                    faults.add((*path, task.name, "inputs"), message, hint=_SUBPATH_HINT, key=True, warning=True)
+        places: list[Path] = [("roles", role.name) for role in task.gang.roles] or [()]
+        for each, place in zip(role_tasks(task), places, strict=True):
+            _check_arguments(each, known, (*path, task.name, *place), faults)
+
+
+def _has_subpath(text: Text) -> bool:
+    """Return whether a path follows the first expression, as in `${{ uri }}/part-1`."""
+    return isinstance(text, Template) and text.parts[2].startswith("/")
+
+
+def _check_arguments(task: Task, known: Mapping[str, Task], path: Path, faults: Diagnostics) -> None:
+    arguments = (source for text in task.argv if isinstance(text, Template) for source in text.expressions)
+    for source in (*task.bindings.values(), *arguments):
+        for producer, artifact in _artifacts_in(source, known):
+            if producer.is_stored_artifact(artifact):
+                message = f"the stored artifact {artifact} has an ffd:// URI, which a program cannot open as a file"
+                hint = f'fetch it with inputs: {{{artifact}: "${{{{ {source} }}}}"}}, and open {artifact}'
+                faults.add((*path, "run" if task.bindings else "command"), message, hint=hint, key=True, warning=True)
+
+
+def _artifacts_in(source: str, tasks: Mapping[str, Task]) -> list[tuple[Task, str]]:
+    """Return (producer, name) for each artifact whose `uri` the expression reads."""
+    found = _ARTIFACT_URI.findall(source)
+    return [(tasks[task], name) for task, name in found if task in tasks and tasks[task].is_artifact(name)]

@@ -1,0 +1,99 @@
+"""Compile a sub-workflow whose list is only known at run time as a *template*, which stands for all of its copies.
+
+    trial: {use: ./trial.yaml, foreach: tasks.plan.outputs.ks, with: ...}
+
+    A value in `with`                    replaces `params.x` with                        and is evaluated
+    5                                    params.trial_n__x                               at submission
+    ${{ item * 2 }}                      params.trial_n__x, which differs by copy        when the list is known
+    ${{ tasks.a.outputs.sizes[item] }}   tasks.a.outputs.sizes[params.trial_n___item]    by each task that reads it
+
+`workflow.copies.computed_copies` makes the copies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from ffd.compiler.params import Given
+from ffd.compiler.subworkflows.inlining import Child, map_data
+from ffd.core.expr import references, renamed
+from ffd.core.spec import Param, Task, Template, _CopyTemplate
+
+TEMPLATE_INDEX: Final = "n"
+_ITEM_VARIABLES: Final = ("item", "matrix.")
+
+
+def is_late(variables: Iterable[str], given: Given) -> bool:
+    """Return whether one of the variables has no value until run time.
+
+    These are `tasks.*`, `run.*`, and the parameters in `given.later`, which a parent workflow supplies at run time.
+    """
+    return any(name.startswith(("tasks.", "run.")) or name[len("params.") :] in given.later for name in variables)
+
+
+def is_computed(task: Task, given: Given) -> bool:
+    return isinstance(task.foreach, Template) and is_late(references(task.foreach.parts[1]), given)
+
+
+def variables_in(value: Any) -> list[str]:
+    """Return the variables that the expressions in a compiled `with` value read, at any depth."""
+    variables: list[str] = []
+
+    def collect(source: str) -> str:
+        variables.extend(references(source))
+        return source
+
+    map_data(value, collect)
+    return variables
+
+
+def item_arguments(task: Task, given: Given) -> dict[str, Any]:
+    """Return the entries of the task's `with` that can be evaluated as soon as its `foreach` list is computed.
+
+    These read the item but no other run-time value: `${{ item * 2 }}` qualifies, and
+    `${{ tasks.a.outputs.sizes[item] }}` does not. The result is empty if the list is already known at submission.
+
+    `given` holds the parameters of the workflow that contains `task`.
+    """
+    arguments: dict[str, Any] = {}
+    if not is_computed(task, given):
+        return arguments
+    for name, value in task.with_.items():
+        variables = variables_in(value)
+        if any(each.startswith(_ITEM_VARIABLES) for each in variables) and not is_late(variables, given):
+            arguments[name] = value
+    return arguments
+
+
+def as_template(child: Child, task: Task, given: Given) -> Child:
+    """Turn `child`, the compiled sub-workflow that `task` uses, into a template.
+
+    Values that depend on the `foreach` item become parameters, which each copy sets. `given` holds the parameters of
+    the workflow that contains `task`.
+    """
+    assert isinstance(task.foreach, Template)
+    declared = {param.name: param for param in child.spec.params}
+    arguments = item_arguments(task, given)
+
+    def as_param(variable: str) -> str:
+        if not variable.startswith(_ITEM_VARIABLES):
+            return variable
+        name = "_" + variable.replace(".", "_")  # No declared name starts with an underscore.
+        declared[name] = Param(name, "json")
+        arguments[name] = {"$cel": ["", variable, ""]}
+        return f"params.{child.prefix}{name}"
+
+    later: dict[str, str] = {}
+    for name, source in child.later.items():
+        if name in arguments:
+            later[name] = f"params.{child.prefix}{name}"
+        else:
+            later[name] = renamed(source, as_param)
+    variables = (*references(task.when), *variables_in(task.with_))
+    needed = {*task.written_needs, *(name.split(".")[1] for name in variables if name.startswith("tasks."))}
+    return child._replace(
+        later=later,
+        template=_CopyTemplate(task.foreach.parts[1], tuple(declared[name] for name in arguments), arguments),
+        list_needs=tuple(need.task for need in task.needs if need.task not in needed),
+    )

@@ -1,0 +1,215 @@
+"""Decide whether a result that has an item's key is still right, and which doubts a hit on it gets.
+
+A result is stored with a digest of each known input that its key leaves out, and with the versions of the files that
+its task read and wrote (see `reads`). If one of them has changed, the task runs again. A hit gets a doubt instead if:
+
+* The user has chosen what counts, with `cache.key` or `rerun_on_change: false`.
+* The only change is that data is wholly gone, because a rerun could empty the outputs.
+* No write of the task was seen, as in a pod, but it has since run with other inputs, and a dependent seems to read its
+  files. For example, `prep` writes rows.csv with n=1000, then with n=10, and then has a hit for n=1000. The results of
+  one task in one directory are called a *series*.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Any, Final
+
+from ffd._portable.command_words import is_source, parse_command
+from ffd.compiler.cache import outputs_read, template_sources
+from ffd.compiler.cache_arguments import VERSION_HINT, uncovered_arguments
+from ffd.compiler.script import command_of
+from ffd.core.cache.reads import WRITES_NOTE
+from ffd.core.cache.result_cache import ResultCache
+from ffd.core.events import _Unkeyed
+from ffd.core.expr import ExprError, references
+from ffd.core.expr.key_order import key_lists
+from ffd.core.model import Result, _Reads
+from ffd.core.reports import _ChangedReads
+from ffd.core.spec import Task, Template
+from ffd.core.text import some
+from ffd.core.workflow.doubts import Doubts, new_doubt
+from ffd.core.workflow.expr_context import ExprContext
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.same_work import encode, has_path
+
+NOTED_ARGUMENTS_COUNT: Final = 50
+DIGEST_BYTES: Final = 8
+
+
+def unkeyed_inputs(live: LiveWorkflow, task: LiveTask, item: int, reads: _Reads) -> _Unkeyed | None:
+    """Return the digests of an item's known inputs that its cache key leaves out, or None if it has none."""
+    spec = task.vertex.spec
+    assert spec.cache is not None
+    values: dict[str, list[Any]] = {}
+    try:
+        for argument in uncovered_arguments(spec)[:NOTED_ARGUMENTS_COUNT]:
+            values.setdefault(argument.name, []).append(ExprContext(live, spec, item).render_json(argument.value))
+        arguments = {name: _digest(value) for name, value in values.items()}
+    except (ExprError, ValueError, OverflowError):
+        arguments = {}  # A hit evaluates only the key, so it does not fail for this.
+    files = _submitted_versions(live, spec)
+    submit_dir = (live.row.base_dir or live.row.submit_dir) if any(name.startswith("/") for name in reads) else ""
+    orders = _key_orders(live, spec, item) if live.dag.spec.is_python else {}
+    return _Unkeyed(arguments, files, reads, submit_dir, orders) if arguments or files or reads or orders else None
+
+
+def _submitted_versions(live: LiveWorkflow, task: Task) -> dict[str, str]:
+    """Return `Cache.unkeyed_files`, unless a retry without an update has left them outdated."""
+    assert task.cache is not None
+    return task.cache.unkeyed_files if live.row.round == task.cache.unkeyed_round else {}
+
+
+def _changed_files(before: _Unkeyed | None, live: LiveWorkflow, task: Task, reads: _ChangedReads) -> list[str]:
+    """Return the files outside the key that have changed since a result was cached.
+
+    What was recorded when the task ran overrules what its submission saw. A directory is left out if a file in it is
+    named.
+    """
+    names = list(reads.changed)
+    if before is not None:
+        edited = _changed(before.files, _submitted_versions(live, task))
+        names += [name for name in edited if name not in before.reads and name not in reads.changed]
+    parents = {name.rpartition("/")[0] for name in names}
+    return [name for name in names if name not in parents]
+
+
+def rerun_reason(before: _Unkeyed | None, live: LiveWorkflow, task: Task, item: int, reads: _ChangedReads) -> str:
+    """Return why an item must run although a result has its key, or "". `before` was stored with that result."""
+    if task.cache is None or task.cache.rerun_on_change is False:
+        return ""
+    if task.cache._follows_inputs:
+        files = _changed_files(before, live, task, reads)
+        has_only_lost_data = set(reads.gone) >= {*files, *reads.changed} and not any(map(is_source, files))
+        if not has_only_lost_data:
+            return f"was made before {some(files)} changed"
+        if reads.unchecked:
+            return f"depends on {some(reads.unchecked)}, which ffd could not read"
+        if reordered := _reordered_arguments(before, live, task, item):
+            return f"had the keys of {reordered} in another order"
+    if reads.overwritten and "cached_overwritten" not in task.accept_doubts:
+        return (
+            f"wrote {some(reads.overwritten)}, which was since changed or deleted; if that does not matter, set "
+            "`accept_doubts: [cached_overwritten]`"
+        )
+    return ""
+
+
+def _reordered_arguments(before: _Unkeyed | None, live: LiveWorkflow, task: Task, item: int) -> str:
+    """Name the arguments whose dicts have their keys in another order than in a cached result, or return ""."""
+    if before is None or not before.key_orders:
+        return ""
+    names = _changed(before.key_orders, _key_orders(live, task, item))
+    return some([f"`{name}`" for name in names]) if names else ""
+
+
+def _key_orders(live: LiveWorkflow, task: Task, item: int) -> dict[str, str]:
+    """Return a digest of the order of the keys in each argument that contains a dict."""
+    try:
+        arguments = ExprContext(live, task, item).render_json(task.with_)
+        orders = [(name, key_lists(value)) for name, value in arguments.items()]
+        return dict([(name, _digest(keys)) for name, keys in orders if keys][:NOTED_ARGUMENTS_COUNT])
+    except (ExprError, ValueError, OverflowError):
+        return {}
+
+
+def series_of(live: LiveWorkflow, task: LiveTask) -> str:
+    """Return the name of the series to which a task's result belongs, or "" if it cannot leave a stale file.
+
+    A task with artifacts has declared its files. The items of a fan-out and the copies of a sub-workflow run side by
+    side, so they need files of their own.
+    """
+    spec = task.vertex.spec
+    is_copy = any(copy.label for copy in live.dag.enclosing.get(spec.name, ()))
+    if spec.is_fanout or is_copy or not task.vertex.children or any(map(spec.is_artifact, spec.outputs)):
+        return ""
+    return _digest((live.row.project, live.row.base_dir, live.row.name, spec.name))
+
+
+def hit_doubts(
+    results: ResultCache, key: str, result: Result, live: LiveWorkflow, task: LiveTask, item: int, reads: _ChangedReads
+) -> Doubts:
+    """Return the doubts about reusing `result`, which is cached under `key`, for an item."""
+    doubts = []
+    before = results.unkeyed_inputs(key)
+    now = None if before is None else unkeyed_inputs(live, task, item, {})
+    reused = f"reused the result of {result.origin.ref}"
+    advice = f"to run it again, use `ffd retry {live.handle}/{task.vertex.spec.name}`"
+    spec = task.vertex.spec
+    if before is not None and now is not None and (changed := _changed(before.arguments, now.arguments)):
+        names = some([f"`{name}`" for name in changed])
+        doubts.append(new_doubt("cached_argument", f"{reused}, which had another {names}; {VERSION_HINT}"))
+    elif reordered := _reordered_arguments(before, live, spec, item):
+        text = f"{reused}, which had the keys of {reordered} in another order; if that matters, run with --no-cache"
+        doubts.append(new_doubt("cached_argument", text))
+    if problem := _file_problem(_changed_files(before, live, spec, reads), reads):
+        doubts.append(new_doubt("cached_file", f"{reused}, but {problem}; {advice}"))
+
+    has_seen_writes = before is not None and WRITES_NOTE in before.reads
+    newest_key = results.newest_of(series_of(live, task))
+    entry = None if newest_key == key or has_seen_writes else results.find(newest_key)
+    if reads.overwritten:
+        text = f"{reused}, but its output {some(reads.overwritten)} was since changed or deleted; {advice}"
+        doubts.append(new_doubt("cached_overwritten", text))
+    elif entry is not None and (reader := _file_reader(live, task, result, entry[0])):
+        text = (
+            f"reused a cached result, but has since run with other inputs in {entry[0].origin.handle} and declares no "
+            f"artifact, so {reader} may read that run's files; declare them in `artifacts`"
+        )
+        doubts.append(new_doubt("cached_overwritten", text))
+    return tuple(doubts)
+
+
+def _file_problem(files: list[str], reads: _ChangedReads) -> str:
+    """Say what is wrong with a hit whose `files` have changed. Return "" if nothing is."""
+    problems = []
+    if edited := [name for name in files if name not in reads.gone]:
+        problems.append(f"{some(edited)} changed since")
+    if reads.gone:
+        problems.append(f"{some(reads.gone)} is missing")
+    if reads.unchecked:
+        problems.append(f"ffd could not read {some(reads.unchecked)}")
+    return ", and ".join(problems)
+
+
+def _file_reader(live: LiveWorkflow, task: LiveTask, reused: Result, newest: Result) -> str:
+    """Return a dependent that seems to read a file that both runs of `task` have written, or ""."""
+    producer = task.vertex.spec
+    same_paths = [name for name, value in reused.outputs.items() if value == newest.outputs.get(name)]
+    same_paths = [name for name in same_paths if has_path([reused.outputs[name]])]
+    targets = [word.text for word in parse_command(producer.script) if word.role == "redirection"]
+    written = {target for target in targets if not target.startswith("/dev/")}
+    for name, _ in task.vertex.children:
+        reader = live.dag.tasks[name]
+        outputs = outputs_read(reader, producer)
+        gets_the_path = any(output in same_paths for output in outputs)
+        names_the_file = bool(written) and any(
+            word.text in written for word in parse_command(command_of(reader), all_words=True)
+        )
+        # A reader that gets no value gets something else. With the same params, it can select a file for each run.
+        params = _params(producer)
+        may_select_file = bool(params) and params <= _params(reader)
+        only_waits = not reader.is_workflow and not _uses_task(reader, producer.name) and not may_select_file
+        if gets_the_path or names_the_file or only_waits:
+            return name
+    return ""
+
+
+def _params(task: Task) -> set[str]:
+    return {name for source in template_sources(task) for name in references(source) if name.startswith("params.")}
+
+
+def _uses_task(reader: Task, name: str) -> bool:
+    """Return whether an expression of `reader` reads a value of the task `name`."""
+    sources = [*template_sources(reader), reader.when]
+    if isinstance(reader.foreach, Template):
+        sources += reader.foreach.expressions
+    return any(variable.startswith(f"tasks.{name}.") for source in sources if source for variable in references(source))
+
+
+def _changed(before: dict[str, str], now: dict[str, str]) -> list[str]:
+    return [name for name, digest in now.items() if before.get(name, digest) != digest]
+
+
+def _digest(value: Any) -> str:
+    return blake2b(encode(value), digest_size=DIGEST_BYTES).hexdigest()

@@ -1,0 +1,102 @@
+"""Decide which of a cached task's reads are recorded, and which of them are stored with its result.
+
+    Launch.recording ─► ReplicaExited.reads ─► _Unkeyed.reads ─► CheckArtifacts.reads ─► a miss or a doubt
+
+The runtime records them (`ffd.host.read_recorder`). The daemon adds the paths that the command names, as
+`ReplicaExited.named_reads`, and compares them all before each cache hit.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ffd._portable.command_words import join_path, parse_command
+from ffd.compiler.script import written_paths
+from ffd.core.effects import Launch, _Recording
+from ffd.core.model import _Reads
+from ffd.core.packed_env import artifact_locations
+from ffd.core.spec import Task
+from ffd.core.workflow.dag import Dag
+
+WRITES_NOTE: Final = ">//"  # among a result's reads, the name of the daemon's note about its writes; no path has it
+PACKAGES_NOTE: Final = "=//"  # likewise, the note about the installed packages that it imported
+WRITERS_COUNT: Final = 50  # limits both the tasks that are searched for outputs, and the outputs
+RESULT_BYTES: Final = 96 << 10
+CACHE_SHARE: Final = 8  # The reads of one fan-out fill at most this fraction of the cache, so that its results fit.
+COMPLETE_ITEMS_COUNT: Final = 3  # The first items are exempt, and so cover the files that all items read.
+
+
+def recording_of(dag: Dag, task: Task, launch: Launch) -> _Recording | None:
+    """Return what the runtime must know to record an attempt's reads, or None if the task has no use for them."""
+    cache = task.cache
+    if cache is None or task.resolves_python:
+        return None
+    artifacts = [each.path for each in launch.inputs if not each.is_literal or each.task in task.written_needs]
+    return _Recording(
+        keyed=(*cache.files, *artifacts),
+        written=tuple([word.path for word in parse_command(task.script) if word.role == "redirection"]),
+        includes_snapshot=cache._replaces_snapshot,
+        ignores_code=bool(cache.key or cache.version),
+        run_outputs=tuple([path for path, name in run_outputs(dag).items() if name not in task.written_needs]),
+    )
+
+
+def run_outputs(dag: Dag) -> dict[str, str]:
+    """Return the paths that a run's tasks appear to write, each with the name of its task."""
+    if dag.writers is None:
+        outputs = [(path, name) for name in dag.file_order[:WRITERS_COUNT] for path in _output_paths(dag.tasks[name])]
+        dag.writers = dict(outputs[:WRITERS_COUNT])
+    return dag.writers
+
+
+def declared_outputs(task: Task) -> list[str]:
+    """Return the literal paths of a task's artifacts and checkpoints."""
+    workdir = task.workdir
+    if not isinstance(workdir, str):
+        return []
+    declared = [*artifact_locations(task.env).values(), task.checkpoint.path if task.checkpoint else ""]
+    return [join_path(workdir, path) for path in declared if path and isinstance(path, str)]
+
+
+def upstream_names(dag: Dag, name: str) -> set[str]:
+    """Return the tasks that a task needs, directly or indirectly. Stop at about `WRITERS_COUNT`, nearest first."""
+    names = [name]
+    for each in names:  # The list grows meanwhile.
+        needed = [need.task for need in dag.tasks[each].needs[:WRITERS_COUNT]]
+        if len(names) <= WRITERS_COUNT:
+            names += [other for other in needed if other not in names and other in dag.tasks]
+    return set(names[1:])
+
+
+def _output_paths(task: Task) -> list[str]:
+    """Return the paths that a task's definition says it writes. A path with an expression gives its directory."""
+    if not isinstance(task.workdir, str):
+        return []
+    declared = [*artifact_locations(task.env).values(), task.checkpoint.path if task.checkpoint else ""]
+    paths = [path if isinstance(path, str) else path.parts[0].rpartition("/")[0] for path in declared]
+    return sorted(written_paths(task) | {join_path(task.workdir, path) for path in paths if path})
+
+
+def reads_limit_bytes(cache_bytes: int, item: int, items_count: int) -> int:
+    """Return how much an item's reads may add to its cached result."""
+    sharing_count = min(items_count, COMPLETE_ITEMS_COUNT) if item < COMPLETE_ITEMS_COUNT else items_count
+    return min(RESULT_BYTES, cache_bytes // CACHE_SHARE // sharing_count)
+
+
+def added_reads(known: _Reads, reported: _Reads, limit_bytes: int, prefers_data: bool) -> _Reads:
+    """Return the `reported` reads that are new, and fit in `limit_bytes` together with the `known` ones.
+
+    With `prefers_data`, the data that was read last comes first, because that is where the items of a fan-out differ.
+    """
+    names = [name for name in reported if name not in known]
+    if prefers_data:
+        names.reverse()
+        names.sort(key=lambda name: name.endswith(".py"))
+    size_bytes = sum([len(name) + len(version) for name, version in known.items()])
+    added: _Reads = {}
+    for name in names:
+        more_bytes = len(name) + len(reported[name])
+        if size_bytes + more_bytes <= limit_bytes:
+            size_bytes += more_bytes
+            added[name] = reported[name]
+    return added

@@ -1,0 +1,176 @@
+"""Record the checkpoints that a task saves, and create items that process them (see `workflow.checkpoints.kept`).
+
+The *producer* is a task with `checkpoint.each`, such as training. A *reader* is a task that runs for each of the
+producer's checkpoints, such as an evaluation. ffd keeps a checkpoint for the readers, and *releases* it once it is no
+longer needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core.expr import ExprError
+from ffd.core.handlers.checkpoints.trouble import check_matches, check_protection, doubt_skipped
+from ffd.core.handlers.queue_timeouts import update_feasibility, watch
+from ffd.core.handlers.step_context import StepContext
+from ffd.core.model import AttemptId, Cause, _KeptCheckpoint
+from ffd.core.quota.teams import team_of
+from ffd.core.workflow.checkpoints import kept
+from ffd.core.workflow.checkpoints.ranking import Standings
+from ffd.core.workflow.expr_context import evaluate_when
+from ffd.core.workflow.fanout import item_count
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.errors import Refusal
+
+ROLLED_BACK = "superseded by a rollback, which deleted it or a later checkpoint between two attempts"
+RELEASED = "the checkpoint was released before this task started over"
+
+
+def checkpoints_scanned(work: StepContext, report: reports._CheckpointsScanned) -> None:
+    """Record what is new about the reported checkpoint, and release the checkpoints that are no longer needed."""
+    current = work.state.current(report.attempt)
+    if current is None or not current[1].vertex.spec._lists_checkpoints:
+        work.answer(None)
+        return
+    live, producer, _, _ = current
+    found = report.found
+    if found is not None and all(each.id != found.id for each in producer.row.checkpoints):
+        if limit := _exceeded_limit(work, live, producer):
+            work.answer(Refusal(f"another checkpoint would exceed {limit}", code="limit", field=limit))
+            return
+        _add_checkpoint(work, live, producer, found, report.is_rescan)
+        check_matches(work, live, producer)
+        check_protection(work, live, producer, found)
+    if found is not None:
+        position = [each.id for each in producer.row.checkpoints].index(found.id)
+        if report.is_rolled_back:
+            _roll_back(work, live, producer, position)
+        if report.eviction_reason:
+            _record_eviction(work, live, producer, position, report.eviction_reason)
+    if positions := Standings(live, producer).releasable():
+        work.emit(ev.CheckpointsReleased(live.row.id, report.attempt.task, positions))
+    work.answer(None)
+
+
+def _roll_back(work: StepContext, live: LiveWorkflow, producer: LiveTask, position: int) -> None:
+    """Supersede a checkpoint that was deleted between two attempts. Losing the last one means starting over."""
+    checkpoints = producer.row.checkpoints
+    if checkpoints[position].skip_reason:
+        return
+    is_last = sum(not each.skip_reason for each in checkpoints) == 1
+    doubt_kind = "started_over" if is_last and kept.is_chosen_from(producer) else ""
+    _skip_checkpoint(work, live, producer, position, ROLLED_BACK, doubt_kind)
+
+
+def _record_eviction(work: StepContext, live: LiveWorkflow, producer: LiveTask, position: int, reason: str) -> None:
+    """Release a checkpoint whose links the task wrapper has deleted. Unless it was spare, skip it too."""
+    if producer.row.checkpoints[position].is_released:
+        return
+    if not Standings(live, producer).is_spare(position):
+        _skip_checkpoint(work, live, producer, position, reason, "skipped_checkpoint")
+    work.emit(ev.CheckpointsReleased(live.row.id, producer.vertex.spec.name, (position,)))
+
+
+def _skip_checkpoint(
+    work: StepContext, live: LiveWorkflow, producer: LiveTask, position: int, reason: str, doubt_kind: str
+) -> None:
+    name = producer.vertex.spec.name
+    work.emit(ev.CheckpointSkipped(live.row.id, name, position, reason, doubt_kind))
+    doubt_skipped(work, live, producer, producer.row.checkpoints[position])
+    for reader in kept.readers_of(live, name):
+        if reader.row.state == "open":
+            skip_unavailable(work, live, reader, (position,))
+
+
+def _exceeded_limit(work: StepContext, live: LiveWorkflow, producer: LiveTask) -> str:
+    position = len(producer.row.checkpoints)
+    if position >= kept.MAX_CHECKPOINTS_COUNT:
+        return "MAX_CHECKPOINTS_COUNT"
+    limits = work.state.limits
+    room = work.state.team_items.room(team_of(live.row.project), limits.live_tasks_count)
+    for reader in kept.readers_of(live, producer.vertex.spec.name):
+        count = kept.items_at(reader, position).stop
+        room -= count - max(1, len(reader.items))
+        if count > limits.fanout_items_count:
+            return "limits.fanout_items_count"
+        if room < 0:
+            return "limits.live_tasks_count"
+    return ""
+
+
+def _add_checkpoint(
+    work: StepContext, live: LiveWorkflow, producer: LiveTask, found: _KeptCheckpoint, is_rescan: bool
+) -> None:
+    position = len(producer.row.checkpoints)
+    found = kept.with_numbering(producer, found, is_rescan)
+    superseded = kept.superseded_by(producer, found, is_rescan)
+    # A first attempt that replaces a single checkpoint has only saved it twice.
+    is_rewrite = len(superseded) == 1 and producer.items[0].number == 1
+    if superseded and not is_rewrite and kept.is_chosen_from(producer) and kept.starts_over(producer, found):
+        reason = kept.superseded_text(found)
+        _skip_checkpoint(work, live, producer, superseded[0], reason, "started_over")
+    work.emit(ev.CheckpointListed(live.row.id, producer.vertex.spec.name, found, superseded))
+    doubt_skipped(work, live, producer, found)
+    for reader in kept.readers_of(live, producer.vertex.spec.name):
+        if reader.row.state != "open":
+            open_early(work, live, reader)
+            continue
+        name = reader.vertex.spec.name
+        numbers = kept.items_at(reader, position)
+        work.emit(ev.ItemsAdded(live.row.id, name, numbers.stop, kept.value_of(found)))
+        skip_unavailable(work, live, reader, (*superseded, position))
+        if found.skip_reason:
+            continue
+        if live.is_aborted(name):  # The items exist so that a retry runs them.
+            cause = Cause("cancelled", "the workflow was ending when the checkpoint was saved")
+            for number in numbers:
+                attempt = AttemptId(live.row.id, name, number, reader.items[number].number)
+                work.emit(ev.ItemEnded(attempt, "cancelled", cause))
+        else:
+            update_feasibility(work, live, name)
+            watch(work, live, name, numbers)
+
+
+def open_early(work: StepContext, live: LiveWorkflow, reader: LiveTask) -> None:
+    """Create a reader's items before its producer ends, if a checkpoint exists and all other dependencies are met.
+
+    A reader whose `when` is false or invalid keeps waiting. Ending it now could start its downstream tasks while the
+    producer is still running.
+    """
+    spec = reader.vertex.spec
+    if reader.row.state != "waiting" or reader.unmet != 1 or not kept.awaits_checkpoints(live, reader):
+        return
+    if live.is_aborted(spec.name) or (reader.vertex.is_final and not live.row.finalizing):
+        return
+    try:
+        if spec.when and not evaluate_when(live, spec, work.meter):
+            return
+    except ExprError:
+        return
+    values = [kept.value_of(each) for each in live.tasks[reader.vertex.producer].row.checkpoints]
+    if count := item_count(spec, values):
+        work.emit(ev.TaskOpened(live.row.id, spec.name, count, values))
+        skip_unavailable(work, live, reader, range(len(values)))
+
+
+def skip_unavailable(work: StepContext, live: LiveWorkflow, reader: LiveTask, positions: Iterable[int]) -> None:
+    """Skip the reader's items whose checkpoints cannot be read, e.g. because a rollback replaced them.
+
+    `positions` are the indices to check in the producer's list of checkpoints. A running item is stopped first.
+    """
+    spec = reader.vertex.spec
+    checkpoints = live.tasks[reader.vertex.producer].row.checkpoints
+    for position in positions:
+        checkpoint = checkpoints[position]
+        if not checkpoint.skip_reason and not checkpoint.is_released:
+            continue
+        cause = Cause("cancelled", checkpoint.skip_reason or RELEASED)
+        for number in kept.items_at(reader, position):
+            item = reader.items[number]
+            attempt = AttemptId(live.row.id, spec.name, number, item.number)
+            if item.state in ("launching", "running"):
+                work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(spec)))
+            elif item.state not in ("stopping", "skipped"):
+                work.emit(ev.ItemEnded(attempt, "skipped", cause))

@@ -1,0 +1,315 @@
+"""Handle the commands that configure tenants: `SetTenant`, `SetQuota` and `RemoveTenant`.
+
+Each handler responds with `TenantSet`, or with a `Refusal` and no change. If a tenant's usage exceeds its new quota, no
+new work starts until the usage falls. Running work is stopped only for a spent budget that has the `preempt` option.
+
+A tenant is *declared* if an operator has configured it. Other tenants exist only because their path was used, for
+example by a submission, and have the default settings (`UNDECLARED`). The root tenant's path is "".
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from ffd.compiler.scalars import PROJECT, PROJECT_CHARS
+from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
+from ffd.core.events import (
+    BudgetChanged,
+    KeyRemembered,
+    QuotaChanged,
+    TenantChanged,
+    TenantMoved,
+    TenantRemoved,
+    TenantRulesChanged,
+    UsageNoted,
+)
+from ffd.core.handlers.cluster.project_limits import cap_priority
+from ffd.core.handlers.preconditions import key_scope, refuse_if_too_many_tenants, refuse_reuse
+from ffd.core.handlers.step_context import StepContext
+from ffd.core.model import Quota, TenantRow
+from ffd.core.quota.budgets import BUDGETS, budgets_after, period_of
+from ffd.core.quota.tenant_rules import TENANT_RULES
+from ffd.core.quota.tenant_tree import UNDECLARED
+from ffd.core.resources import GPUS_PER_USER, RESOURCES
+from ffd.errors import Refusal
+
+MODEL_RESOURCE = re.compile(r"gpus/[\w.+-]{1,64}", re.ASCII)
+WEIGHT_MILLIS_MAX = 1_000_000_000
+RUN_MS_MAX = 3_650 * 86_400_000
+AMOUNT_MAX = 1 << 62
+QUOTAS_COUNT = 64  # maximum number of quotas per tenant
+FIELDS = ("nominal", "borrow_max", "lend_max")
+
+
+def set_tenant(work: StepContext, command: SetTenant) -> None:
+    """Create a tenant or change its settings. A setting that is None in the command keeps its value.
+
+    A new `max_priority` or parent can also lower the priority of active workflows.
+    """
+    if _respond_if_duplicate(work, command):
+        return
+    refusal = _refuse_tenant(work, command)
+    if refusal is not None:
+        work.answer(refusal)
+        return
+
+    tenant = work.state.tenancy.nodes.get(command.tenant)
+    old_settings = tenant.row if tenant else UNDECLARED
+    _update_weight_and_enabled(work, command, old_settings, is_declared=tenant is not None and tenant.declared)
+    if command.parent is not None and _parent_path(work, command.tenant) != command.parent:
+        work.emit(TenantMoved(command.tenant, command.parent, command.by))
+    _update_rules(work, command, old_settings)
+
+    if command.max_priority is not None or command.parent is not None:
+        for live in work.state.workflows.values():
+            cap_priority(work, live, command.by)
+    _respond_with_success(work, command)
+
+
+def _update_weight_and_enabled(work: StepContext, command: SetTenant, old: TenantRow, *, is_declared: bool) -> None:
+    """Emit `TenantChanged` if either setting changes. An undeclared tenant always gets the event, which declares it."""
+    weight_millis = old.weight_millis if command.weight_millis is None else command.weight_millis
+    enabled = old.enabled if command.enabled is None else command.enabled
+    if not is_declared or weight_millis != old.weight_millis or enabled != old.enabled:
+        work.emit(TenantChanged(command.tenant, weight_millis, enabled, command.by))
+
+
+def _update_rules(work: StepContext, command: SetTenant, old: TenantRow) -> None:
+    """If the command changes one of the `TENANT_RULES`, such as `max_priority`, emit an event with all of them."""
+    rules = {}
+    for name in TENANT_RULES:
+        requested = getattr(command, name)
+        rules[name] = getattr(old, name) if requested is None else requested
+    if any(getattr(old, name) != value for name, value in rules.items()):
+        work.emit(TenantRulesChanged(tenant=command.tenant, by=command.by, **rules))
+
+
+def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
+    """Return a refusal if the command has an invalid value or would create too many tenants, or else None."""
+    path = command.tenant
+    parent = command.parent
+    if parent is None:
+        return refuse_path(path) or _refuse_out_of_range(command) or refuse_if_too_many_tenants(work.state, path)
+    return (
+        refuse_path(path)
+        or refuse_path(parent, field="parent")
+        or _refuse_loop(work, path, parent)
+        or _refuse_out_of_range(command)
+        or refuse_if_too_many_tenants(work.state, path, parent)  # A missing parent would be created too.
+    )
+
+
+def _refuse_out_of_range(command: SetTenant) -> Refusal | None:
+    """Return a refusal if one of the command's numbers is outside its allowed range, or else None."""
+    weight_millis = command.weight_millis  # in thousandths
+    if weight_millis is not None and not 1 <= weight_millis <= WEIGHT_MILLIS_MAX:
+        message = f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight_millis / 1000:g}"
+        return Refusal(message, field="weight")
+
+    highest_priority = UNDECLARED.max_priority  # The default setting allows every priority.
+    for name, maximum in (("max_priority", highest_priority), ("max_run_ms", RUN_MS_MAX)):
+        value = getattr(command, name)
+        if value is not None and not 0 <= value <= maximum:
+            return Refusal(f"{name} must be from 0 to {maximum}, got {value}", field=name)
+    return None
+
+
+def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
+    """Return a refusal if moving the tenant `path` under `parent` would create a cycle, or else None."""
+    if path == "":
+        return Refusal("the root tenant / cannot have a parent", field="parent")
+    if work.state.tenancy.is_below(parent, path):
+        return Refusal(f"cannot move {path} under {parent}: a tenant cannot be its own ancestor", field="parent")
+    return None
+
+
+def _parent_path(work: StepContext, path: str) -> str | None:
+    """Return the path of a tenant's current parent, or None for the root or an unknown tenant."""
+    tenant = work.state.tenancy.nodes.get(path)
+    if tenant is None or tenant.parent is None:
+        return None
+    return tenant.parent.path
+
+
+def set_quota(work: StepContext, command: SetQuota) -> None:
+    """Change a tenant's quotas and budgets, with one event for each that is added, changed or removed."""
+    if _respond_if_duplicate(work, command):
+        return
+    state = work.state
+    path = command.tenant
+    refusal = refuse_path(path) or refuse_if_too_many_tenants(state, path)
+    if refusal is not None:
+        work.answer(refusal)
+        return
+
+    tenant = state.tenancy.nodes.get(path)
+    before = tenant.row.quotas if tenant else {}
+    old_budgets = tenant.row.budgets if tenant else {}
+    try:
+        after = quotas_after(before, command)
+        budgets = budgets_after(old_budgets, command.changes, work.now_ms)
+        for resource in budgets:
+            if resource not in old_budgets:  # An existing budget can always be raised.
+                _check_countable(work, path, resource)
+    except Refusal as error:
+        work.answer(error)
+        return
+
+    for resource in sorted({**before, **after}):
+        if before.get(resource) != after.get(resource):
+            work.emit(QuotaChanged(path, resource, after.get(resource), command.by))
+    for resource in BUDGETS:
+        if old_budgets.get(resource) != budgets.get(resource):
+            work.emit(BudgetChanged(path, resource, budgets.get(resource), command.by))
+    _respond_with_success(work, command)
+
+
+def _check_countable(work: StepContext, path: str, resource: str) -> None:
+    """Raise `Refusal` if the usage records cannot tell how much of a new budget the tenant has already used."""
+    start_ms, _ = period_of(resource, work.now_ms)
+    if reason := work.state.usage.missing_detail(start_ms, by_project=path != ""):
+        message = f"the usage records cannot count {resource} for {path or '/'}: {reason}"
+        hint = "set the budget when the next period has begun"
+        raise Refusal(message, code="conflict", field=f"quotas.{resource}", hint=hint)
+
+
+def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota]:
+    """Return the quotas that result from applying the command to `before`. Raise `Refusal` if they are invalid.
+
+    `command.changes` maps each resource to the fields to set, or to None to remove its quota. For example,
+    {"gpus": {"nominal": 8}} keeps the borrowing and lending limits. With `command.replace`, nothing old is kept.
+    """
+    after = {} if command.replace else dict(before)
+    for resource, fields in command.changes.items():
+        if resource in BUDGETS:
+            continue
+        if resource not in (*RESOURCES, GPUS_PER_USER) and not MODEL_RESOURCE.fullmatch(resource):
+            raise _unknown_resource(resource)
+        if fields is None:
+            after.pop(resource, None)
+        else:
+            old = after.get(resource)
+            old_fields: dict[str, Any] = {name: getattr(old, name) for name in FIELDS} if old else {}
+            after[resource] = _build_quota(resource, {**old_fields, **fields})
+
+    if len(after) > QUOTAS_COUNT:
+        raise Refusal(f"a tenant can have quotas for at most {QUOTAS_COUNT} resources", code="limit", field="quotas")
+    return after
+
+
+def _unknown_resource(resource: str) -> Refusal:
+    if "hours" in resource:
+        hint = f"use {' or '.join(BUDGETS)}; the usage records have only GPU time, and keep its dates for 92 days"
+        return Refusal(f"unknown budget {resource[:80]!r}", field=f"quotas.{resource[:80]}", hint=hint)
+    return Refusal(
+        f"unknown resource {resource[:80]!r}",
+        field=f"quotas.{resource[:80]}",
+        hint=f"use one of {', '.join(RESOURCES)}, {GPUS_PER_USER} or gpus/MODEL; a budget is {' or '.join(BUDGETS)}",
+    )
+
+
+def _build_quota(resource: str, fields: dict[str, int | None]) -> Quota:
+    """Build the quota for a resource from its `FIELDS`. Raise `Refusal` if they are invalid."""
+    for name, value in fields.items():
+        if name not in FIELDS:
+            hint = f"use one of {', '.join(FIELDS)}"
+            raise Refusal(f"unknown quota field {resource}.{name[:40]}", field=f"quotas.{resource}", hint=hint)
+        if value is not None and not 0 <= value <= AMOUNT_MAX:
+            raise Refusal(
+                f"{resource}.{name} must be from 0 to {AMOUNT_MAX}, got {value}", field=f"quotas.{resource}.{name}"
+            )
+
+    nominal, borrow_max, lend_max = (fields.get(name) for name in FIELDS)
+    if nominal is None:
+        raise Refusal(f"the {resource} quota needs a nominal amount", field=f"quotas.{resource}.nominal")
+    if resource == GPUS_PER_USER:
+        if borrow_max or lend_max is not None:
+            hint = f"set only its amount, as in {resource}=8"
+            raise Refusal(f"{resource} cannot be borrowed or lent", field=f"quotas.{resource}", hint=hint)
+        return Quota(nominal, borrow_max=0)
+    if lend_max is not None and lend_max > nominal:
+        raise Refusal(
+            f"the lending limit for {resource} cannot exceed the nominal quota",
+            field=f"quotas.{resource}.lend_max",
+            hint="lower lend_max, or unset it to lend all idle quota",
+        )
+    return Quota(nominal, borrow_max, lend_max)
+
+
+def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
+    """Remove a tenant and its settings. A later tenant with the same path starts without quotas."""
+    if _respond_if_duplicate(work, command):
+        return
+    refusal = refuse_path(command.tenant) or _refuse_removal(work, command.tenant)
+    if refusal is not None:
+        work.answer(refusal)
+        return
+    work.emit(TenantRemoved(command.tenant, command.by))
+    _respond_with_success(work, command)
+
+
+def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
+    """Return a refusal if the tenant is the root, is unknown, is in use or has declared descendants."""
+    tenants = work.state.tenancy.nodes
+    tenant = tenants.get(path)
+    if path == "":
+        return Refusal("the root tenant / cannot be removed", field="tenant")
+    if tenant is None:
+        return Refusal(f"tenant {path!r} not found", code="not_found", field="tenant")
+
+    if tenant.usage:  # Usage includes the number of active workflows, even if they hold no resources.
+        count = tenant.usage.get("workflows", 0)
+        return Refusal(
+            f"cannot remove tenant {path}: it has {count} active run{'' if count == 1 else 's'}",
+            code="conflict",
+            field="tenant",
+            hint=f"block new runs with `ffd tenant set {path} --disable`, and try again when none are active",
+        )
+
+    # `chain()[1:]` lists a tenant's ancestors.
+    descendants = sorted(other.path for other in tenants.values() if other.declared and tenant in other.chain()[1:])
+    if descendants:
+        return Refusal(
+            f"cannot remove tenant {path}: it contains the tenant {descendants[0]}",
+            code="conflict",
+            field="tenant",
+            hint=f"remove or move {descendants[0]} first",
+        )
+    return None
+
+
+def note_usage(work: StepContext) -> None:
+    """Periodically store the tenants' average past usage, so that fair-share history survives a restart."""
+    average_usage = work.state.tenancy.decay_snapshot()  # None if fair share ignores the past, or no snapshot is due
+    if average_usage:
+        work.emit(UsageNoted(work.state.now_ms, average_usage))
+
+
+def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
+    """Return an error if `path` is not a valid tenant path. The empty string stands for the root."""
+    if path == "" or (len(path) <= PROJECT_CHARS and PROJECT.fullmatch(path)):
+        return None
+    return Refusal(
+        f"invalid tenant path {path[:80]!r}",
+        field=field,
+        hint="use a path such as team/group/project, or / for the root tenant",
+    )
+
+
+def _respond_if_duplicate(work: StepContext, command: AnyTenantCommand) -> bool:
+    """Return whether the command's idempotency key was used before. If so, also respond to the command."""
+    key = key_scope(command)
+    if key not in work.state.keys:
+        return False
+    work.answer(refuse_reuse(work.state, command, key) or TenantSet(command.tenant, duplicate=True))
+    return True
+
+
+def _respond_with_success(work: StepContext, command: AnyTenantCommand) -> None:
+    """Remember the command's idempotency key, if it has one, and respond with success."""
+    key = key_scope(command)
+    if key:
+        no_workflow = 0  # A key normally records the ID of the workflow that its command concerned.
+        work.emit(KeyRemembered(key, command.payload_digest, no_workflow, work.state.key_slot_for(key)))
+    work.answer(TenantSet(command.tenant))

@@ -1,0 +1,68 @@
+"""Run the items again that failed on hardware which ffd has since put in quarantine.
+
+Such a *victim* stays failed if it then fails on other hardware, because its parameters are bad after all. Its task must
+not have ended, since downstream tasks may have acted on the failure.
+"""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core.cluster.failure_history import Failure
+from ffd.core.cluster.node_health import gpus_text
+from ffd.core.handlers.step_context import StepContext
+from ffd.core.model import Cause
+from ffd.core.quota.goodput import totals_of
+from ffd.core.state.apply import State
+from ffd.core.workflow.live import LiveWorkflow
+from ffd.core.workflow.retries.retry_rules import is_retryable
+
+
+def is_last_failure(state: State, failure: Failure) -> bool:
+    """Return whether the item of a failure belongs to an unfinished run, and has not been queued again since."""
+    workflow, name, number = failure.item
+    live = state.workflows.get(workflow)
+    if live is None or name not in live.tasks or number >= len(live.tasks[name].items):
+        return False
+    item = live.tasks[name].items[number]
+    if item.live is not None or item.state in ("ready", "backoff"):
+        return False
+    return failure.at_ms >= (item.exited_at_ms or item.since_at_ms)
+
+
+def may_run_again(state: State, failure: Failure) -> bool:
+    """Return whether an item runs again if the hardware of `failure`, its last one, is in quarantine."""
+    workflow, name, number = failure.item
+    live = state.workflows[workflow]
+    task = live.tasks[name]
+    spec = task.vertex.spec
+    if live.row.verdict or live.row.finalizing or task.row.state != "open" or task.vertex.producer:
+        return False
+    if failure.kind != "error" or not spec.is_fanout or not is_retryable(spec, Cause("gpu-error")):
+        return False
+    failures = totals_of(task.items[number]).failures or {}
+    return failures.get("error", 0) <= state.limits.infrastructure_retries_count
+
+
+def rerun_victims(work: StepContext, live: LiveWorkflow, name: str) -> None:
+    """Queue the victims among a task's failed items again."""
+    state = work.state
+    if not state.health.marks:
+        return
+    items = live.tasks[name].items
+    for node in state.failures.nodes_of_task(live.row.id, name):
+        mark = state.health.mark(node)
+        if mark.quarantine != "closed" and not mark.quarantined_gpus:
+            continue
+        victims = [
+            failure
+            for failure in state.failures.nodes[node]
+            if failure.item[:2] == (live.row.id, name)
+            if mark.quarantine == "closed" or not set(failure.gpus).isdisjoint(mark.quarantined_gpus)
+            if is_last_failure(state, failure) and items[failure.item[2]].state == "failed"
+            if may_run_again(state, failure)
+        ]
+        if not victims:
+            continue
+        hardware = node if mark.quarantine == "closed" else f"{gpus_text(mark.quarantined_gpus)} of {node}"
+        numbers = tuple(sorted({failure.item[2] for failure in victims}))
+        work.emit(ev.ItemsRequeued(live.row.id, "", {name: numbers}, cause=live.row.cause, quarantined=hardware))

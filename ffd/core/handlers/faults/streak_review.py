@@ -1,0 +1,32 @@
+"""Review the rests and the outage as time passes. The scheduler's timer makes sure that a step runs for this."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ffd.core.handlers.faults import outages, rests
+from ffd.core.handlers.step_context import StepContext
+from ffd.core.handlers.waits.delays import review_delays
+
+INTERVAL_MS: Final = 1_000  # A review visits every run, so steps in quick succession share one.
+INTERVAL_PER_RUN_MS: Final = 10
+MAX_INTERVAL_MS: Final = 30_000
+
+
+def review_streaks(work: StepContext) -> None:
+    """Run a review if one is due, and set the time of the next. Call this before the scheduler runs."""
+    state = work.state
+    streaks = state.streaks
+    rests.end_for_recovering_gangs(work)
+    interval_ms = min(max(INTERVAL_MS, INTERVAL_PER_RUN_MS * len(state.workflows)), MAX_INTERVAL_MS)
+    streaks.review_at_ms = min(streaks.review_at_ms, streaks.reviewed_at_ms + interval_ms)
+    if streaks.reviewed_at_ms <= work.now_ms < streaks.review_at_ms:
+        return
+
+    times_ms = [review_delays(work)]
+    if streaks.is_outage:
+        times_ms.append(outages.review_outage(work))
+    rests.end_disproved_rests(work)
+    rests.end_due_rests(work)
+    times_ms += [rest.until_at_ms for rest in state.health.rests()]
+    streaks.review_at_ms = min(times_ms)

@@ -1,0 +1,17 @@
+"""Record which personal secrets a run uses, before a task gets them. The cache keys of its tasks depend on that."""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core.handlers.step_context import StepContext
+
+
+def personal_secrets_found(work: StepContext, report: reports._PersonalSecretsFound) -> None:
+    """Add the secrets to the run's `personal_secrets`, unless another user has chosen what it runs."""
+    live = work.state.workflows.get(report.workflow)
+    if live is not None and not live.row.withholds_personal_secrets:
+        added = tuple(name for name in report.names if name not in live.row.personal_secrets)
+        if added:
+            work.emit(ev.PersonalSecretsAdded(report.workflow, added))
+    work.answer(None)

@@ -1,0 +1,18 @@
+"""Handle `ReportSchedule`. Schedules are records that the core does not see, so it only publishes an event."""
+
+from __future__ import annotations
+
+from ffd.core.commands import ReportSchedule, ScheduleReported
+from ffd.core.events import ScheduledRunOmitted, SchedulePaused, ScheduleTaken
+from ffd.core.handlers.step_context import StepContext
+
+
+def report_schedule(work: StepContext, command: ReportSchedule) -> None:
+    subject = command.project, command.schedule, command.owner
+    if command.what == "paused":
+        work.emit(SchedulePaused(*subject, command.by, command.why))
+    elif command.what in ("skipped", "missed", "refused"):
+        work.emit(ScheduledRunOmitted(*subject, command.what, command.why))
+    else:
+        work.emit(ScheduleTaken(*subject, command.by, command.what))
+    work.answer(ScheduleReported())

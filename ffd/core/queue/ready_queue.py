@@ -1,0 +1,473 @@
+"""The ready queue, which holds every task instance (item) that is waiting to be scheduled.
+
+Similar items are grouped as described in `queue.groups`. This module creates and removes the groups. It also tracks
+which groups are blocked and when the scheduler must reconsider them. `State.apply` adds the items, and
+`scheduler.queue_order` decides which item is next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Hashable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Final
+
+from ffd.core.model import AttemptId
+from ffd.core.queue.groups import (
+    ENTRY_RANK,
+    ENTRY_WORKFLOW,
+    NEVER,
+    AgingBonus,
+    Avoided,
+    Branch,
+    EligibilitySource,
+    Entry,
+    Kind,
+    Lane,
+    QueueKey,
+    Rerun,
+    Shape,
+    UndoLog,
+    duration_class,
+)
+from ffd.core.queue.search_rate import SearchRate
+from ffd.core.quota.tenant_tree import Tenant, TenantTree
+from ffd.core.spec import Gang, Resources, Task
+
+NO_CHECK_MS: Final = 1 << 62
+
+
+class ReadyQueue:
+    """The pending task instances (items), in one queue (lane) per request, expected duration, project and user.
+
+    Attributes:
+        branches: Each tenant's parts of the queue (see `Branch`), by tenant path and then by `Kind.key`.
+        shared_points: A cache for `scheduler.user_order`, by project, with the `stamp` for which it is valid.
+        admitted: How many gangs each project has started, used for priority aging.
+        admitted_count: How many gangs have started in total since the state was loaded.
+        max_priority: An upper bound on the priorities of the pending gangs, if the queue is in fair-share order.
+        stamp: A counter that increases when an item is admitted or removed, or when reservations change. An increase
+            makes the scheduler reconsider the items that reservations held back.
+        small: The `item_key` of each elastic gang that has waited long enough to accept fewer replicas.
+        avoiding: The `Shape.avoided` of each gang that waits apart from similar ones, by `item_key`.
+        is_dirty: Whether a change other than released capacity requires a new scheduling cycle.
+        seen_version: The `ClusterCapacity.version` that the last cycle saw.
+        preemption_checks: Lanes that may have become entitled to preempt since the last completed cycle.
+        preemption_deferred: Lanes that are expected to start soon, with the time at which to reconsider preemption.
+        preemption_failed: Lanes that a quota blocks and that found nothing to preempt. Each value is the
+            `ClusterCapacity.version` at the time of the search.
+        preemption_yielded: Lanes that did not preempt because they would have delayed a reservation. Each value is the
+            `stamp` at the time of the search.
+        front_search_rate: The rate limit for victim searches in queue order.
+        check_search_rate: The rate limit for victim searches of the lanes in `preemption_checks`.
+        has_input_backlog: Whether further inputs were already waiting when the current step began.
+        blocked_lanes: Lanes that the scheduler skips because they did not fit on the nodes that they may use.
+        held_lanes: Lanes that the scheduler skips because they are held back, although another project's similar gangs
+            might be guests. Each value is like `Kind.held_at`.
+        guest_check_ms: When a gang that is held back may have become short enough to be a guest, or `NO_CHECK_MS`.
+        guest_checked_at: The counters, as in `Kind.held_at`, with which that gang was held back.
+        holds: The `scheduler.starvation.Hold` of each starving lane, longest wait first.
+        recovery_holds: The `scheduler.recovery_holds.RecoveryHold` of each recovering gang, in order of precedence.
+        recovery_planned_at: The capacity version and the `stamp` for which `recovery_holds` were planned.
+        recovery_check_ms: When the scheduler must next look at `recovery_holds`, even if nothing has changed.
+        rescued: The attempts that were started by a hold. Only a much higher priority can preempt them.
+        rescued_at_ms: When each project last used a hold.
+        preempted_for: The name and project of the gang for which an item was last preempted, and the rule that applied.
+            The key is (workflow ID, task name, item index).
+        has_preempted: Whether an item has preempted others, with the same keys. False marks an item that got a hold
+            after a failed image pull without having preempted.
+        borrowers: A cache of whether any work below a tenant is borrowing.
+        borrowers_at: The versions of the allocations and the tenant settings for which `borrowers` is valid.
+        review_at_ms: The earliest time for the next review of all lanes (see `scheduler.review`).
+        reviewed_version: The `Allocations.version` that the last review saw, or `NEVER` to request a review.
+        reviewed_stamp: The `stamp` that the last review saw.
+        timer_at_ms: The deadline of the timer that wakes the scheduler, or `NEVER` if it is not set.
+    """
+
+    def __init__(self, tenancy: TenantTree) -> None:
+        self.tenancy = tenancy
+        self.shapes: dict[Hashable, Shape] = {}
+        self.kinds: dict[Hashable, Kind] = {}
+        self.lanes: dict[tuple[Hashable, str, str], Lane] = {}
+        self.emptied: list[Lane] = []
+        self.projects: dict[str, dict[str, int]] = {}  # project -> user -> number of lanes
+        self.shared_points: dict[str, tuple[int, dict[int, int]]] = {}
+        self.branches: dict[str, dict[Hashable, Branch]] = {}
+        self.admitted: dict[str, int] = {}
+        self.admitted_count = 0
+        self.max_priority = 0
+        self.stamp = 0
+        self.small: set[tuple[int, int, int]] = set()  # membership tests only
+        self.avoiding: dict[QueueKey, Avoided] = {}
+        self.is_dirty = False
+        self.seen_version = NEVER
+        self.journal = UndoLog()
+        self.cycle_count = 0
+        self.preemption_checks: dict[Lane, None] = {}
+        self.preemption_deferred: dict[Lane, int] = {}
+        self.preemption_failed: dict[Lane, int] = {}
+        self.preemption_yielded: dict[Lane, int] = {}
+        self.front_search_rate = SearchRate()
+        self.check_search_rate = SearchRate()
+        self.has_input_backlog = False
+        self.blocked_lanes: dict[Lane, None] = {}
+        self.held_lanes: dict[Lane, tuple[int, int]] = {}
+        self.guest_check_ms = NO_CHECK_MS
+        self.guest_checked_at = (NEVER, NEVER)
+        self.holds: dict[Lane, Any] = {}
+        self.recovery_holds: dict[QueueKey, Any] = {}
+        self.recovery_planned_at = (NEVER, NEVER)
+        self.avoidance_ends_ms = 0  # when a pending item next stops avoiding a node, or 0
+        self.recovery_check_ms = NEVER
+        self.rescued: dict[AttemptId, None] = {}
+        self.rescued_at_ms: dict[str, int] = {}
+        self.preempted_for: dict[tuple[int, str, int], tuple[str, str, int]] = {}
+        self.has_preempted: dict[tuple[int, str, int], bool] = {}
+        self.borrowers: dict[Tenant, bool] = {}
+        self.borrowers_at = (NEVER, NEVER)
+        self.review_at_ms = NEVER
+        self.reviewed_version = NEVER
+        self.reviewed_stamp = NEVER
+        self.timer_at_ms = NEVER
+
+    def lane(
+        self,
+        ask: Resources,
+        gang: Gang,
+        follows: int,
+        is_small: bool,
+        duration_ms: int,
+        project: str,
+        user: str,
+        owner: QueueKey | None = None,
+        rerun: Rerun = "undeclared",
+        avoided: Avoided = (),
+    ) -> Lane:
+        """Return the queue (lane) for gangs with this request, duration, project and user, creating it if needed.
+
+        See `Shape` for the meaning of `ask`, `follows`, `is_small`, `owner` and `avoided`.
+        """
+        shape_key = (ask, gang, follows, is_small, owner, avoided)
+        key = (shape_key, duration_class(duration_ms), rerun)
+        lane = self.lanes.get((key, project, user))
+        if lane is not None:
+            return lane
+        kind = self.kinds.get(key)
+        if kind is None:
+            shape = self.shapes.get(shape_key)
+            if shape is None:
+                shape = self.shapes[shape_key] = Shape(*shape_key)
+            shape.kinds_count += 1
+            kind = self.kinds[key] = Kind(key, shape, duration_ms, self.tenancy.root, rerun)
+            self._register(kind.root)
+        branch = self._ensure_branch(kind, project)
+        lane = Lane(kind, project, user, branch, self.journal, self.emptied)
+        branch.lanes[user] = kind.lanes[project, user] = self.lanes[key, project, user] = lane
+        self.emptied.append(lane)  # The new lane is removed again unless an entry is pushed.
+        counts = self.projects.setdefault(project, {})
+        counts[user] = counts.get(user, 0) + 1
+        return lane
+
+    def lanes_of(self, project: str) -> list[Lane]:
+        """List the lanes of a project, without those of its sub-projects."""
+        return [lane for branch in self.branches.get(project, {}).values() for lane in branch.lanes.values()]
+
+    def has_several_users(self, project: str) -> bool:
+        """Return whether more than one user has a lane in the project."""
+        counts = self.projects.get(project)
+        return counts is not None and len(counts) > 1
+
+    def raise_duration(self, kind: Kind, duration_ms: int) -> None:
+        """Raise the expected duration of `kind` to that of a longer item that joins it."""
+        if self.journal.is_open:
+            previous_ms = kind.duration_ms
+
+            def undo() -> None:
+                kind.duration_ms = previous_ms
+
+            self.journal.undo.append(undo)
+        kind.duration_ms = duration_ms
+
+    def push(self, lane: Lane, entries: list[Entry], truth: EligibilitySource) -> None:
+        """Add entries to the queue `lane`, and request a scheduling cycle.
+
+        The entries must be sorted and must all have the same priority.
+        """
+        self._save_level(lane, entries[0][ENTRY_RANK])
+        lane.push(entries, truth)
+        self.max_priority = max(self.max_priority, -entries[0][ENTRY_RANK])
+        lane.kind.held_at = (NEVER, NEVER)  # A different item may now be first.
+        if self.shared_points:
+            self.shared_points.pop(lane.project, None)
+        if self.held_lanes:
+            self.held_lanes.pop(lane, None)
+        self.preemption_checks[lane] = None
+        self.reviewed_version = NEVER
+        self.is_dirty = True
+        lane.branch.offer()
+
+    def _save_level(self, lane: Lane, level: int) -> None:
+        """Save the queue entries at one priority level of `lane`, so that an active dry run can restore them."""
+        if self.journal.is_open:
+            heap, count = list(lane.levels.get(level, ())), lane.count
+
+            def undo() -> None:
+                lane.levels[level], lane.count = heap, count
+                if not heap:
+                    del lane.levels[level]
+
+            self.journal.undo.append(undo)
+
+    @contextmanager
+    def trial(self) -> Iterator[None]:
+        """Start a dry run whose changes to the queue are undone on exit, so that they affect no later decision.
+
+        Dry runs of the queue cannot be nested.
+        """
+        assert not self.journal.is_open
+        journal = self.journal
+        admitted = dict(self.admitted)
+        admitted_count = self.admitted_count
+        was_dirty = self.is_dirty
+        journal.is_open = True
+        for field in ("avoiding", "held_lanes", "holds", "preemption_checks", "recovery_holds", "recovery_planned_at"):
+            journal.save_attribute(self, field)
+        self.avoiding = dict(self.avoiding)
+        self.held_lanes = dict(self.held_lanes)
+        self.holds = dict(self.holds)
+        self.preemption_checks = dict(self.preemption_checks)
+        try:
+            yield
+        finally:
+            journal.is_open = False
+            undo, journal.undo = journal.undo, []
+            for action in reversed(undo):
+                action()
+            self.admitted = admitted
+            self.admitted_count = admitted_count
+            self.is_dirty = was_dirty
+            self.stamp += 1  # Invalidate the `Kind.held_at` values set during the dry run.
+            self.drop_empty()
+
+    def block(self, marked: Shape | Lane, version: int) -> None:
+        """Record that the pending gangs in the group `marked` do not fit, so that the scheduler skips them.
+
+        `version` is the current `ClusterCapacity.version`. The gangs are skipped until this counter changes, which
+        happens when capacity is released.
+        """
+        self.journal.save_attribute(marked, "blocked_at")
+        marked.blocked_at = version
+        if isinstance(marked, Lane):
+            self.blocked_lanes[marked] = None
+            marked.blocked_in_cycle = self.cycle_count
+
+    def begin_cycle(self, reserved: Container[Shape], version: int, now_ms: int) -> None:
+        """Prepare the queue for a new scheduling cycle.
+
+        Request another search for preemption victims for the gangs whose search was deferred until now. Do the same for
+        the gangs whose search failed, if capacity has been released since then, and for those that yielded to a
+        reservation, if the queue has changed.
+
+        Also make the cycle visit the gangs that are known not to fit but hold a reservation. This is needed because the
+        cycle enforces a reservation only after it has reached that gang in the queue.
+
+        Args:
+            reserved: The resource requests (shapes) that have a reservation.
+            version: The current `ClusterCapacity.version`, which increases when capacity is released.
+            now_ms: The current time.
+        """
+        self.cycle_count += 1
+        overdue = [lane for lane, until_ms in self.preemption_deferred.items() if until_ms <= now_ms]
+        if not self.journal.is_open:
+            for lane in overdue:
+                lane.kind.shape.failed_searches.clear()  # A victim may have reached its minimum run time.
+        for lane in (
+            *overdue,
+            *(lane for lane, failed_version in self.preemption_failed.items() if failed_version != version),
+        ):
+            if not self.journal.is_open:
+                self.preemption_deferred.pop(lane, None)
+                self.preemption_failed.pop(lane, None)
+            self.preemption_checks[lane] = None
+        for lane in [lane for lane, stamp in self.preemption_yielded.items() if stamp != self.stamp]:
+            if not self.journal.is_open:
+                del self.preemption_yielded[lane]
+                lane.kind.shape.failed_searches.clear()
+            self.preemption_checks[lane] = None
+        for lane in self.blocked_lanes:
+            if lane.kind.shape in reserved and lane.is_queued:
+                lane.branch.offer()
+        self._retry_held_back((version, self.stamp))
+
+    def _retry_held_back(self, counters: tuple[int, int]) -> None:
+        """Forget the results for guests that were found with other `counters`, so that the cycle finds them again."""
+        for lane in [lane for lane, held_at in self.held_lanes.items() if held_at != counters]:
+            del self.held_lanes[lane]
+            if lane.is_queued:
+                lane.branch.offer()
+        if self.guest_checked_at != counters and not self.journal.is_open:
+            self.guest_check_ms = NO_CHECK_MS
+
+    def retry_blocked(self, version: int) -> None:
+        """Make the scheduler reconsider the gangs that did not fit, if capacity was released since they were tried.
+
+        `version` is the current `ClusterCapacity.version`, which increases when capacity is released.
+        """
+        for lane in [lane for lane in self.blocked_lanes if lane.blocked_at != version]:
+            if not self.journal.is_open:
+                del self.blocked_lanes[lane]
+            if lane.is_queued:
+                lane.branch.offer()
+
+    def is_reviewed(self, allocations_version: int) -> bool:
+        """Return whether the scheduler can skip its periodic check (review) of the pending gangs.
+
+        It can if the queue and the allocations are unchanged since `mark_reviewed`, and no new review has been
+        requested. `allocations_version` is the current value of the change counter `Allocations.version`.
+        """
+        return self.reviewed_version == allocations_version and self.reviewed_stamp == self.stamp
+
+    def mark_reviewed(self, allocations_version: int) -> None:
+        self.reviewed_version = allocations_version
+        self.reviewed_stamp = self.stamp
+
+    def recheck_preemption(self) -> None:
+        """Make the next cycle recheck whether any pending gang may preempt, after tenant settings or nodes changed."""
+        self.preemption_checks.update(dict.fromkeys(self.lanes.values()))
+        self.reviewed_version = NEVER
+
+    def recheck_preemption_for(self, tenant: Tenant) -> None:
+        """Make the next cycle recheck whether a tenant's pending gangs may preempt, after a priority change."""
+        self.reviewed_version = NEVER
+        for lane in self.lanes_of(tenant.path):
+            self.preemption_checks[lane] = None
+            self.is_dirty = True
+
+    def unblock_followers(self, workflow: int, tasks: Sequence[Task]) -> None:
+        """Make the scheduler reconsider `tasks`, which must run near another task that is about to start.
+
+        For example, `tasks` must share a rack with that task and did not fit so far. If the task now gets nodes in
+        another rack, `tasks` can use that rack too.
+        """
+        keys = [(task.resources, task.gang, workflow, small, None, ()) for task in tasks for small in (False, True)]
+        shapes = [self.shapes[key] for key in keys if key in self.shapes]
+        if self.recovery_holds or self.avoiding or any(task.request_fields for task in tasks):  # there are more shapes
+            shapes = [shape for shape in self.shapes.values() if shape.follows == workflow]
+        if not shapes:
+            return
+        blocked: list[Shape | Lane] = [*shapes, *(lane for lane in self.blocked_lanes if lane.kind.shape in shapes)]
+        for group in blocked:
+            self.journal.save_attribute(group, "blocked_at")
+            group.blocked_at = NEVER
+        self.mark_dirty()
+
+    def unblock(self) -> None:
+        """Make the scheduler reconsider gangs that did not fit, because a quota change may let them use other nodes."""
+        for lane in self.blocked_lanes:
+            lane.blocked_at = NEVER
+
+    def mark_infeasible(self, shape: Shape, inventory_version: int) -> None:
+        """Record that gangs with this resource request would not fit on the current nodes even if all were empty."""
+        self.journal.save_attribute(shape, "infeasible_at")
+        shape.infeasible_at = inventory_version
+
+    def mark_dirty(self) -> None:
+        """Request a new scheduling cycle, which also reconsiders the gangs that would have delayed a reservation.
+
+        Call this when a gang leaves the queue or gains new placement options.
+        """
+        self.is_dirty = True
+        self.stamp += 1
+
+    def discard(self, workflow: int, lane: Lane) -> None:
+        """Remove all of one workflow's entries from the queue `lane`."""
+        lane.keep(lambda entry: entry[ENTRY_WORKFLOW] != workflow)
+
+    def drop_empty(self) -> None:
+        """Remove the per-project queues (lanes) that are empty, and any parent groups that become empty as a result."""
+        for lane in self.emptied:
+            name = (lane.kind.key, lane.project, lane.user)
+            if lane.count or self.lanes.get(name) is not lane:
+                continue  # The lane was refilled or has already been removed.
+            del self.lanes[name]
+            del lane.kind.lanes[lane.project, lane.user]
+            counts = self.projects[lane.project]
+            counts[lane.user] -= 1
+            if not counts[lane.user]:
+                del counts[lane.user]
+            if not counts:
+                del self.projects[lane.project]
+                self.shared_points.pop(lane.project, None)
+                self.admitted.pop(lane.project, None)  # The project has no pending items left to age.
+                self.rescued_at_ms.pop(lane.project, None)
+            del lane.branch.lanes[lane.user]
+            self._prune(lane.branch)
+        self.emptied.clear()
+
+    # --------------------------------------------------------------------------------------------------------- Branches
+
+    def _ensure_branch(self, kind: Kind, project: str) -> Branch:
+        branch = kind.root
+        for tenant in reversed(self.tenancy.tenant(project).chain()[:-1]):  # The root branch already exists.
+            child = branch.children.get(tenant.path)
+            if child is None:
+                child = branch.children[tenant.path] = Branch(kind, tenant, branch)
+                self._register(child)
+            branch = child
+        return branch
+
+    def _register(self, branch: Branch) -> None:
+        self.branches.setdefault(branch.tenant.path, {})[branch.kind.key] = branch
+
+    def _prune(self, branch: Branch) -> None:
+        while not branch.lanes and not branch.children:
+            by_kind = self.branches[branch.tenant.path]
+            del by_kind[branch.kind.key]
+            if not by_kind:
+                del self.branches[branch.tenant.path]
+            branch.forget()
+            if branch.parent is None:
+                self._remove_kind(branch.kind)
+                return
+            del branch.parent.children[branch.tenant.path]
+            branch = branch.parent
+
+    def _remove_kind(self, kind: Kind) -> None:
+        shape = kind.shape
+        del self.kinds[kind.key]
+        shape.kinds_count -= 1
+        if not shape.kinds_count:
+            del self.shapes[shape.task_resources, shape.gang, shape.follows, shape.is_small, shape.owner, shape.avoided]
+
+    def rebuild(self) -> None:
+        """Rebuild the trees that order pending gangs by tenant, after the tenant hierarchy has changed."""
+        self.branches = {}
+        for kind in self.kinds.values():
+            kind.root = Branch(kind, self.tenancy.root, None)
+            self._register(kind.root)
+        for lane in self.lanes.values():
+            lane.branch = self._ensure_branch(lane.kind, lane.project)
+            lane.branch.lanes[lane.user] = lane
+            lane.branch.offer()
+        self.mark_dirty()
+
+    def record_admission(self, tenant: Tenant, line: str) -> None:
+        """Record that the scheduler has allocated resources to one of the tenant's gangs.
+
+        The resulting counters measure how long other gangs have waited (priority aging) and break ties between tenants.
+        `line` names the queue in which the gang waited. It is the gang's project, or "" if the queue policy puts all
+        projects in one queue.
+        """
+        self.admitted[line] = self.admitted.get(line, 0) + 1
+        self.admitted_count += 1
+        self.stamp += 1
+        for level in tenant.chain():
+            if self.journal.is_open:
+                self.journal.save_attribute(level, "served_at_count")
+            level.served_at_count = self.admitted_count
+
+    def bonus(self, lane: Lane, every_count: int, most: int) -> AgingBonus:
+        """Return an object that computes how many priority points the entries in `lane` have gained by waiting.
+
+        An entry gains one point for every `every_count` gangs that its project starts, up to `most` points.
+        """
+        return AgingBonus(self.admitted.get(lane.project, 0), every_count, most)

@@ -1,0 +1,174 @@
+"""Resource quantities: compute gang requests and node capacity, and parse and format amounts.
+
+`Amounts` maps resource names to positive integers in these units:
+
+* `gpus` and `gpus/<model>` are in thousandths of a GPU. A MIG slice counts as its fraction of a GPU in `gpus`, and as
+  1000 in `gpus/<profile>`.
+* `cpus` is in thousandths of a CPU.
+* `memory` and `storage` are in bytes.
+* `pods` counts replicas, and `workflows` counts unfinished workflows.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final
+
+from ffd.core.model import Node
+from ffd.core.role_request import RoleRequest, by_rank
+from ffd.core.spec import Resources
+from ffd.errors import Refusal
+
+Amounts = dict[str, int]
+
+BYTES = frozenset({"memory", "storage"})
+COUNTS = frozenset({"pods", "workflows"})
+MODEL_PREFIX: Final = "gpus/"
+RESOURCES = ("gpus", "cpus", "memory", "storage", "pods", "workflows")
+GPUS_PER_USER: Final = "gpus-per-user"  # a quota, in the unit of `gpus`, that no usage is charged to
+GPU_MILLIS: Final = 1_000
+GPU_SLICES = 7  # number of compute slices in a GPU that is partitioned with MIG
+MAX_AMOUNT = 2.0**60  # applies to every resource, in the resource's unit
+
+
+def add_amounts(books: dict[str, int], amounts: Amounts, sign: int) -> None:
+    """Add `amounts` to the totals in `books`, or subtract them if `sign` is -1. Remove totals that reach zero."""
+    for resource, amount in amounts.items():
+        total = books.get(resource, 0) + (amount if sign > 0 else -amount)
+        if total:
+            books[resource] = total
+        else:
+            books.pop(resource, None)
+
+
+def amounts(ask: Resources, replicas: int) -> dict[str, int]:
+    """Return the total resources of a gang of `replicas` replicas with the request `ask` (see `role_request`).
+
+    The result has no `gpus/<model>` totals for whole or shared GPUs. Use `amounts_on` to include them.
+    """
+    if type(ask) is RoleRequest:
+        sums: dict[str, int] = {}
+        for request, count in ask.parts:
+            add_amounts(sums, amounts(request, count), 1)
+        return sums
+    totals = {"pods": replicas}
+    if ask.gpu_count:
+        totals["gpus"] = replicas * ask.gpu_count * ask.gpu_millis
+    elif ask.mig_count:
+        totals["gpus"] = replicas * ask.mig_count * slice_millis(ask.mig_profile)
+        totals[f"{MODEL_PREFIX}{ask.mig_profile}"] = replicas * ask.mig_count * GPU_MILLIS
+    if ask.cpu_millis:
+        totals["cpus"] = replicas * ask.cpu_millis
+    if ask.memory_bytes or ask.shm_bytes:
+        totals["memory"] = replicas * ask.held_memory_bytes
+    if ask.disk_bytes:
+        totals["storage"] = replicas * ask.disk_bytes
+    return totals
+
+
+def amounts_on(ask: Resources, replicas: int, models: tuple[str, ...]) -> dict[str, int]:
+    """Return the total resources of a gang, including a `gpus/<model>` total for each GPU model that it uses.
+
+    `models` lists the GPU model of each replica. It has a single entry if all replicas with GPUs use the same model,
+    and it is empty if the gang has no GPUs.
+    """
+    totals = amounts(ask, replicas)
+    if type(ask) is RoleRequest:
+        for request, model in zip(
+            by_rank(ask, replicas), models * replicas if len(models) == 1 else models, strict=False
+        ):
+            if model and request.gpu_count:
+                add_amounts(totals, {f"{MODEL_PREFIX}{model}": request.held_gpu_millis}, 1)
+        return totals
+    millis_per_entry = ask.gpu_count * ask.gpu_millis * (replicas if len(models) == 1 else 1)
+    for model in models if millis_per_entry else ():
+        if model:
+            add_amounts(totals, {f"{MODEL_PREFIX}{model}": millis_per_entry}, 1)
+    return totals
+
+
+def amount_text(resource: str, amount: int) -> str:
+    """Format a resource amount for display, e.g. `64`, `0.5` or `512.0 GiB`."""
+    if resource in BYTES:
+        return f"{amount / 2**30:.1f} GiB"
+    return str(amount) if resource in COUNTS else f"{amount / 1000:g}"
+
+
+def in_units(resource: str, amount: int) -> float:
+    """Convert thousandths of GPUs or CPUs to whole units. Bytes and counts keep their value."""
+    return float(amount) if resource in BYTES or resource in COUNTS else amount / 1_000
+
+
+def slice_millis(profile: str) -> int:
+    """Return the size of a MIG slice in thousandths of a GPU. For example, `3g.40gb` is 3/7 of a GPU."""
+    slices = profile.partition("g")[0]
+    return GPU_MILLIS * min(int(slices), GPU_SLICES) // GPU_SLICES if slices.isdecimal() else GPU_MILLIS
+
+
+def capacity_of(nodes: Sequence[Node]) -> dict[str, int]:
+    """Return the total capacity of the nodes.
+
+    For speed, the capacity of identical nodes is computed once and multiplied by their number.
+    """
+    sizes = list(map(_size_of, nodes))
+    node_by_size = dict(zip(sizes, nodes, strict=True))
+    capacity: dict[str, int] = {}
+    for size, count in Counter(sizes).items():
+        add_amounts(
+            capacity, {resource: count * amount for resource, amount in _capacity_of(node_by_size[size]).items()}, 1
+        )
+    return capacity
+
+
+def _size_of(node: Node) -> tuple[object, ...]:
+    """Return a key that is equal for nodes with the same capacity."""
+    sizes = (node.gpu_type, node.gpu_count, node.cpu_millis, node.memory_bytes, node.disk_bytes, node.slot_count)
+    return (*sizes, *sorted(node.mig.items())) if node.mig else sizes
+
+
+def _capacity_of(node: Node) -> dict[str, int]:
+    gpus = node.gpu_count * GPU_MILLIS
+    slices = sum(count * slice_millis(profile) for profile, count in node.mig.items())
+    totals = {
+        "gpus": gpus + slices,
+        "cpus": node.cpu_millis,
+        "memory": node.memory_bytes,
+        "storage": node.disk_bytes,
+        "pods": node.slot_count,
+    }
+    if node.gpu_type:
+        totals[f"{MODEL_PREFIX}{node.gpu_type}"] = gpus
+    for profile, count in node.mig.items():
+        totals[f"{MODEL_PREFIX}{profile}"] = count * GPU_MILLIS
+    return {resource: amount for resource, amount in totals.items() if amount}
+
+
+def parse_amount(resource: str, value: Any) -> int:
+    """Parse a user-supplied amount into the resource's internal unit. Raise `Refusal` if the value is invalid."""
+    from ffd.compiler.scalars import InvalidScalar, size_bytes  # slow import
+
+    field = f"quotas.{resource[:80]}"
+    # In a what-if query, "+64" means 64 more. Accepting it here would silently set the quota to 64.
+    if isinstance(value, str) and value.startswith("+"):
+        hint = "specify the new total; relative amounts such as +64 work only in what-if queries and simulations"
+        raise Refusal(f"{resource[:80]}: {value[:80]!r} is not a valid amount", field=field, hint=hint)
+    try:
+        if resource in BYTES and isinstance(value, str):
+            return size_bytes(value)
+        number = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else -1.0
+        scaled = number if resource in COUNTS or resource in BYTES else number * 1_000
+        if 0 <= scaled <= MAX_AMOUNT and abs(scaled - round(scaled)) < 1e-6:
+            return round(scaled)
+    except (ValueError, OverflowError):
+        pass
+    except InvalidScalar as error:
+        raise Refusal(f"{resource[:80]}: {error.message}", field=field) from None
+    is_text = isinstance(value, str) and resource not in BYTES
+    hint = "use no separator or suffix: write 20000, not 20,000 or 20k" if is_text else ""
+    expected = "a non-negative number with at most three decimal places"
+    if resource in COUNTS or resource in BYTES:
+        expected = (
+            "a non-negative integer" if resource in COUNTS else 'a non-negative byte count or a size such as "512Gi"'
+        )
+    raise Refusal(f"{resource[:80]}: expected {expected}, got {str(value)[:80]!r}", field=field, hint=hint)

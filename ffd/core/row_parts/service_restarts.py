@@ -1,0 +1,16 @@
+"""The part of an attempt's row that records a service's restarts (see `handlers.faults.service_failures`)."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class ServiceRestarts(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The restarts of one replica of a service."""
+
+    rank: int
+    number: int  # of the latest restart that the replica has reported, counted from 1
+    at_ms: int  # when the program failed before that restart
+    error: str  # how it failed, such as `exit code 1: KeyError: 'x'`
+    is_complete: bool = True  # False if the replica no longer reports every restart at once
+    first_at_ms: int = 0  # when the program failed before the first reported restart

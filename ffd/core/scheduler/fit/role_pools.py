@@ -1,0 +1,148 @@
+"""Lay out a gang with unequal roles on the nodes that an autoscaler can add.
+
+The gang is placed on imaginary empty nodes of the pools. The replicas that share one of these nodes form a part (see
+`cluster.node_pools`). With a pool of 8-GPU nodes and a pool of CPU nodes:
+
+    gang role               parts
+    trainer  2 x 8 GPUs     2 parts in the GPU pool
+    rollout  4 x 1 GPU      1 part of 4 replicas in the GPU pool
+    reward   1 x 4 CPUs     1 part in the CPU pool; without that pool, it joins a part in the GPU pool
+
+The *fixed* nodes, which belong to no pool, are used in two cases:
+
+* A role without GPUs would otherwise get GPU nodes of its own, and fits on fixed nodes without GPUs.
+* Neither the pools nor the fixed nodes could hold the gang alone.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from ffd.core.cluster.capacity import ClusterCapacity, NodeCapacity
+from ffd.core.cluster.node_capacity import without_others
+from ffd.core.cluster.node_pools import PoolFit, members
+from ffd.core.cluster.topology import SAME_NODE
+from ffd.core.model import Node, NodePool
+from ffd.core.resources import Amounts, add_amounts, amounts_on
+from ffd.core.role_request import by_node, gang_ask, groups_of
+from ffd.core.scheduler.fit.placement import find_places
+from ffd.core.scheduler.fit.role_placement import MAX_CACHED_RESULTS
+from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, _GangRole
+
+
+class PoolPart(NamedTuple):
+    """Equal parts of one gang in one pool.
+
+    Attributes:
+        fit: The pool and the number of parts. Its `part_size` is 1, because `total` describes a whole part.
+        total: The sum of the requests in one part.
+        resources: The largest request in one part.
+        gang: The replicas of one part. It has `roles` if they are unequal.
+    """
+
+    fit: PoolFit
+    total: Resources
+    resources: Resources
+    gang: Gang
+
+
+class PoolLayout(NamedTuple):
+    """The parts of one gang that need new nodes, and the quota that the whole gang would use."""
+
+    parts: list[PoolPart]
+    usage: Amounts
+
+
+def with_all_nodes(capacity: ClusterCapacity, replicas: int) -> ClusterCapacity:
+    """Return the empty cluster with the spare nodes and with as many nodes of each pool as a gang could use."""
+    added = [node for node in capacity.spare_nodes if node.name not in capacity.nodes]
+    for pool in capacity.pools:
+        added += _new_nodes(pool, min(replicas, pool.max_nodes_count - len(members(capacity, pool))))
+    return _cluster_of(capacity, [*(each.node for each in capacity.order), *added])
+
+
+def layout_on(capacity: ClusterCapacity, pools: Sequence[NodePool], gang: Gang) -> PoolLayout | None:
+    """Lay out a gang on new nodes of `pools`. Return None if that is impossible or would not help the gang."""
+    cache, key = capacity.layout_cache, (gang, tuple(pool.name for pool in pools), tuple(capacity.closed))
+    if key not in cache:
+        if len(cache) >= MAX_CACHED_RESULTS:
+            cache.clear()
+        cache[key] = _best_layout(capacity, pools, gang)
+    layout: PoolLayout | None = cache[key]
+    return layout
+
+
+def _best_layout(capacity: ClusterCapacity, pools: Sequence[NodePool], gang: Gang) -> PoolLayout | None:
+    ask = gang_ask(Resources(), gang)
+    usable = [pool for pool in pools if ask.has_gpus or not _has_gpus(pool)]
+    if not usable or (gang.topology_with and gang.topology_required):
+        return None
+    offered = [(pool, min(gang.replicas, pool.max_nodes_count)) for pool in usable]
+    layout = _layout_beside(capacity, offered, [], gang)
+    if layout is not None and not any(_has_gpus(part.fit.pool) and not part.total.has_gpus for part in layout.parts):
+        return layout
+    pooled = {member.index for pool in capacity.pools for member in members(capacity, pool)}
+    fixed = [each.node for each in capacity.order if each.index not in pooled and not each.is_closed]
+    if layout is None:
+        needs_pools = find_places(_cluster_of(capacity, fixed), ask, gang, gang.replicas) is None
+        return _layout_beside(capacity, offered, fixed, gang) if needs_pools else None
+    needed = Counter[str]()  # by pool: the nodes whose GPUs the gang uses
+    for part in layout.parts:
+        needed[part.fit.pool.name] += part.fit.parts_count if part.total.has_gpus else 0
+    fewer = [(pool, needed[pool.name] if _has_gpus(pool) else count) for pool, count in offered]
+    without_gpus = [node for node in fixed if not (node.gpu_count or node.mig)]
+    return _layout_beside(capacity, fewer, [], gang) or _layout_beside(capacity, fewer, without_gpus, gang) or layout
+
+
+def _has_gpus(pool: NodePool) -> bool:
+    return NodeCapacity(pool.node).has_gpus
+
+
+def _layout_beside(
+    capacity: ClusterCapacity, offered: list[tuple[NodePool, int]], fixed: list[Node], gang: Gang
+) -> PoolLayout | None:
+    """Place a gang on the `offered` number of new nodes of each pool and on `fixed`. Return the parts on new nodes."""
+    ask = gang_ask(Resources(), gang)
+    new = [(node, pool) for pool, count in offered for node in _new_nodes(pool, count)]
+    pool_of = {node.name: pool for node, pool in new}
+    space = _cluster_of(capacity, [*(node for node, _ in new), *fixed])
+    places = find_places(space, ask, gang, gang.replicas)
+    usage: Amounts = {}
+    counts: Counter[tuple[str, Resources, int]] = Counter()
+    for name, (on_node, request) in by_node(ask, places).items() if places is not None else ():
+        add_amounts(usage, amounts_on(request, len(on_node), (space.nodes[name].node.gpu_type,)), 1)
+        if name in pool_of:
+            counts[pool_of[name].name, request, len(on_node)] += 1
+    by_name = {pool.name: pool for pool, _ in offered}
+    parts = [_part(by_name[name], request, size, count) for (name, request, size), count in counts.items()]
+    return PoolLayout(parts, usage) if parts else None
+
+
+def _part(pool: NodePool, ask: Resources, size: int, count: int) -> PoolPart:
+    groups = groups_of(ask, size)
+    roles = tuple(_GangRole(f"group{k}", len(ranks), request) for k, (request, ranks) in enumerate(groups))
+    largest = groups[0].ask
+    total = Resources(
+        gpu_count=-(-sum(role.replicas * role.resources.held_gpu_millis for role in roles) // WHOLE_MILLIS),
+        mig_profile=largest.mig_profile,
+        mig_count=largest.mig_count * roles[0].replicas,
+        cpu_millis=sum(role.replicas * role.resources.cpu_millis for role in roles),
+        memory_bytes=sum(role.replicas * role.resources.held_memory_bytes for role in roles),
+        disk_bytes=sum(role.replicas * role.resources.disk_bytes for role in roles),
+    )
+    fit = PoolFit(pool, count, 1, max(1, NodeCapacity(pool.node).fit_count(total)))
+    return PoolPart(fit, total, largest, Gang(size, topology=SAME_NODE, roles=roles if len(roles) > 1 else ()))
+
+
+def _new_nodes(pool: NodePool, count: int) -> list[Node]:
+    return [replace(pool.node, name=f"{pool.name}/{number}") for number in range(count)]
+
+
+def _cluster_of(capacity: ClusterCapacity, nodes: list[Node]) -> ClusterCapacity:
+    cluster = ClusterCapacity(capacity.policy)
+    cluster.replace(tuple(map(without_others, nodes)))
+    return cluster

@@ -1,0 +1,36 @@
+"""Follow the runs that a workflow waits for, for `state.apply` (see `handlers.waits.awaited_runs`)."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core.model import TERMINAL
+from ffd.core.row_parts.awaited_run import AwaitedRun
+from ffd.core.state.persistence import PersistentState
+
+
+def awaited_run_changed(state: PersistentState, e: ev.AwaitedRunChanged, at_ms: int) -> None:
+    row = state.workflows[e.workflow].row
+    assert row.after is not None, row.handle
+    changed = e.run or replace(row.after, state=e.state)
+    runs = tuple([changed if run.workflow == changed.workflow else run for run in row._after_runs])
+    _set_runs(state, e.workflow, runs, at_ms)
+
+
+def wait_changed(state: PersistentState, e: ev.WaitChanged, at_ms: int) -> None:
+    row = state.workflows[e.workflow].row
+    if row.after is None or row.after.workflow != e.runs[-1].workflow:  # The last run supplies files.
+        row.withholds_personal_secrets |= e.by != row.by
+    _set_runs(state, e.workflow, e.runs, at_ms)
+
+
+def _set_runs(state: PersistentState, workflow: int, runs: tuple[AwaitedRun, ...], at_ms: int) -> None:
+    live = state._dirty_workflows[workflow] = state.workflows[workflow]
+    row = live.row
+    state._drop_waiter(row)
+    row.also_after = runs[:-1]
+    row.after = runs[-1]
+    state._add_waiter(live)
+    if row._awaited is None and row.state not in TERMINAL:
+        row.started_at_ms = at_ms  # The wait does not count toward the workflow's timeout or duration.

@@ -1,0 +1,824 @@
+"""The core's in-memory rows and the indexes derived from them.
+
+`state.persistence` extends `IndexedState` with loading and saving, and `state.apply` adds event application. Handlers
+and the scheduler read the indexes to make their decisions.
+
+In this module, `live` is a workflow in memory, `name` is a task's name, `order` is a task's index in its workflow, and
+`number` is an item's index in its task. A *lane* is one project's queue of similar pending items. An item under a
+`max_parallel` limit needs a *slot*, one of the places that the limit allows, before it enters a lane.
+
+An item that becomes ready goes through these methods, and may have to wait at each of the first three:
+
+    _queue        waits for a cache lookup, or for its own resource request to be computed
+    enter_queue   waits for a slot
+    _push_batch   waits for a later step, if its fan-out is too large for one step
+    _push         enters its lane, where the scheduler sees it
+
+`items_by_task` lists task names with item indices, as in `[("train", [0, 1]), ("test", [0])]`.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from ffd.core.cache.result_cache import ResultCache
+from ffd.core.cluster.capacity import ClusterCapacity
+from ffd.core.cluster.failure_history import FailureHistory
+from ffd.core.cluster.node_health import Health
+from ffd.core.cluster.streaks import Streaks
+from ffd.core.limits import Limits
+from ffd.core.model import TERMINAL, Attempt, AttemptId, Item, Node, Place, Workflow
+from ffd.core.policy import Policy
+from ffd.core.queue.deferred_work import DeferredFrees, DeferredWork
+from ffd.core.queue.groups import (
+    ENTRY_ATTEMPT,
+    ENTRY_ITEM,
+    ENTRY_RANK,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    NOWHERE,
+    Avoided,
+    EligibilitySource,
+    Entry,
+    Lane,
+    QueueKey,
+    Shape,
+    item_key,
+    rerun_of,
+)
+from ffd.core.queue.ready_queue import ReadyQueue
+from ffd.core.quota.accounting import UsageLedger
+from ffd.core.quota.teams import TeamUsage, key_slot_to_evict, team_of
+from ffd.core.quota.tenant_rules import capped_duration_ms, max_run_ms
+from ffd.core.quota.tenant_tree import ONE_WORKFLOW, TenantTree
+from ffd.core.role_request import compact_models, resources_of_rank
+from ffd.core.spec import Resources
+from ffd.core.spec import Task as TaskSpec
+from ffd.core.state.allocations import Allocations
+from ffd.core.workflow.copies.computed_copies import run_dag
+from ffd.core.workflow.dag import Dag, dag_of, has_queue_timer
+from ffd.core.workflow.duration_estimates import DurationEstimates, estimate_key, estimate_ms
+from ffd.core.workflow.files.path_claims import PathClaims
+from ffd.core.workflow.live import LiveTask, LiveWorkflow, SchedulableItems
+from ffd.core.workflow.prebuilt import PrebuiltWorkflow
+
+ItemLookup = tuple[LiveWorkflow, LiveTask, Item]
+AttemptLookup = tuple[LiveWorkflow, LiveTask, Item, Attempt]  # an active attempt with its workflow, task and item
+
+ANY_WORKFLOW: Final = 0  # in place of a workflow ID, for a lane that workflows share
+ALL_PROJECTS: Final = ""  # in place of a project, for a lane that projects share because fair share is off
+LANE_PRUNE_THRESHOLD: Final = 8  # a workflow keeps references to empty lanes until it has this many lanes
+
+
+class IndexedState(EligibilitySource):
+    """The in-memory state of the unfinished workflows, the nodes and the ready queue.
+
+    This class performs no I/O and never reads the clock. Its instances share no state with each other.
+    """
+
+    def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
+        self.limits = limits or Limits()
+        self.policy = policy or Policy()
+        self.is_fair = self.policy.order == "fair"  # without fair share, all projects share one queue
+
+        self.workflows: dict[int, LiveWorkflow] = {}
+        self.series: dict[str, dict[int, LiveWorkflow]] = {}  # workflows grouped by "project/name"
+        self.waiters: dict[int, dict[int, LiveWorkflow]] = {}  # the workflows that wait for a run, by its ID
+        self.deferred_work: dict[int, DeferredWork] = {}  # keyed by workflow ID, in round-robin order
+        self.deferred_frees = DeferredFrees()
+        self.prebuilt: PrebuiltWorkflow | None = None  # precomputed data for the submission in progress
+        self.dags: dict[str, Dag] = {}  # keyed by the digest of the workflow definition
+        self.dag_users: dict[str, int] = {}  # digest -> number of workflows in memory that use it
+
+        self.capacity = ClusterCapacity(self.policy)
+        self.nodes: tuple[Node, ...] = ()
+        self.has_node_rows = True  # False if the nodes were loaded from storage format 1
+        self.updated_count = 0  # nodes added, removed or changed since the last full inventory event
+        self.health = Health()
+        self.failures = FailureHistory()
+        self.streaks = Streaks()
+
+        self.tenancy = TenantTree(self.policy.usage_half_life_ms, self.policy.gpu_weights)
+        self.usage = UsageLedger()
+        self.ready_queue = ReadyQueue(self.tenancy)
+        self.duration_estimates = DurationEstimates(self.limits.learnt_durations_count)
+        self.reservations: dict[Shape, Any] = {}  # values are `scheduler.backfill.Reservation`, oldest first
+        self.allocations = Allocations()
+        self.result_cache = ResultCache()
+        self.path_claims = PathClaims()
+        self.checkpoint_users: Any = None  # an index that `handlers.checkpoints.shared` builds on demand
+        # During a dry run, maps (workflow, task order, item) to the item's hypothetical lane.
+        self.lane_overrides: dict[tuple[int, int, int], Lane] = {}
+
+        # (workflow, task, items) for the items that got a `max_parallel` slot in this step.
+        self.slot_grants: list[tuple[int, str, Sequence[int]]] = []
+        self.failed_attempts: dict[AttemptId, Attempt] = {}  # the attempts that failed in this step, for its handlers
+        self.recovering: dict[QueueKey, None] = {}  # the items that have a recovery hold
+        self.now_ms = 0  # the latest timestamp of any step; used for estimates but never for ordering
+
+        # Idempotency keys. Here, a *scope* is a key's full name, and a *slot* is the number of the row that stores it.
+        self.keys: dict[str, tuple[str, int]] = {}  # idempotency: scope -> (payload digest, workflow)
+        self.key_ring: dict[int, str] = {}  # the rows that hold idempotency keys: slot -> scope
+        self.team_keys: dict[str, OrderedDict[str, tuple[int, int]]] = {}  # scope -> (sequence, slot), oldest first
+        self.key_count = 0  # the sequence number of the next key
+
+        self.numbers: dict[str, int] = {}  # "project/name" -> last run number, least recently used first
+        self.unload_count = 0  # the number of `NamesUnloaded` events; `numbers` has every name only while this is 0
+        self.store_identity: tuple[str, int] | None = None  # the fields of the `StoreIdentified` event
+        self.first_number = 1  # minimum N for new `name.N` handles
+        self.next_workflow = 1
+        # The latest restore: workflows with IDs below `restored_below` number their attempts above `attempt_floor`.
+        self.restored_below = self.attempt_floor = 0
+        self.survivors: dict[tuple[int, str], tuple[int, ...]] = {}  # the items of `NumbersSkipped.survivors` by task
+
+        self.item_count = 0  # items and waiting tasks in memory, limited by `limits.live_tasks_count`
+        self.team_items = TeamUsage()  # `item_count` by team
+        self.team_workflows = TeamUsage()
+
+        self.stale_count = 0  # number of reports dropped because their attempt was stale; not stored
+        self.keeps_rows = True  # if False, the caller stores nothing and frequent row changes are not tracked
+        self._last_lookup_id: AttemptId | None = None  # the key of the cached `find` result
+        self._last_lookup: ItemLookup | None = None
+
+    # ---------------------------------------------------------------------------------------------------------- lookups
+
+    def find(self, attempt: AttemptId) -> ItemLookup | None:
+        """Return the workflow, task and item of an attempt, or None if they are not in memory.
+
+        The attempt need not be active, and the item is safe to modify. The last result is cached, because consecutive
+        events often refer to the same attempt.
+        """
+        if attempt is self._last_lookup_id:
+            return self._last_lookup
+        live = self.workflows.get(attempt.workflow)
+        task = live.tasks.get(attempt.task) if live is not None else None
+        if live is None or task is None:
+            return None
+        if not 0 <= attempt.item < len(task.items):
+            return None
+
+        self._last_lookup = (live, task, task.mutable_item(attempt.item))
+        self._last_lookup_id = attempt
+        return self._last_lookup
+
+    def _clear_lookup_cache(self) -> None:
+        """Discard the cached result of `find`, because its objects may have been removed or replaced."""
+        self._last_lookup_id = self._last_lookup = None
+
+    def current(self, attempt: AttemptId) -> AttemptLookup | None:
+        """Look up an active attempt by ID, and return its (workflow, task, item, attempt) objects.
+
+        Return None if the attempt has ended or is unknown. Handlers use this to detect stale reports (invariant S11).
+        `item.number` is the number of the item's latest attempt, and `item.live` is that attempt until it ends.
+        """
+        found = self.find(attempt)
+        if found is None:
+            return None
+        live, task, item = found
+        if item.number != attempt.attempt:
+            return None
+        running = item.live
+        return (live, task, item, running) if running is not None else None
+
+    def is_live(self, attempt: AttemptId) -> bool:
+        return self.current(attempt) is not None
+
+    @property
+    def allocation_count(self) -> int:
+        """The number of attempts that hold resources."""
+        return len(self.allocations)
+
+    @property
+    def is_paced(self) -> bool:
+        """Whether an outage limits each user to an occasional start (see `scheduler.probes`)."""
+        return self.streaks.is_outage and self.policy.pace_outages
+
+    def is_eligible(self, entry: Entry, lane: Lane) -> bool:
+        """Return whether the scheduler may still start the item that `entry` in `lane` stands for.
+
+        Entries stay in their lanes when they become stale, for example because the item has started or its workflow
+        was suspended. The queue calls this method to skip them.
+        """
+        live = self.workflows.get(entry[ENTRY_WORKFLOW])
+        if live is None or live.row.state != "running" or not live.tenant.is_open:
+            return False
+
+        number = entry[ENTRY_ITEM]
+        name = live.dag.names[entry[ENTRY_TASK]]
+        items = live.tasks[name].items
+        if number >= len(items) or items[number].state != "ready" or live.is_aborted(name):
+            return False
+
+        item = items[number]
+        if item.number != entry[ENTRY_ATTEMPT]:  # the item has had another attempt, and has a newer entry
+            return False
+        if self.is_fair and live.row.priority != -entry[ENTRY_RANK]:  # the priority has changed
+            return False
+        if live.tenant.spent_budget is not None and self.awaits_budget_outside_queue(live, lane.kind.shape.ask):
+            return False
+        return self._belongs_in_lane(item, entry, lane)
+
+    def awaits_budget_outside_queue(self, live: LiveWorkflow, ask: Resources) -> bool:
+        """Return whether a gang leaves the queue while its budget is spent.
+
+        It does without fair share or backfill, where it would otherwise block other tenants until the period ends.
+        """
+        return live.tenant.spent_budget is not None and ask.has_gpus and not (self.is_fair and self.policy.backfill)
+
+    def _belongs_in_lane(self, item: Item, entry: Entry, lane: Lane) -> bool:
+        """Return whether `lane`, which holds the item's `entry`, is still the right lane for the item.
+
+        An item changes lanes when a dry run tries another request for it, when it gains or loses a recovery hold,
+        when it avoids nodes and cannot start, and when its elastic gang begins to accept fewer replicas.
+        """
+        if self.lane_overrides and item_key(entry) in self.lane_overrides:
+            return self.lane_overrides[item_key(entry)] is lane
+
+        shape = lane.kind.shape
+        has_recovery_hold = item.recovery is not None
+        if has_recovery_hold != (shape.owner is not None):
+            return False
+        avoiding = self.ready_queue.avoiding
+        if shape.avoided != (avoiding.get(item_key(entry), ()) if avoiding else ()):
+            return False
+        if not shape.gang.min_replicas:  # not elastic
+            return True
+        return shape.is_small == self._accepts_smaller_gang(entry[ENTRY_WORKFLOW], entry[ENTRY_TASK], entry[ENTRY_ITEM])
+
+    def _accepts_smaller_gang(self, workflow: int, order: int, number: int) -> bool:
+        return (workflow, order, number) in self.ready_queue.small
+
+    def wants_cycle(self) -> bool:
+        """Return whether the scheduler needs to run.
+
+        It must run if the queue or the free capacity has changed, or if a pending gang has missed its estimated start
+        time.
+        """
+        queue = self.ready_queue
+        if not queue.lanes:
+            return False
+        return queue.is_dirty or queue.seen_version != self.capacity.version or self._is_overdue()
+
+    def runs_from(self, workflow: int) -> int:
+        """Return the index of the workflow's first task that may be scheduled, or `NOWHERE` if none may.
+
+        The queue uses this to drop the entries of all earlier tasks without checking each entry. Normally the result is
+        0. It is `NOWHERE` if the workflow is not running or its tenant is disabled.
+
+        A workflow that is failing or being cancelled has a `verdict`. It can start only the tasks meant for that case.
+        For example, if its first `finally` task has index 5, the result is usually 5.
+        """
+        live = self.workflows.get(workflow)
+        if live is None or live.row.state != "running" or not live.tenant.is_open:
+            return NOWHERE
+        return live.runs_from() if live.row.verdict else 0
+
+    @property
+    def max_reservations(self) -> int:
+        """How many waiting gangs may have a reservation at once, or 0 if reservations are turned off.
+
+        A reservation can delay other projects, so a higher limit applies while only one project has pending work.
+
+        With several projects, a result of 1 allows one reservation for a multi-node gang and one for another gang (see
+        `scheduler.reservation_slots`).
+        """
+        if self.policy.reservations_count and len(self.ready_queue.projects) <= 1:
+            return max(self.policy.reservations_count, self.policy.project_reservations_count)
+        return self.policy.reservations_count
+
+    def _is_overdue(self) -> bool:
+        """Return whether a pending gang has missed its estimated start time.
+
+        If so, the scheduler must run again. It may lend the late gang's reserved resources to other gangs, or preempt
+        running work to let the late gang start.
+        """
+        now_ms = self.now_ms
+        # These gangs have put off preempting, because they were expected to start by `until_ms`.
+        if any(until_ms <= now_ms for until_ms in self.ready_queue.preemption_deferred.values()):
+            return True
+        # These gangs have reserved nodes. Ignore any that has already preempted, and only waits for its victims.
+        return any(
+            reservation.start_at_ms <= now_ms and not reservation.victims for reservation in self.reservations.values()
+        )
+
+    def active_attempts(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
+        """Yield (ID, attempt, workflow) for each attempt that holds resources, oldest first.
+
+        Attempts that were loaded after a restart come in workflow order, because their original order is not stored.
+        """
+        for attempt, live in self.allocations.items():
+            running = live.tasks[attempt.task].items[attempt.item].live
+            if running is not None:
+                yield attempt, running, live
+
+    def main_attempts(self) -> Iterator[tuple[AttemptId, Attempt, LiveWorkflow]]:
+        """Yield the active attempts, except those of `finally` tasks."""
+        return (each for each in self.active_attempts() if each[0].task not in each[2].dag.finally_names)
+
+    # --------------------------------------------------------------------------------------------------- indexes
+
+    def _add_waiter(self, live: LiveWorkflow) -> None:
+        """Index a waiting workflow under all its runs, because one that has succeeded can still be retried."""
+        if live.row._awaited is not None:
+            for run in live.row._after_runs:
+                self.waiters.setdefault(run.workflow, {})[live.row.id] = live
+
+    def _add_workflow(
+        self, row: Workflow, tasks: dict[str, LiveTask] | None = None, dag: Dag | None = None
+    ) -> LiveWorkflow:
+        """Add a workflow to memory and to the indexes. Pass `tasks` and `dag` if they have already been built."""
+        tenant_path = row.user_tenant or row.project
+        self._make_room_for_tenant(tenant_path)
+
+        if dag is None:  # `row.mended` is set if a retry or restart has replaced the submitted definition.
+            definition = dag_of(row.mended) if row.mended else self.dags[row.spec]
+            dag = run_dag(definition, row.expansions)  # adds the sub-workflow copies that were made at run time
+        if self.prebuilt is not None and self.prebuilt.dag is dag:  # the submission came with its tasks built
+            tasks = self.prebuilt.tasks
+        live = LiveWorkflow(row, dag, self.tenancy.tenant(tenant_path), tasks)
+
+        if row.state not in TERMINAL:  # only unfinished workflows count toward the tenant's quota
+            self.tenancy.charge(live.tenant, ONE_WORKFLOW)
+        self.workflows[row.id] = live
+        self.series.setdefault(live.series, {})[row.id] = live
+        self._add_waiter(live)
+        self.dag_users[row.spec] = self.dag_users.get(row.spec, 0) + 1
+        self.team_workflows.add(team_of(row.project), 1)
+        self._count_live_items(row, len(live.tasks))
+        return live
+
+    def _make_room_for_tenant(self, path: str) -> None:
+        """Drop the idle tenants if creating the tenant `path` and its ancestors would exceed the limit on tenants."""
+        tenants = self.tenancy.nodes
+        if path not in tenants and len(tenants) + self.tenancy.new_count(path) > self.limits.tenants_count:
+            self.tenancy.drop_idle()
+            self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
+
+    def _count_live_items(self, row: Workflow, change: int) -> None:
+        """Add `change` to the number of items in memory, both in total and for the workflow's team."""
+        if change:
+            self.item_count += change
+            self.team_items.add(team_of(row.project), change)
+
+    def _count_ended_task(self, live: LiveWorkflow, task: LiveTask, by: int = 1) -> None:
+        """Count a task as ended, both in its workflow and in the tasks that depend on it. `by=-1` undoes that.
+
+        For example, if `test` needs `train` to succeed and `train` fails, that dependency is finished but stays unmet.
+        """
+        vertex = task.vertex
+        outcome = task.outcome
+        if vertex.is_final:  # a `finally` task
+            live.finally_left -= by
+        else:
+            live.main_left -= by
+        for name, accepted_outcomes in vertex.children:
+            child = live.tasks[name]
+            child.unfinished_needs -= by
+            if outcome in accepted_outcomes:
+                child.unmet -= by
+
+    @staticmethod
+    def _count_ended_item(task: LiveTask, state: str, by: int = 1) -> None:
+        """Count one of the task's items as ended in `state`. `by=-1` undoes that."""
+        task.left -= by
+        if state == "failed":
+            task.failed += by
+        elif state == "cancelled":
+            task.cancelled += by
+
+    def key_slot_for(self, scope: str) -> int:
+        """Return the number of the row in which to store the new idempotency key `scope`.
+
+        `scope` is the key's full name, "project/CommandName/key".
+
+        Choose a free row. If the limit on keys is reached, choose the row of the key to evict.
+        """
+        if len(self.keys) >= self.limits.idempotency_keys_count:
+            return key_slot_to_evict(self.team_keys, team_of(scope))
+        slot = len(self.key_ring)
+        while slot in self.key_ring:  # a change of the limit can leave gaps
+            slot += 1
+        return slot
+
+    def _add_idempotency_key(
+        self, sequence: int, scope: str, payload_digest: str, workflow: int, slot: int = -1
+    ) -> int:
+        """Remember that the idempotency key `scope` belongs to `workflow`, and return the number of the key's row.
+
+        Args:
+            sequence: The key's position among all keys, oldest first.
+            scope: The key's full name, "project/CommandName/key".
+            payload_digest: A hash of the request, which reveals if another request reuses the key.
+            slot: The row that `key_slot_for` chose. Events that name no row have -1, and use the rows in rotation.
+        """
+        if slot < 0:
+            slot = sequence % self.limits.idempotency_keys_count
+        team = team_of(scope)
+
+        if scope in self.keys:  # an outdated row with the same key was loaded first
+            _sequence, outdated_slot = self.team_keys[team][scope]
+            self._drop_idempotency_key(outdated_slot)
+        if slot in self.key_ring:  # evict the key that occupies the row
+            self._drop_idempotency_key(slot)
+        elif len(self.keys) >= self.limits.idempotency_keys_count:  # the row is free, but the limit has been lowered
+            self._drop_idempotency_key(key_slot_to_evict(self.team_keys, team))
+
+        self.key_ring[slot] = scope
+        self.keys[scope] = (payload_digest, workflow)
+        self.team_keys.setdefault(team, OrderedDict())[scope] = (sequence, slot)
+        self.key_count = max(self.key_count, sequence + 1)
+        return slot
+
+    def _drop_idempotency_key(self, slot: int) -> None:
+        """Forget the idempotency key that is stored in the row `key/<slot>`.
+
+        `key_ring` maps each row number to the full name (`scope`) of the key in that row.
+        """
+        scope = self.key_ring.pop(slot)
+        team = team_of(scope)
+        del self.keys[scope], self.team_keys[team][scope]
+        if not self.team_keys[team]:
+            del self.team_keys[team]
+
+    def resources_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
+        """Return what an attempt requests for each replica (its `ask`).
+
+        A dry run tries another request by moving the item to another lane. That lane's request then applies.
+        """
+        if self.lane_overrides:
+            lane = self.lane_overrides.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
+            if lane is not None:
+                return lane.kind.shape.ask
+        return live.tasks[attempt.task].vertex_of(attempt.item).ask
+
+    def models_of(self, places: tuple[Place, ...], ask: Resources) -> tuple[str, ...]:
+        """Return the GPU model of each replica in `places`, or a single entry if all replicas use the same model.
+
+        For example, the result is ("h100",) for any gang on H100s, and () if the request `ask` has no GPUs. It is
+        ("h100", "a100", "") for two replicas on different models and a third whose role needs no GPUs.
+        """
+        if not ask.gpu_count:
+            return ()
+        models = tuple(self.capacity.nodes[place.node].node.gpu_type for place in places)
+        return compact_models(models, ask)
+
+    def models_after_move(self, attempt: Attempt, rank: int, place: Place, ask: Resources) -> tuple[str, ...]:
+        """Return the attempt's GPU models, in the form of `models_of`, after replica `rank` moves to `place`.
+
+        Nothing changes if the request `ask` gives that replica no GPUs, or if the new node is not in the inventory.
+        """
+        target = self.capacity.nodes.get(place.node)
+        if not resources_of_rank(ask, rank).gpu_count or target is None:
+            return attempt.models
+        models = list(attempt.models)
+        if len(models) == 1:  # a single entry stands for all replicas
+            models = models * len(attempt.places)
+        models[rank] = target.node.gpu_type
+        return compact_models(tuple(models), ask)
+
+    # ------------------------------------------------------------------------------------- ready queue and max_parallel
+
+    def lane_of(
+        self, live: LiveWorkflow, name: str, is_small: bool = False, number: int = 0, task: TaskSpec | None = None
+    ) -> Lane:
+        """Return the lane in which an item of the named task waits, or would wait with the definition `task`."""
+        owner = self.lane_owner(live, name, number)
+        key = live.row.id, live.dag.vertices[name].order, number
+        avoided = () if owner else self.ready_queue.avoiding.get(key, ())
+        return self.lane_for(live, task or live.spec_of(name, number), is_small, owner, avoided)
+
+    def lane_owner(self, live: LiveWorkflow, name: str, number: int) -> QueueKey | None:
+        """Return the item's queue key if it has a recovery hold, and otherwise None.
+
+        The key gives the item a lane of its own, so that no similar gang can use the held resources.
+        """
+        task = live.tasks[name]
+        has_hold = number < len(task.items) and task.items[number].recovery is not None
+        return (live.row.id, task.vertex.order, number) if has_hold else None
+
+    def lane_for(
+        self,
+        live: LiveWorkflow,
+        task: TaskSpec,
+        is_small: bool,
+        owner: QueueKey | None = None,
+        avoided: Avoided = (),
+        *,
+        joins: bool = False,
+    ) -> Lane:
+        """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
+
+        Tasks share a lane if they have the same project, user and request, and similar durations. A task that
+        must be placed near another task (`topology_with`) shares a lane only within its own workflow.
+
+        Args:
+            is_small: Whether the item is an elastic gang that already accepts fewer replicas.
+            owner: The item's key if it has a recovery hold, which gives it a lane of its own.
+            avoided: The item's value in `ReadyQueue.avoiding`, if it has one.
+            joins: Whether the caller will add an item to the lane. If so, raise the lane's expected duration to at
+                least that of the task.
+        """
+        duration_ms = self._backfill_duration_ms(live, task)
+        only_workflow = live.row.id if task.gang.topology_with else ANY_WORKFLOW
+        project, user = (live.tenant.path, live.row.by) if self.is_fair else (ALL_PROJECTS, "")
+        rerun = rerun_of(task) if self.policy.backfill and self.policy.reservations_count else "undeclared"
+        lane = self.ready_queue.lane(
+            task.resources, task.gang, only_workflow, is_small, duration_ms, project, user, owner, rerun, avoided
+        )
+        if joins and duration_ms > lane.kind.duration_ms:
+            self.ready_queue.raise_duration(lane.kind, duration_ms)
+        return lane
+
+    def _backfill_duration_ms(self, live: LiveWorkflow, task: TaskSpec) -> int:
+        """Return how long backfill expects the task to run, or 0 if that is unknown or backfill is not in use.
+
+        Backfilled work must end on time, so prefer the enforced timeout to the average of earlier runs. The project's
+        maximum run time caps the result, and also stands in for an unknown duration.
+        """
+        if not self.policy.backfill or not self.policy.reservations_count:
+            return 0
+        duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
+        if not self.tenancy.rules_count:  # no project has a maximum run time
+            return duration_ms
+        return capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
+
+    def rank(self, live: LiveWorkflow, name: str) -> int:
+        """Return the task's primary sort key in its project's queue. Lower values are scheduled first.
+
+        The key depends on the queue policy. It is the estimated duration for shortest job first ("sjf"), the negated
+        workflow priority for fair share, and 0 for first in, first out.
+        """
+        if self.policy.order == "sjf":
+            timeout_ms = live.dag.tasks[name].timeouts.run_ms
+            past_mean = self.duration_estimates.queue_means(live.series).get(estimate_key(name, timeout_ms), 0)
+            return estimate_ms(timeout_ms, past_mean)
+        return -live.row.priority if self.is_fair else 0
+
+    def critical_path_ms(self, live: LiveWorkflow, order: int) -> int:
+        """Return the estimated duration of the longest chain of dependent tasks that starts at task index `order`."""
+        if not live.critical_paths:
+            estimates = self.duration_estimates.queue_means(live.series)
+            if estimates:
+                live.critical_paths = live.dag.estimated_critical_paths(estimates)
+            else:
+                live.critical_paths = live.dag.critical_paths()
+        return live.critical_paths[order]
+
+    def _queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
+        """Enqueue task instances (items) that have become ready. `numbers` holds their indices in ascending order.
+
+        If the task uses the result cache, the items first wait for a cache lookup, and only the misses are enqueued.
+        If its resources depend on the item (`request_fields`), the items wait in the same list to have them computed.
+        """
+        spec = live.tasks[name].vertex.spec
+        if not live.uses_cache(name) and not spec.request_fields:
+            self.enter_queue(live, name, numbers)
+        elif numbers:
+            self.deferred_work_for(live).cache_lookups.append((name, numbers))
+
+    def enter_queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
+        """Add ready task instances (items) to the queue. Items beyond the `max_parallel` limit are added later."""
+        self._enqueue_granted(live, live.request_slots(name, numbers))
+
+    def _runnable_items(self, live: LiveWorkflow, name: str) -> list[int]:
+        """Return the indices of a task's ready items, except those that may yet reuse a cached result.
+
+        Such an item waits either for its cache lookup, or for a check that the cached artifacts are intact.
+        """
+        ready = [number for number, item in enumerate(live.tasks[name].items) if item.state == "ready"]
+        if live.artifact_checks:
+            ready = [number for number in ready if (name, number) not in live.artifact_checks]
+        deferred = self.deferred_work.get(live.row.id)
+        if deferred is None or not deferred.cache_lookups:
+            return ready
+        awaiting_lookup = deferred.awaiting_cache_lookup(name)
+        return [number for number in ready if number not in awaiting_lookup]
+
+    def _push_batch(self, live: LiveWorkflow, items_by_task: SchedulableItems) -> None:
+        """Put one batch of each task's items into their lanes, and leave the rest to `queue_more` in later steps."""
+        batch_size = self.limits.portion_count
+        for name, numbers in items_by_task:
+            if len(numbers) > batch_size:
+                self.deferred_work_for(live).queue.append((name, numbers[batch_size:]))
+            self._push(live, [(name, numbers[:batch_size])])
+
+    def deferred_work_for(self, live: LiveWorkflow) -> DeferredWork:
+        """Return the record of the workflow's work that is postponed to later steps. Create the record if needed."""
+        deferred = self.deferred_work.get(live.row.id)
+        if deferred is None:
+            deferred = self.deferred_work[live.row.id] = DeferredWork()
+        return deferred
+
+    def end_turn(self, workflow: int) -> None:
+        """Move a workflow to the back of the postponed-work queue, so that large workflows take turns.
+
+        Remove the workflow from that queue if it has no postponed work left.
+        """
+        deferred = self.deferred_work.pop(workflow, None)
+        if deferred:
+            self.deferred_work[workflow] = deferred
+
+    def queue_more(self, live: LiveWorkflow) -> int:
+        """Add the next batch of a large fan-out's instances (items) to the ready queue.
+
+        To keep each step of the state machine short, `_push_batch` enqueues only the first batch and postpones the
+        rest. Return the number of items in this batch, including any that were skipped because they are no longer
+        ready.
+        """
+        postponed = self.deferred_work[live.row.id].queue
+        name, numbers = postponed.popleft()
+        items = live.tasks[name].items
+        batch_size = self.limits.portion_count
+        still_ready = [number for number in numbers[:batch_size] if items[number].state == "ready"]
+        self._push(live, [(name, still_ready)])
+        if len(numbers) > batch_size:
+            postponed.appendleft((name, numbers[batch_size:]))
+        return min(len(numbers), batch_size)
+
+    def _release_slot(self, live: LiveWorkflow, name: str, number: int) -> None:
+        """Stop counting a task instance toward `max_parallel`, and enqueue any instance that can take its place."""
+        if live.slot_holders:
+            self._enqueue_granted(live, live.release_slot(name, number))
+
+    def _enqueue_granted(self, live: LiveWorkflow, items_by_task: SchedulableItems) -> None:
+        """Enqueue items that `max_parallel` now allows to be scheduled.
+
+        Waiting for a slot does not count toward `timeout.queue` or `gang.wait`. Items that needed a slot are therefore
+        recorded in `slot_grants`, which starts those timers at the end of this step.
+        """
+        if live.dag.has_bounds:  # the workflow uses `max_parallel` somewhere
+            for name, numbers in items_by_task:
+                if live.is_bounded(name) and has_queue_timer(live.dag.tasks[name]):
+                    self.slot_grants.append((live.row.id, name, numbers))
+        self._push_batch(live, items_by_task)
+
+    def set_infeasible(self, live: LiveWorkflow, name: str, *, is_infeasible: bool) -> None:
+        """Record whether a task is infeasible, which means that the current nodes and quotas can never run it.
+
+        The pending instances of an infeasible task do not count toward `max_parallel`, so they cannot block other
+        tasks. They are subject to the limit again once the task becomes feasible.
+        """
+        if is_infeasible:
+            self._enqueue_granted(live, live.mark_infeasible(name))
+            self._start_missing_queue_timers(live, name)  # the items no longer wait for slots
+        else:
+            self._dequeue_task(live, name)  # the items were queued without slots, and must now ask for them
+            self._enqueue_granted(live, live.mark_feasible(name, self._runnable_items(live, name)))
+
+    def _start_missing_queue_timers(self, live: LiveWorkflow, name: str) -> None:
+        """Make this step start `timeout.queue` and `gang.wait` for the task's ready items that have no timer yet."""
+        if has_queue_timer(live.dag.tasks[name]):
+            items = enumerate(live.tasks[name].items)
+            without_timer = [number for number, item in items if item.state == "ready" and item.queued_at_ms < 0]
+            self.slot_grants.append((live.row.id, name, without_timer))
+
+    def _dequeue_task(self, live: LiveWorkflow, name: str) -> None:
+        """Remove a task's items from the ready queue, and from the batches that later steps would add to it."""
+        task_key = live.row.id, live.dag.vertices[name].order
+        for lane in live.lanes:
+            lane.keep(lambda entry: (entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) != task_key)
+        self.ready_queue.mark_dirty()
+        deferred = self.deferred_work.get(live.row.id)
+        if deferred is not None:
+            deferred.queue = deque((task, numbers) for task, numbers in deferred.queue if task != name)
+
+    def set_infeasible_requests(self, live: LiveWorkflow, name: str, numbers: frozenset[int]) -> None:
+        """Record which of a fan-out's resource requests can never be met, so that their items take up no slots.
+
+        Here, `numbers` identifies requests, not items. Suppose that the task's `row.requests` lists 8 GPUs as request 1
+        and 16 GPUs as request 2. If no node has 16 GPUs, `numbers` is {2}.
+
+        To reassign the slots, mark the whole task as infeasible, which releases them, and then as feasible again.
+        """
+        _own_items, *other_tasks_items = live.mark_infeasible(name)
+        self._enqueue_granted(live, other_tasks_items)  # these have taken the released slots
+        live.infeasible_requests[name] = numbers
+        self.set_infeasible(live, name, is_infeasible=False)
+
+    def _push(self, live: LiveWorkflow, items_by_task: SchedulableItems) -> None:
+        """Put ready items into their lanes, where the scheduler sees them."""
+        if live.dag.has_item_requests:  # items of one task can ask for different resources, and so need different lanes
+            items_by_task = live.split_by_request(items_by_task)
+        for name, numbers in items_by_task:
+            self._push_same_request(live, name, numbers)
+
+    def _push_same_request(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
+        """Put items of one task that all have the same resource request into their lanes.
+
+        Items with a recovery hold get a lane each. Elastic gangs that accept fewer replicas share the "small" lane.
+        The remaining items go to the task's ordinary lane.
+        """
+        task = live.tasks[name]
+        vertex = task.vertex_of(numbers[0] if numbers else 0)  # the task's definition, with these items' request
+        is_elastic = bool(vertex.spec.gang.min_replicas)
+        if is_elastic and not vertex.spec.gang.wait_ms:  # without `gang.wait`, accept fewer replicas at once
+            self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
+
+        remaining = numbers
+        if any(task.items[number].recovery is not None for number in numbers):
+            self._push_recovering(live, name, numbers)
+            remaining = [number for number in numbers if task.items[number].recovery is None]
+
+        if is_elastic:
+            small = [number for number in remaining if self._accepts_smaller_gang(live.row.id, vertex.order, number)]
+            self._push_to(live, name, small, self.lane_for(live, vertex.spec, is_small=True, joins=bool(small)))
+            pushed = set(small)  # membership tests only
+            remaining = [number for number in remaining if number not in pushed]
+
+        self._push_to(live, name, remaining, self.lane_for(live, vertex.spec, is_small=False, joins=bool(remaining)))
+
+    def _push_recovering(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
+        """Put each item in `numbers` that has a recovery hold into a lane of its own. Ignore the other items.
+
+        As with shared lanes, an elastic gang's lane depends on whether it already accepts fewer replicas (`is_small`).
+        """
+        task = live.tasks[name]
+        for number in numbers:
+            if task.items[number].recovery is not None:
+                is_small = self._accepts_smaller_gang(live.row.id, task.vertex.order, number)
+                self._push_to(live, name, [number], self.lane_of(live, name, is_small, number))
+
+    def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
+        """Create queue entries for a task's items and add them to `lane`.
+
+        An entry is a tuple that sorts in scheduling order. The queue policy decides first (`rank`, such as the negated
+        priority). Ties go to the oldest workflow, and then to the task that starts the longest chain of work.
+
+        The last field is the item's latest attempt number, so the entry becomes stale when the next attempt starts.
+        """
+        if not numbers:
+            return
+        order = live.tasks[name].vertex.order
+        items = live.tasks[name].items
+        rank = self.rank(live, name)
+        path_ms = self.critical_path_ms(live, order)
+        admissions = self.ready_queue.admitted.get(lane.project, 0)  # to count the gangs that later overtake these
+        entries: list[Entry] = [
+            (rank, live.row.id, -path_ms, order, number, admissions, items[number].number) for number in numbers
+        ]
+        for entry in entries if self.ready_queue.avoiding else ():  # If need be, the scheduler separates them again.
+            self.ready_queue.avoiding.pop(item_key(entry), None)
+        self._enter_lane(live, lane, entries)
+
+    def _enter_lane(self, live: LiveWorkflow, lane: Lane, entries: list[Entry]) -> None:
+        """Add entries to a lane, and record the lane in `live.lanes` so that the workflow's entries can be found.
+
+        Dropping the empty lanes from that record takes a scan, so do it only when its size is 8, 16, 32 and so on.
+        """
+        self.ready_queue.push(lane, entries, self)
+        if lane not in live.lanes:
+            lane_count = len(live.lanes)
+            is_due = lane_count >= LANE_PRUNE_THRESHOLD and lane_count.bit_count() == 1  # a power of two
+            if is_due and not self.ready_queue.journal.is_open:  # A dry run empties lanes only for a moment.
+                live.lanes = {other: None for other in live.lanes if other.count}
+            live.lanes[lane] = None
+
+    def allow_smaller_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
+        """Allow an elastic gang to start with fewer replicas, because its `gang.wait` period has ended."""
+        if self._accepts_smaller_gang(live.row.id, live.dag.vertices[name].order, number):
+            return
+        self.ready_queue.small.add((live.row.id, live.dag.vertices[name].order, number))
+        self._change_lane(live, name, number)
+
+    def _change_lane(self, live: LiveWorkflow, name: str, number: int) -> None:
+        """Move a ready item to the lane in which it now belongs. Its old entry stays behind, and is skipped as stale.
+
+        An item that still waits for a check of cached artifacts, for a later step or for a slot is in no lane yet. It
+        enters the right lane when that wait ends.
+        """
+        self.ready_queue.mark_dirty()
+        if (name, number) in live.artifact_checks:
+            return
+        deferred = self.deferred_work.get(live.row.id)
+        is_queued = deferred is None or deferred.is_queued(name, number)
+        if live.holds_slot(name, number) and is_queued:
+            self._push(live, [(name, [number])])
+
+    def _require_full_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
+        """Withdraw an elastic gang's permission to start with fewer replicas.
+
+        This is called when the gang leaves the queue, so that its next attempt again waits for all replicas first.
+        """
+        if self.ready_queue.small:
+            self.ready_queue.small.discard((live.row.id, live.dag.vertices[name].order, number))
+
+    def _requeue(self, live: LiveWorkflow) -> None:
+        """Rebuild a workflow's queue entries after a suspension or a priority change.
+
+        Remove its entries and postponed batches first, so that no item is queued twice.
+        """
+        for lane in live.lanes:
+            self.ready_queue.discard(live.row.id, lane)
+        live.lanes = {}
+        if live.row.id in self.deferred_work:
+            self.deferred_work[live.row.id].queue.clear()
+        self.ready_queue.mark_dirty()
+
+        open_tasks = [name for name, task in live.tasks.items() if task.row.state == "open"]
+        for name in open_tasks:
+            ready = self._runnable_items(live, name)
+            if live.is_bounded(name):  # under `max_parallel`, items without a slot keep waiting
+                ready = [number for number in ready if live.holds_slot(name, number)]
+            self._push_batch(live, [(name, ready)])

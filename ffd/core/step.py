@@ -1,0 +1,472 @@
+"""The core's entry point, `step`, and the three dispatch tables that define its control flow.
+
+* `HANDLE` maps each command or report to its handler. A missing entry is a programming error.
+* `REACT` maps an event to the handler that emits its follow-up events.
+* `EFFECT` maps an event to the handler that emits its effects for the daemon.
+
+The inputs are commands (user requests) and reports (observations, such as a process exit). `step` handles them in
+order, and processes all follow-up events after each one. It then runs the scheduler. Large workflows are processed in
+batches across several steps. `step` performs no I/O (design rule 2).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from ffd.core import commands, effects, reports
+from ffd.core import events as ev
+from ffd.core.cluster.failure_history import item_key
+from ffd.core.decision import Decision
+from ffd.core.expr import Meter
+from ffd.core.handlers import (
+    attention,
+    cache_lookup,
+    completion,
+    control,
+    daemon_restart,
+    doubts,
+    expiry,
+    launch,
+    preemption_notices,
+    progress,
+    queue_timeouts,
+    report_handlers,
+    run_times,
+    sdk_reports,
+    tags,
+    timers,
+)
+from ffd.core.handlers.cancel_item import cancel_item
+from ffd.core.handlers.checkpoints.lost_progress import progress_unsaved
+from ffd.core.handlers.checkpoints.readers import checkpoints_scanned
+from ffd.core.handlers.cluster import inventory, nodes
+from ffd.core.handlers.cluster.tenants import note_usage, remove_tenant, set_quota, set_tenant
+from ffd.core.handlers.drop_results import drop_results
+from ffd.core.handlers.failure_artifacts import artifacts_stored, program_failed
+from ffd.core.handlers.faults.driver_problems import warn_running_attempts
+from ffd.core.handlers.faults.hangs import dumps_read, stacks_judged
+from ffd.core.handlers.faults.outages import take_turn
+from ffd.core.handlers.faults.rests import end_rests
+from ffd.core.handlers.faults.service_failures import service_lost, service_restarted
+from ffd.core.handlers.faults.streak_review import review_streaks
+from ffd.core.handlers.idle_gpus import gpus_idle
+from ffd.core.handlers.nvlink_warning import nvlink_unavailable
+from ffd.core.handlers.personal_secrets import personal_secrets_found
+from ffd.core.handlers.recovery import review_recoveries, update_after
+from ffd.core.handlers.report_schedule import report_schedule
+from ffd.core.handlers.restart import restart
+from ffd.core.handlers.restore import commits_lost
+from ffd.core.handlers.run_numbers import names_found, unload_names
+from ffd.core.handlers.step_context import StepContext
+from ffd.core.handlers.submit import submit
+from ffd.core.handlers.waits import awaited_runs, budget_items, budgets
+from ffd.core.handlers.work_queue import value_requested
+from ffd.core.model import AttemptId
+from ffd.core.queue.groups import NEVER
+from ffd.core.scheduler.backfill import Reservation, fulfil, register_preemption
+from ffd.core.scheduler.cycle import Cycle
+from ffd.core.scheduler.preemption import grace_ms, record_preemption
+from ffd.core.scheduler.proposal import Proposal, verify
+from ffd.core.scheduler.review import SCHEDULE_TIMER, next_check_ms, review_if_due
+from ffd.core.state.apply import State
+
+Stage = Callable[[StepContext, Any], None]
+
+
+def _item_admitted(work: StepContext, event: ev.ItemAdmitted) -> None:
+    budget_items.item_admitted(work, event.attempt)
+    launch.begin(work, event)
+
+
+def _workflow_ended(work: StepContext, event: ev.WorkflowEnded) -> None:
+    awaited_runs.workflow_ended(work, event)
+    completion.forget(work, event)
+
+
+HANDLE: dict[type, Stage] = {
+    commands.Submit: submit,
+    commands.Cancel: control.cancel,
+    commands.CancelItem: cancel_item,
+    commands.Suspend: control.suspend,
+    commands.Resume: control.resume,
+    commands.Retry: control.retry,
+    commands.Restart: restart,
+    commands.SetPriority: control.set_priority,
+    commands.SetTtl: expiry.set_ttl,
+    commands.SetAfter: expiry.set_after,
+    commands.SetDescription: expiry.set_description,
+    commands.SetTag: tags.set_tag,
+    commands.Remove: expiry.remove,
+    commands.RemoveFiles: expiry.remove_files,
+    commands.Approve: control.approve,
+    commands.Cordon: nodes.cordon,
+    commands.Uncordon: nodes.uncordon,
+    commands.Drain: nodes.drain,
+    commands.SetTenant: set_tenant,
+    commands.SetQuota: set_quota,
+    commands.RemoveTenant: remove_tenant,
+    commands.DropResults: drop_results,
+    commands.ReportSchedule: report_schedule,
+    reports.ReplicaStarted: report_handlers.replica_started,
+    reports.ReplicaSetUp: report_handlers.replica_set_up,
+    reports._ProgressUnsaved: progress_unsaved,
+    reports._CheckpointFound: progress.checkpoint_found,
+    reports._CheckpointsScanned: checkpoints_scanned,
+    reports._JobSubmitted: report_handlers.job_submitted,
+    reports._NvlinkUnavailable: nvlink_unavailable,
+    reports._PersonalSecretsFound: personal_secrets_found,
+    reports._ProgramFailed: program_failed,
+    reports._StacksJudged: stacks_judged,
+    reports._DumpsRead: dumps_read,
+    reports._FailureArtifactsStored: artifacts_stored,
+    reports.ReplicaExited: report_handlers.replica_exited,
+    reports.LaunchFailed: report_handlers.launch_failed,
+    reports.InventoryReported: inventory.inventory_reported,
+    reports.NodePoolsReported: queue_timeouts.node_pools_reported,
+    reports._BatchPoolsReported: queue_timeouts.batch_pools_reported,
+    reports.QuotaAwaited: queue_timeouts.quota_awaited,
+    reports.TimerFired: timers.timer_fired,
+    reports._GpusIdle: gpus_idle,
+    reports._AttentionChecked: attention.attention_checked,
+    reports._DoubtFound: doubts.doubt_found,
+    reports._WarningFound: doubts.warning_found,
+    reports._ServiceRestarted: service_restarted,
+    reports._ServiceLost: service_lost,
+    reports._StepSeen: attention.step_seen,
+    reports.OutputsReported: sdk_reports.outputs_reported,
+    reports.CheckpointReported: sdk_reports.checkpoint_reported,
+    reports.InputsRead: sdk_reports.inputs_read,
+    reports._ValueRequested: value_requested,
+    reports.ArtifactsChecked: cache_lookup.artifacts_checked,
+    reports._TermBegan: run_times.term_began,
+    reports._ClockStepped: run_times.clock_stepped,
+    reports._CommitsLost: commits_lost,
+    reports.Recovered: daemon_restart.recovered,
+    reports._TooManyNames: unload_names,
+    reports._NamesFound: names_found,
+    reports.Poke: report_handlers.poked,
+    reports.RecordsQueued: report_handlers.records_queued,
+}
+
+REACT: dict[type, Stage] = {
+    ev.WorkflowStarted: completion.start_workflow,
+    ev.WorkflowReopened: completion.reopen_workflow,
+    ev.ItemsRequeued: completion.items_requeued,
+    ev.CopiesAdded: completion.copies_added,
+    ev.WorkflowDoomed: completion.abort_workflow,
+    ev.WorkflowFinalizing: completion.finalize,
+    ev.WorkflowEnded: _workflow_ended,
+    ev.AwaitedRunChanged: completion.awaited_run_changed,
+    ev.WaitChanged: completion.awaited_run_changed,
+    ev.TaskApproved: completion.task_approved,
+    ev.TaskOpened: queue_timeouts.check_task_feasibility,
+    ev.TaskEnded: completion.task_ended,
+    ev.ItemAdmitted: _item_admitted,
+    ev.CheckpointSaved: progress.checkpoint_saved,
+    ev.ProgressSeen: attention.progress_seen,
+    ev.AttemptStopping: progress.note_hang,
+    ev.AttemptEnded: completion.attempt_ended,
+    ev.ItemEnded: completion.item_ended,
+    ev.NodeFailed: nodes.node_failed,
+    ev.NodeProblemStarted: warn_running_attempts,
+    ev.NodesChanged: queue_timeouts.recheck_feasibility,
+    ev.TenantMoved: budgets.settings_changed,
+    ev.TenantRemoved: budgets.settings_changed,
+    ev.QuotaChanged: queue_timeouts.recheck_feasibility,
+    ev.BudgetChanged: budgets.settings_changed,
+}
+
+EFFECT: dict[type, Stage] = {
+    ev.WorkflowStarted: launch.watch_workflow,
+    ev.AwaitedRunChanged: launch.watch_workflow,
+    ev.WaitChanged: launch.watch_workflow,
+    ev.WorkflowResumed: queue_timeouts.watch_again,
+    ev.WorkflowDoomed: queue_timeouts.watch_again,
+    ev.WorkflowReopened: launch.watch_reopened,
+    ev.ItemsRequeued: queue_timeouts.watch_requeued,
+    ev.WorkflowForgotten: launch.forget,
+    ev.TaskOpened: queue_timeouts.watch_opened,
+    ev.AttemptLaunching: launch.start,
+    ev.AttemptRunning: launch.watch_run,
+    ev.AttemptStopping: launch.stop,
+    ev.AttemptEnded: launch.acknowledge_exit,
+    ev.ItemBackedOff: launch.wait_backoff,
+    ev.ItemReady: queue_timeouts.watch_ready,
+    ev.ItemQueued: queue_timeouts.watch_ready,
+    ev.NodeQuarantined: nodes.watch_quarantine,
+    ev.NodeUncordoned: nodes.forget_quarantine,
+}
+
+
+def step(
+    state: State,
+    inputs: Sequence[commands.AnyCommand | reports.AnyReport],
+    now_ms: int,
+    *,
+    keeps_rows: bool = True,
+    _has_backlog: bool = False,
+    _may_schedule: bool = True,
+    _on_scheduling: Callable[[], None] | None = None,
+) -> Decision:
+    """Process `inputs` at time `now_ms`, update `state`, and return the resulting events, effects and responses.
+
+    Callers that store nothing, such as simulations, can pass `keeps_rows=False` to skip tracking and encoding rows.
+    `_has_backlog` means that more inputs are waiting. The scheduler then postpones most searches for work to preempt.
+    If `_may_schedule` is false, no scheduling cycle runs, so pending items stay pending.
+    `_on_scheduling` is called before and after the scheduler runs, so that the caller can time it.
+
+    `IllegalTransition` or `KeyError` indicates a bug in ffd. After either exception, discard `state` and reload it.
+    """
+    work = StepContext(state, now_ms)
+    state.keeps_rows = keeps_rows
+    state.ready_queue.has_input_backlog = _has_backlog
+    _advance_clock(state, now_ms)
+
+    _handle_inputs(work, inputs)
+    _continue_deferred_work(work)
+    if state.tenancy.with_budgets:
+        budgets.count_if_due(work)
+        _dispatch_events(work)
+
+    if _on_scheduling is not None:
+        _on_scheduling()
+    if state.health.resting or state.streaks.is_outage:
+        review_streaks(work)
+    _update_recovery_holds(work)
+    review_if_due(state)  # the periodic check for pending gangs that starve or could preempt
+    is_scheduling_done = True
+    if _may_schedule:
+        is_scheduling_done = _schedule(work)
+    if state.streaks.probes and _may_schedule:
+        # A probe is a gang that may skip the queue to test hardware after early errors (see `scheduler.probes`).
+        state.streaks.probes = []  # That permission ends with the first step that runs the scheduler.
+    _set_schedule_timer(work)
+    if _on_scheduling is not None:
+        _on_scheduling()
+
+    # Start the queue timers of the items that `max_parallel` has let into the queue during this step.
+    if state.slot_grants:
+        queue_timeouts.mark_queued_items(work)
+        _dispatch_events(work)
+
+    # Ask for another step if work remains, and collect the changes.
+    if not is_scheduling_done or state.deferred_work or state.deferred_frees:
+        work.effect(effects.Again())
+    if work.preemptions:
+        preemption_notices.add_to_answers(work)
+    note_usage(work)
+    rows, listings = state.take_rows() if keeps_rows else state.drop_rows()
+    return Decision(work.events, work.effects, work.answers, rows, listings)
+
+
+def _advance_clock(state: State, now_ms: int) -> None:
+    """Move the state's time forward to `now_ms`. If the clock was set back, time pauses until it catches up."""
+    if now_ms < state.now_ms:
+        # Searches for work to preempt have two rate limits, which normally refill as time passes. Refill them here, or
+        # a clock that was set back by an hour could block preemption for an hour.
+        state.ready_queue.front_search_rate.refill()
+        state.ready_queue.check_search_rate.refill()
+    state.now_ms = max(state.now_ms, now_ms)
+
+    previous_tick = state.tenancy.tick
+    state.tenancy.advance(state.now_ms)
+    if state.tenancy.tick != previous_tick:
+        # Past usage has decayed, so the fair-share order may change: a gang may overtake one that has reserved nodes.
+        state.ready_queue.mark_dirty()
+
+
+def _handle_inputs(work: StepContext, inputs: Sequence[commands.AnyCommand | reports.AnyReport]) -> None:
+    """Handle each input, and all the events that follow from it, before the next input."""
+    for index, message in enumerate(inputs):
+        work.input_index = index
+        work.meter = Meter()  # Each input gets its own budget for evaluating expressions.
+        HANDLE[type(message)](work, message)
+        _dispatch_events(work)
+    work.input_index = -1  # The rest of the step belongs to no input.
+
+
+def _continue_deferred_work(work: StepContext) -> None:
+    """Continue the work that large workflows have postponed. `work.budget` limits the tasks and items per step.
+
+    One pass is normally enough. But a cache hit can end a task at once, and the next task may then need a cache lookup
+    too. Further passes follow such a chain within this step.
+    """
+    state = work.state
+    while state.deferred_work or state.deferred_frees:
+        completion.resume_deferred_work(work)
+        _dispatch_events(work)
+        if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
+            break
+
+
+def _dispatch_events(work: StepContext) -> None:
+    """Dispatch events to their handlers until no unprocessed events remain.
+
+    Each event can produce effects (actions for the daemon) and further events. Its effects are emitted first, so an
+    attempt's `Launch` effect always comes before a `Stop` that a later event causes.
+    """
+    events = work.events
+    effect = EFFECT.get
+    react = REACT.get
+    while work.done_count < len(events):
+        event = events[work.done_count]
+        work.done_count += 1
+        kind = type(event)
+        handler = effect(kind)
+        if handler is not None:
+            handler(work, event)
+        handler = react(kind)
+        if handler is not None:
+            handler(work, event)
+
+
+def _schedule(work: StepContext) -> bool:
+    """Run the scheduler. Return False if it reached its work limit before examining all pending tasks.
+
+    One scheduling cycle is normally enough. Another cycle is needed if a task fails as soon as it is scheduled, because
+    that frees its resources again. Once the cycles together have reached the work limit, the next step runs the rest.
+
+    A False result makes the caller request that step at once. Setting `queue.is_dirty` is weaker: it asks for another
+    cycle, but does not cause a step.
+    """
+    state = work.state
+    queue = state.ready_queue
+    work_count = 0
+    while state.wants_cycle():
+        if work_count >= state.limits.cycle_work_count:
+            return False
+
+        cycle = _start_cycle(state)
+        all_valid = _apply_valid_proposals(work, cycle)
+        _finish_cycle(work, cycle)
+        if cycle.needed_rests:
+            continue  # A gang needs resting hardware. Those rests have just ended, so it goes first in the next cycle.
+        if not cycle.is_done:
+            queue.is_dirty = True  # The next step continues where this cycle stopped.
+            return False
+        if not all_valid:
+            queue.is_dirty = True
+            return True  # Stop for this step, or the scheduler could repeat its invalid decision forever.
+        work_count += cycle._work_done()
+
+    if queue.preemption_checks:  # Some searches for work to preempt were postponed.
+        queue.is_dirty = True
+    return True
+
+
+def _start_cycle(state: State) -> Cycle:
+    """Begin a scheduling cycle, which is one pass over the queue."""
+    # Mark the queue and the free capacity as seen. A later change to either makes `wants_cycle` true again.
+    state.ready_queue.is_dirty = False
+    state.ready_queue.seen_version = state.capacity.version
+    # `state.now_ms` never decreases, so overdue reservations stay overdue if the clock moves backward.
+    return Cycle(state, state.now_ms)
+
+
+def _apply_valid_proposals(work: StepContext, cycle: Cycle) -> bool:
+    """Verify and carry out each decision (proposal) of a cycle. Return whether all of them were valid.
+
+    An invalid proposal indicates a bug in the scheduler, and is discarded.
+    """
+    all_valid = True
+    while (proposal := cycle.next()) is not None:
+        if verify(work.state, proposal):
+            _apply_proposal(work, proposal)
+            if proposal.changes_holds:  # The gang may use nodes of recovery holds, so plan those holds again.
+                update_after(work, proposal)
+        else:
+            cycle.refuse(proposal)
+            all_valid = False
+    return all_valid
+
+
+def _finish_cycle(work: StepContext, cycle: Cycle) -> None:
+    """Process the events that a cycle caused, and record in the queue what is left for the next cycle."""
+    state = work.state
+    queue = state.ready_queue
+    if cycle.needed_rests:
+        end_rests(work, cycle.needed_rests, "a task needs the hardware")
+    _dispatch_events(work)
+    _update_recovery_holds(work)
+    queue.drop_empty()
+
+    if cycle.needs_rerun or _has_unneeded_reservation(state):
+        queue.is_dirty = True  # Ask for another cycle, because more gangs may now start or reserve nodes.
+
+    # Remember the groups of pending gangs (lanes) that still need a search for work to preempt.
+    if cycle.is_done:
+        queue.preemption_checks = cycle.postponed_lanes()
+    else:
+        queue.preemption_checks.update(cycle.postponed_lanes())  # Also keep those that the cycle did not reach.
+
+
+def _has_unneeded_reservation(state: State) -> bool:
+    """Return whether nodes are reserved for a resource request (shape) that has no pending items left."""
+    return any(not shape.kinds_count for shape in state.reservations)
+
+
+def _update_recovery_holds(work: StepContext) -> None:
+    """End or replan the recovery holds, if there are any."""
+    if work.state.recovering or work.state.ready_queue.recovery_holds:
+        review_recoveries(work)
+
+
+def _set_schedule_timer(work: StepContext) -> None:
+    """Make sure that a step runs when the scheduler next has to decide about a preemption, a hold or a budget.
+
+    The scheduler has a single timer. Set it if it is unset (`NEVER`), or if it would fire too late. An overdue
+    timer is replaced too, because after a jump of the wall clock it may not fire for hours.
+    """
+    queue = work.state.ready_queue
+    at_ms = next_check_ms(work.state)
+    if work.state.tenancy.with_budgets and (count_at_ms := budgets.next_count_ms(work)) is not None:
+        at_ms = count_at_ms if at_ms is None else min(at_ms, count_at_ms)
+    if at_ms is None:
+        return
+    is_overdue = queue.timer_at_ms < work.state.now_ms
+    if queue.timer_at_ms == NEVER or is_overdue or at_ms < queue.timer_at_ms:
+        queue.timer_at_ms = at_ms
+        work.effect(effects.SetTimer(SCHEDULE_TIMER, at_ms))
+
+
+def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
+    """Carry out a scheduling decision: either preempt its victims, or admit its attempt.
+
+    Only a decision to preempt has a `reservation`. The attempt is then admitted later, once the victims have ended.
+    """
+    state = work.state
+    if state.streaks.probes or state.streaks.is_outage:
+        take_turn(work, proposal)  # This uses up the run's probe. If starts are paced, its user must now wait.
+    if proposal.reservation is not None:
+        _preempt_victims(work, proposal, proposal.reservation)
+        return
+
+    if not proposal.keeps_reservation:
+        fulfil(state, proposal.lane, proposal.places)  # Remove the reservation that this gang uses up, if any.
+    attempt = proposal.attempt
+    places = proposal.places
+    is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
+    # The longer a multi-node gang has waited, the more it will cost to preempt.
+    waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
+    queued_ms = queue_timeouts.queued_ms(work, attempt)  # how much of `timeout.queue` is used up
+    recovery = state.workflows[attempt.workflow].tasks[attempt.task].items[attempt.item].recovery
+    guest_terms = proposal.guest_terms
+    if guest_terms is None and recovery is not None:  # A guest that restarts on its nodes is still a guest.
+        guest_terms = recovery.guest
+
+    # After a restore from a backup, skip the numbers that lost attempts may have used.
+    if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
+        attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
+    work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms, guest_terms))
+
+
+def _preempt_victims(work: StepContext, proposal: Proposal, reservation: Reservation) -> None:
+    """Stop a proposal's victims, and register the `reservation` that keeps their resources for its attempt."""
+    state = work.state
+    register_preemption(state, reservation)
+    state.ready_queue.has_preempted[item_key(proposal.attempt)] = True
+    preemption_notices.announce(work, proposal.attempt, proposal.victims)
+    for victim, rule in zip(proposal.victims, reservation.rules, strict=True):
+        cause = record_preemption(state, proposal.attempt, victim, rule)
+        work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))

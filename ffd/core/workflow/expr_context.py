@@ -1,0 +1,518 @@
+"""Evaluate expressions for a task or item, using params, upstream outputs, fan-out values and run metadata.
+
+Only the variables that an expression uses are looked up. Evaluation never changes the state. A failed evaluation raises
+`ExprError` with a message for the user.
+
+A sub-workflow's *results* are values that it declares, as expressions, for its parent to read. A sub-workflow that fans
+out has one *copy* of its tasks per value, and each copy has its own results.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from ffd.compiler.scalars import is_file_path
+from ffd.core.expr import (
+    LIMITS,
+    Expect,
+    ExprError,
+    Meter,
+    NoValue,
+    evaluate,
+    references,
+    render_content,
+    render_string,
+    render_text,
+)
+from ffd.core.expr.key_order import KeyOrder
+from ffd.core.expr.text import stringify, yaml_text
+from ffd.core.packed_env import entry_value
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
+from ffd.core.text import utc_text
+from ffd.core.workflow.checkpoints.kept import available, value_of
+from ffd.core.workflow.checkpoints.ranking import hidden_items
+from ffd.core.workflow.copies.subworkflow_results import required_results, result_sources, results_read
+from ffd.core.workflow.copies.subworkflows import run_state, task_state
+from ffd.core.workflow.fanout import binding, item_count
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.skipped_attempts import attempt_numbers
+from ffd.core.workflow.succeeded_items import succeeded_items
+
+_REASON_CHARS = 1_000  # Each result in a chain adds to the start of the message.
+
+
+def _too_long_error(sources: tuple[str, ...]) -> ExprError:
+    """Build the error for a value that is too long for a command line, suggesting other ways to pass it."""
+    expressions = " and ".join(f"`{source}`" for source in dict.fromkeys(sources))
+    reference = re.search(r"tasks\.(\w+)\.outputs\.(\w+)", expressions)
+    sdk_hint = f', or read it with ffd.get_input("{reference[1]}.{reference[2]}")' if reference else ""
+    limit = f"the text_bytes limit is {LIMITS.text_bytes:,} bytes"
+    return ExprError(
+        f"{expressions} is too long for a command, environment variable or path ({limit}): "
+        f"write it to a file with `files`, or pass it to a function with `call` and `with`{sdk_hint}",
+        field="text_bytes",
+    )
+
+
+def _depends_on_item(text: Template) -> bool:
+    """Return whether the template uses `item` or `matrix`, whose values differ between the instances of a fan-out."""
+    names = (name for source in text.expressions for name in references(source))
+    return any(name.startswith(("item", "matrix")) for name in names)
+
+
+class ExprContext(Mapping[str, Any]):
+    """A lazy mapping of expression variables, such as `params.x` or `tasks.t.outputs.o`, for one task instance.
+
+    `index` selects the instance within a fan-out. Use -1 for `when` and `foreach`, which are evaluated before any
+    instance exists. Variables that currently have no value are absent from the mapping.
+    """
+
+    def __init__(self, live: LiveWorkflow, task: Task, index: int = -1, meter: Meter | None = None) -> None:
+        self._live = live
+        self._task = task
+        self._index = index
+        self._meter = meter
+        self.key_order = KeyOrder() if live.dag.spec.is_python else None
+        self.keeps_values = live.dag.spec._keeps_values
+        self._rendered_chars = 0
+        self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
+        self._results: dict[tuple[str, str], list[Any]] = {}  # see `_copy_results`
+
+    def __getitem__(self, name: str) -> Any:
+        root, _, rest = name.partition(".")
+        return _ROOTS[root](self, rest)
+
+    def __contains__(self, name: object) -> bool:
+        try:
+            self[str(name)]
+        except KeyError:
+            return False
+        return True
+
+    def __iter__(self) -> Iterator[str]:
+        raise TypeError("expression variables can be looked up by name but cannot be enumerated")
+
+    def __len__(self) -> int:
+        raise TypeError("expression variables can be looked up by name but cannot be enumerated")
+
+    def binding(self) -> dict[str, Any]:
+        return binding(self._task, foreach_values(self._live, self._task), self._index) if self._index >= 0 else {}
+
+    # ------------------------------------------------------------------------------------------------ evaluation
+
+    def evaluate_source(self, source: str, expect: Expect = "any") -> Any:
+        """Evaluate one CEL expression."""
+        program = self._live.dag.program(self._task, source, once=self._index < 0, expect=expect)
+        return evaluate(program, self, meter=self._meter, order=self.key_order)
+
+    def source_string(self, source: str) -> str:
+        return self.string(Template(("", source, "")))
+
+    def yaml_string(self, source: str) -> str:
+        """Render one expression for a script that writes it to a YAML file."""
+        return yaml_text(self.evaluate_source(source))
+
+    def string(self, text: Text) -> str:
+        """Render a template as a string for a command argument or an environment variable."""
+        if isinstance(text, str):
+            return text
+        try:
+            rendered = render_string(render_text(text, self.evaluate_source))
+        except ExprError as error:
+            if error.field != "text_bytes":
+                raise
+            raise _too_long_error(text.expressions) from None
+        self._count_rendered(rendered)
+        return rendered
+
+    def _count_rendered(self, rendered: str) -> None:
+        """Add `rendered` to the total size of the task's expression values, and raise `ExprError` above the limit.
+
+        Without a limit, a short workflow file could repeat a large value many times.
+        """
+        self._rendered_chars += len(rendered)
+        if self._rendered_chars > LIMITS.rendered_chars:
+            message = f"the task's expressions give more than {LIMITS.rendered_chars:,} characters in total"
+            raise ExprError(f"{message}: pass large data as an artifact", field="rendered_chars")
+
+    def env_pieces(self, env: dict[str, str]) -> dict[str, tuple[str, ...]]:
+        """Tell apart written and substituted text in the evaluated variables `env`. See `effects.split_variables`."""
+        pieces: dict[str, tuple[str, ...]] = {}
+        for name, value in env.items():
+            if "$" not in value:
+                continue
+            text = entry_value(self._task.env, name)
+            if text is None:  # the variable carries an expression of the script
+                pieces[name] = ("", value, "")
+            elif isinstance(text, Template):
+                parts = enumerate(text.parts)
+                pieces[name] = tuple([self.source_string(part) if index % 2 else part for index, part in parts])
+        return pieces
+
+    def files(self, shared: dict[str, str]) -> dict[str, str]:
+        """Evaluate the expressions in the task's `files`, and return the file contents keyed by path.
+
+        Files can be large, so content that is the same for all instances of a fan-out is rendered only once. `shared`
+        caches that content, keyed by the path as written in the workflow file.
+        """
+        contents: dict[str, str] = {}
+        remaining_bytes = LIMITS.files_bytes
+        for name, text in self._task.files.items():
+            path = self.string(self._task.file_names.get(name, name))
+            if not is_file_path(path):
+                raise ExprError(
+                    f"files: `{name}` evaluates to {path!r:.80}, which is not a path inside the working directory"
+                )
+            if path in contents:
+                raise ExprError(f"files: two entries evaluate to the same path {path!r:.80}")
+            if name in shared:
+                contents[path] = shared[name]
+            else:
+                contents[path] = render_content(text, self.evaluate_source, path=path if self.keeps_values else "")
+            if isinstance(text, Template) and not _depends_on_item(text):
+                shared[name] = contents[path]
+            remaining_bytes -= len(contents[path].encode("utf-8", "replace"))
+            if remaining_bytes < 0:
+                limit = f"the files_bytes limit of {LIMITS.files_bytes:,} bytes"
+                raise ExprError(
+                    f"files: `{name}` brings the total size of the task's files above {limit}", field="files_bytes"
+                )
+        return contents
+
+    def render_json(self, value: Any) -> Any:
+        """Recursively evaluate the templates in a JSON value. A template is encoded as `{"$cel": [part, ...]}`."""
+        if isinstance(value, dict):
+            if set(value) == {"$cel"}:
+                rendered = render_text(Template(tuple(value["$cel"])), self.evaluate_source)
+                self._count_rendered(stringify(rendered))
+                return rendered
+            return {key: self.render_json(child) for key, child in value.items()}
+        return [self.render_json(child) for child in value] if isinstance(value, list) else value
+
+    # ----------------------------------------------------------------------------------------------------------- lookup
+
+    def _param(self, name: str) -> Any:
+        if name in self._live.row.params:
+            return self._live.row.params[name]
+        return self._live.dag.computed.params[name]
+
+    def _task_field(self, rest: str) -> Any:
+        name, _, attribute = rest.partition(".")
+        task = self._live.tasks[name]
+        if attribute == "state":
+            return task_state(self._live, name)
+        if attribute == "attempts":
+            if task.row.skips:
+                return max(
+                    (len(attempt_numbers(task, n, 1, each.number)) for n, each in enumerate(task.items)), default=0
+                )
+            return max((item.number for item in task.items), default=0)
+        if attribute == "checkpoints":
+            return [value_of(each) for each in available(task)]
+        if attribute.startswith("succeeded."):
+            return self._succeeded(name, attribute.removeprefix("succeeded."))
+        key = attribute.partition(".")[2]
+        if key in task.vertex.spec.result_types:
+            return self._result(name, key)
+        output, _, field = key.partition(".")
+        try:
+            value = output_value(self._live, name, output)
+        except KeyError:
+            reason = _why_unset(task, name, output)
+            if len(task.items) > 1:
+                reason += f"; to read only the items that have their outputs, use tasks.{name}.succeeded.{attribute}"
+            raise NoValue(reason) from None
+        return artifact_field(value, field) if field else value
+
+    def _result(self, name: str, key: str) -> Any:
+        """Return the result named `key` of the sub-workflow `name`. A fan-out gives a list with one value per copy."""
+        if self._live.dag.awaits_list(name):
+            raise NoValue(f"{name} has no copies, because its list was not computed")
+        values = _require_values(self._copy_results(name, key))
+        copies = self._live.dag.copies.get(name)
+        if copies and not copies[0].label:
+            return values[0]
+        return values
+
+    def _copy_results(self, name: str, key: str) -> list[Any]:
+        """Return the value of the result named `key` for each copy of the sub-workflow `name`.
+
+        If a copy's value cannot be evaluated, the list holds the `ExprError` in its place. Results can read other
+        results in a long chain, so this uses a stack instead of recursion.
+        """
+        dag = self._live.dag
+        stack = [(name, key)]
+        while stack:
+            result = stack.pop()
+            if result in self._results:
+                continue
+            known = _known_results(self._live, result[0])
+            if result[1] in known:
+                self._results[result] = known[result[1]]
+                continue
+            sources = result_sources(dag, result[0], result[1])
+            missing = [each for each in results_read(dag, sources) if each not in self._results]
+            if missing:
+                stack += [result, *missing]
+                continue
+            meter = Meter()  # The reader's own budget must not depend on whether the values were known.
+            values = [self._value_or_error(dag.tasks[result[0]], source, meter) for source in sources]
+            self._results[result] = known[result[1]] = values
+        return self._results[name, key]
+
+    def _value_or_error(self, join: Task, source: str, meter: Meter) -> Any:
+        try:
+            program = self._live.dag.program(join, source, once=True, expect="any")
+            return evaluate(program, self, meter=meter, order=self.key_order)
+        except ExprError as error:
+            if error.field:  # An exceeded limit must not silently remove a copy from `succeeded`.
+                raise
+            return ExprError(error.message[-_REASON_CHARS:])
+
+    def _succeeded(self, name: str, attribute: str) -> Any:
+        """Return the list `tasks.<name>.succeeded.<attribute>`, which has one value per successful item."""
+        if name not in self._succeeded_items:
+            found = succeeded_items(self._live, name)
+            for _, required in required_results(self._live.dag, name):
+                by_copy = self._copy_results(name, required)
+                found = {index: each for index, each in found.items() if not isinstance(by_copy[index], ExprError)}
+            self._succeeded_items[name] = found
+        items = self._succeeded_items[name]
+        kind, _, key = attribute.partition(".")
+        if kind == "index":
+            return list(items)
+        if kind in ("item", "matrix"):
+            if name in self._live.dag.computed.expansions:
+                return [self._live.dag.computed.expansions[name][index].variables[attribute] for index in items]
+            task = self._live.dag.tasks[name]
+            values = (binding(task, foreach_values(self._live, task), index)[kind] for index in items)
+            return [value[key] if key else value for value in values]
+        if key in self._live.dag.tasks[name].result_types:
+            by_copy = self._copy_results(name, key)
+            return _require_values([by_copy[index] for index in items])
+        output, _, field = key.partition(".")
+        results = [outputs[output] for outputs in items.values()]
+        return [artifact_field(result, field) for result in results] if field else results
+
+    def _item(self, rest: str) -> Any:
+        value: Any = self.binding()["item"]
+        for key in rest.split(".") if rest else ():
+            value = value[key]
+        return value
+
+    def _matrix(self, key: str) -> Any:
+        return self.binding()["matrix"][key]
+
+    def _run(self, field: str) -> Any:
+        if field == "state":
+            return run_state(self._live, self._task.name)
+        if field == "oom_count":
+            return self._live.tasks[self._task.name].items[self._index].oom_count
+        row = self._live.row
+        if field == "after":
+            return row.after.handle if row.after else ""
+        if field in ("after_dir", "after_outputs"):
+            if row.after is None:
+                raise NoValue("the run was submitted without `after`")
+            if field == "after_outputs":
+                return msgspec.json.decode(row.after.outputs or "{}")
+            if not row.after.directory:
+                raise NoValue(row.after.missing_text)
+            return row.after.directory
+        if field == "scheduled_at":
+            return row.scheduled_at or utc_text(row.accepted_at_ms)
+        return {
+            "id": str(row.id),
+            "handle": row.handle,
+            "name": row.name,
+            "project": row.project,
+            "attempt": row.round,
+        }[field]
+
+
+_ROOTS = {
+    "params": ExprContext._param,
+    "tasks": ExprContext._task_field,
+    "item": ExprContext._item,
+    "matrix": ExprContext._matrix,
+    "run": ExprContext._run,
+}
+
+
+def _known_results(live: LiveWorkflow, name: str) -> dict[str, list[Any]]:
+    """Return the result cache of the sub-workflow `name`, as {result name: one value per copy}. The caller fills it.
+
+    Results can change until the sub-workflow has succeeded. Before that, return a new empty dict to cache nothing.
+    """
+    join = live.tasks[name]
+    if join.row.state != "succeeded":
+        return {}
+    key = f"{name} results"
+    version = (live.row.round, join.row.ended_at_ms)
+    known: tuple[LiveTask, tuple[int, int], dict[str, list[Any]]] | None = live.upstream_artifacts.get(key)
+    if known is None or known[0] is not join or known[1] != version:
+        known = (join, version, {})
+        live.upstream_artifacts[key] = known
+    return known[2]
+
+
+def _require_values(values: list[Any]) -> list[Any]:
+    """Return the results of a sub-workflow's copies, or raise `NoValue` if one of them is an error."""
+    for value in values:
+        if isinstance(value, ExprError):
+            raise NoValue(value.message)
+    return values
+
+
+def foreach_values(live: LiveWorkflow, task: Task) -> list[Any] | tuple[Any, ...] | None:
+    """Return the task's `foreach` list: either the literal list or the stored result of its expression."""
+    return task.foreach if isinstance(task.foreach, tuple) else live.tasks[task.name].row.foreach
+
+
+def late_params(live: LiveWorkflow, name: str) -> dict[str, Any]:
+    """Evaluate the params that a task's sub-workflow receives at run time, such as an output passed in `with`.
+
+    These params are not stored with the workflow's other params. Omit a param whose expression has no value.
+    """
+    copies = live.dag.enclosing.get(name)
+    context, values = ExprContext(live, live.dag.tasks[name]), {}
+    for param, source in copies[-1].late_params.items() if copies else ():
+        with suppress(ExprError):
+            values[param] = context.evaluate_source(source)
+    return values
+
+
+def output_value(live: LiveWorkflow, name: str, output: str) -> Any:
+    """Return one output of a successful task. For a fan-out, return a list with one value per instance.
+
+    Raise `KeyError` if the task did not succeed or if any instance did not set the output.
+    """
+    task = live.tasks[name]
+    if task.row.state != "succeeded":
+        raise KeyError(output)
+    items = task.items
+    if hidden := hidden_items(live, task):
+        items = [item for number, item in enumerate(items) if number not in hidden]
+    values = [(item.outputs or {})[output] for item in items if item.state != "skipped"]
+    return values if live.dag.tasks[name].is_fanout else values[0]
+
+
+def artifact_field(value: Any, field: str) -> Any:
+    """Return an artifact's `uri`, `size` or `sha256`. For a fan-out, return a list."""
+    values = [
+        artifact.get(field) if isinstance(artifact, dict) else None
+        for artifact in (value if isinstance(value, list) else [value])
+    ]
+    if None in values:
+        raise NoValue("this artifact field was not recorded; check the log of the task that produced the artifact")
+    return values if isinstance(value, list) else values[0]
+
+
+def _why_unset(task: LiveTask, name: str, output: str) -> str:
+    """Explain why an output has no value: its task did not succeed or did not set it. Return "" if unknown."""
+    if task.row.state != "succeeded":
+        count = sum(item.state == "succeeded" for item in task.items)
+        detail = f" ({count} of its {len(task.items)} items succeeded)" if len(task.items) > 1 else ""
+        ended = "failed" if task.row.state == "failed" else f"was {task.row.state}"
+        return f"{name} {ended}{detail}, and only successful tasks have outputs"
+    items = [(index, item) for index, item in enumerate(task.items) if item.state != "skipped"]
+    index, item = next((index, item) for index, item in items if output not in (item.outputs or {}))
+    warnings = item.warnings or {}
+    producer = f"{name}[{index}]" if len(task.items) > 1 else name
+    reasons = "; ".join(warnings[key] for key in (output, "") if key in warnings)
+    return f"{producer} succeeded without it: {reasons}".removesuffix(": ")
+
+
+def output_values(live: LiveWorkflow, name: str) -> dict[str, Any]:
+    """Return all outputs of a successful task, with undeclared outputs last.
+
+    For a sub-workflow, return its results and the other outputs of its tasks.
+    """
+    if live.dag.tasks[name].is_workflow:
+        return _with_results(live, name, _subworkflow_outputs(live, name))
+    outputs: dict[str, Any] = {}
+    items = live.tasks[name].items
+    first_outputs = items[0].outputs or {} if items else {}
+    for output in dict.fromkeys((*live.dag.tasks[name].outputs, *first_outputs)):
+        try:
+            outputs[output] = output_value(live, name, output)
+        except KeyError:
+            continue
+    return outputs
+
+
+def _with_results(live: LiveWorkflow, name: str, searched: dict[str, Any]) -> dict[str, Any]:
+    """Return the outputs of the sub-workflow `name`, including the results that it declares.
+
+    `searched` holds the outputs that the caller has collected from the sub-workflow's tasks. A result replaces an
+    output of the same name. If that result cannot be evaluated, the name is left out.
+    """
+    join = live.dag.tasks[name]
+    context = ExprContext(live, join)
+    outputs = {key: value for key, value in searched.items() if key not in join.result_types}
+    for key in join.result_types:
+        if "." not in key:
+            with suppress(NoValue, ExprError):
+                outputs[key] = context[f"tasks.{name}.outputs.{key}"]
+    return outputs
+
+
+def _subworkflow_outputs(live: LiveWorkflow, name: str) -> dict[str, Any]:
+    """Collect the outputs of a sub-workflow's tasks, keyed by output name.
+
+    If the sub-workflow ran several times as a fan-out, each value is a list with one entry per run. An output is
+    omitted unless every run has set it.
+    """
+    copies: dict[str, dict[str, Any]] = {}  # task name prefix -> outputs, in reverse order
+    prefix_pattern = re.compile(rf"{name}(_\d+)?{SUBWORKFLOW_SEPARATOR}")
+    is_fanout = False
+    for position in range(live.dag.position(name) - 1, -1, -1):  # the sub-workflow's tasks directly precede it
+        inner = live.dag.file_order[position]
+        start = prefix_pattern.match(inner)
+        if start is None:
+            break
+        is_fanout = start[1] is not None
+        outputs = copies.setdefault(start[0], {})
+        if live.tasks[inner].row.state == "succeeded" and not live.dag.tasks[inner].is_workflow:
+            copies[start[0]] = output_values(live, inner) | outputs
+    ordered = list(reversed(copies.values()))
+    if not is_fanout:
+        return ordered[0] if ordered else {}
+    return {
+        output: [copy[output] for copy in ordered] for output in ordered[0] if all(output in copy for copy in ordered)
+    }
+
+
+def evaluate_when(live: LiveWorkflow, task: Task, meter: Meter) -> bool:
+    """Evaluate the task's `when` condition."""
+    return bool(ExprContext(live, task, meter=meter).evaluate_source(task.when, "bool"))
+
+
+def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Meter) -> tuple[list[Any] | None, int]:
+    """Evaluate a task's fan-out, and return (`foreach` values, number of task instances).
+
+    The values are None unless `foreach` is an expression. Raise `ExprError` if the task has too many instances.
+
+    Args:
+        room: The number of instances that each daemon limit still allows, keyed by limit name.
+        meter: The counter that tracks the cost of evaluating expressions.
+    """
+    foreach: list[Any] | None = None
+    if task.follows_checkpoints:
+        foreach = [value_of(each) for each in live.tasks[live.dag.vertices[task.name].producer].row.checkpoints]
+    elif isinstance(task.foreach, Template):
+        foreach = ExprContext(live, task, meter=meter).evaluate_source(task.foreach.parts[1], "list")
+    literal = task.foreach if isinstance(task.foreach, tuple) else None
+    count = item_count(task, foreach if literal is None else literal)
+    for limit, allowed in room.items():
+        if count > max(allowed, 1):  # one item always fits, because the task was counted at submission
+            raise ExprError(
+                f"the task has {count} items, but limits.{limit} leaves room for only {max(allowed, 0)}",
+                field=f"limits.{limit}",
+            )
+    return foreach, count

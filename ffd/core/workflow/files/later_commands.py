@@ -1,0 +1,47 @@
+"""Summarize what the tasks after a task run, so that its wrapper can tell which of the snapshot's files they read.
+
+See `ffd._runner.changed_code`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ffd._portable.command_words import parse_command
+from ffd.compiler.cache import outputs_read
+from ffd.compiler.script import command_of
+from ffd.core.spec import Task
+from ffd.core.workflow.dag import Dag
+
+TASKS_COUNT: Final = 8  # Only the nearest tasks count.
+SCANNED_CHARS: Final = 2_000
+SUMMARY_CHARS: Final = 300
+# What the summary puts before a word, so that `parse_command` gives it the same role again.
+_FORMS: Final = {"script": "sh ", "makefile": "make -f ", "module": "-m ", "module_or_path": "-m ", "import": "import "}
+
+
+def later_commands(dag: Dag, name: str) -> dict[str, tuple[str, str]]:
+    """Return the `workdir` and a summary of the command for each task downstream of the task `name`.
+
+    A task that reads an artifact of `name` is left out, because it does not rely on the snapshot for those files.
+    """
+    producer = dag.tasks[name]
+    found = [name]
+    commands: dict[str, tuple[str, str]] = {}
+    for parent in found:  # The list grows, which makes this a breadth-first search.
+        for child, _ in dag.vertices[parent].children[:TASKS_COUNT]:
+            if child in found or len(found) > TASKS_COUNT:
+                continue
+            found.append(child)
+            task = dag.tasks[child]
+            reads_artifact = any(producer.is_artifact(output) for output in outputs_read(task, producer))
+            if not reads_artifact and isinstance(task.workdir, str) and (summary := _summary(task)):
+                commands[child] = (task.workdir, summary)
+    return commands
+
+
+def _summary(task: Task) -> str:
+    """Return the modules and relative paths that a task's command reads, one on each line."""
+    words = [word for word in parse_command(command_of(task)[:SCANNED_CHARS]) if word.role != "redirection"]
+    kept = [_FORMS.get(word.role, "") + word.path for word in words if not word.path.startswith("/")]
+    return "\n".join(dict.fromkeys(kept))[:SUMMARY_CHARS]

@@ -1,0 +1,68 @@
+"""Find the artifacts that a task names by a literal path, so that the runtime can verify them too.
+
+    train:    {run: "fit > m.bin", artifacts: {model: {path: m.bin}}}
+    publish:  {needs: [train], run: "upload m.bin"}
+
+A literal path does not say whether the task reads the file or changes it. The file is therefore verified only if no
+task downstream of the producer can have changed it: in the first attempt of the only process that runs next.
+"""
+
+from __future__ import annotations
+
+import shlex
+
+from msgspec.structs import replace
+
+from ffd._portable.command_words import join_path, parse_command
+from ffd.compiler.cache import has_file_artifacts
+from ffd.core.effects import Artifact, Launch
+from ffd.core.workflow.files.input_artifacts import file_artifacts
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+
+
+def literal_inputs(live: LiveWorkflow, task: LiveTask, launch: Launch) -> tuple[Artifact, ...]:
+    """Return the artifacts of direct dependencies that the script, arguments or environment of `launch` name.
+
+    A path inside a directory counts too if the task has dependents, which must learn of its changes there.
+    """
+    spec = task.vertex.spec
+    is_first = launch.attempt.attempt == task.row.attempts_before + 1
+    if not is_first or len(task.items) > 1 or len(launch.places) > 1 or task.vertex.is_final:
+        return ()
+    producers = [
+        producer
+        for producer in (live.tasks[need.task] for need in spec.needs)
+        if producer.vertex.spec.outputs and has_file_artifacts(producer.vertex.spec)
+        if producer.row.since_round >= task.row.since_round  # otherwise the task may have run on this file before
+        if _runs_next(live, spec.name, producer)
+    ]
+    if not producers:
+        return ()
+    commands = (launch.script, shlex.join((*launch.argv, *launch.env.values())))
+    words = [word.text for command in commands for word in parse_command(command, all_words=True)]
+    paths = {join_path(launch.base_dir, launch.workdir, word) for word in words}
+    named = set(paths)
+    if task.vertex.children:
+        paths |= {path[:index] for path in paths for index, character in enumerate(path) if character == "/"}
+    paths -= {artifact.path for artifact in launch.inputs}
+    return tuple(
+        replace(artifact, is_literal=True, is_enclosing=artifact.path not in named)
+        for producer in producers
+        for item in producer.items
+        for artifact in file_artifacts(producer.vertex.spec, item.outputs or {})
+        if artifact.path in paths
+    )
+
+
+def _runs_next(live: LiveWorkflow, name: str, producer: LiveTask) -> bool:
+    """Return whether the producer's other dependents all wait for the task `name`, or only run `true`."""
+    pending = [child for child, _ in producer.vertex.children]
+    seen = {name}
+    while pending:
+        other = live.tasks[pending.pop()].vertex
+        if other.spec.name not in seen and all(need.task != name for need in other.spec.needs):
+            if other.spec.script.strip() != "true":
+                return False
+            pending += [child for child, _ in other.children]
+        seen.add(other.spec.name)
+    return True

@@ -1,0 +1,24 @@
+"""Decide how many of its submitter's or daemon's environment variables a task inherits."""
+
+from __future__ import annotations
+
+from ffd.core.effects import _Inheritance
+from ffd.core.packed_env import inherits_env, sets_inherit_env
+from ffd.core.spec import Spec, Task
+
+
+def inheritance_of(task: Task, inherits_terminal: bool) -> _Inheritance:
+    """Return the variables that a task inherits. `inherits_terminal` is the field of its run.
+
+    A cache key cannot see inherited variables, so a cached task gets only those that should not change its result.
+    """
+    if inherits_env(task.env):
+        return "all"
+    if not inherits_terminal or sets_inherit_env(task.env) or task.resolves_python or task.is_workflow:
+        return "basic"
+    return "listed" if task.cache is not None else "all"
+
+
+def inheriting_tasks(spec: Spec, inherits_terminal: bool) -> list[Task]:
+    """Return the tasks that inherit all variables."""
+    return [task for task in (*spec.tasks, *spec.finally_tasks) if inheritance_of(task, inherits_terminal) == "all"]

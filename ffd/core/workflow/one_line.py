@@ -1,0 +1,52 @@
+"""Recognize a one-line job, the workflow that `ffd run -- COMMAND` builds. `--print` gives a file of the same form."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from typing import Final
+
+from ffd._portable.task_fields import ONE_LINE_TASK as ONE_LINE_TASK
+from ffd.core.effects import Launch
+from ffd.core.packed_env import artifact_variable
+from ffd.core.spec import Spec
+
+COMMAND_FILENAME: Final = "<command>"  # what clients call the file that they build for a one-line job
+ONE_LINE_ARTIFACT: Final = "files"
+STDIN_WARNING: Final = "the command does not get this standard input; use `-- sh -c 'COMMAND < FILE'`"
+SPLIT_DATA_VARIABLE: Final = "_FFD_SPLIT_DATA"  # `Staging.split_data` as JSON
+
+
+def is_one_line(spec: Spec) -> bool:
+    """Return whether the only task is a command named `main`, apart from one that resolves its Python requirements."""
+    tasks = [task for task in spec.tasks if not task.resolves_python]
+    if len(tasks) != 1 or spec.finally_tasks:
+        return False
+    return tasks[0].name == ONE_LINE_TASK and tasks[0].kind != "call"
+
+
+def has_no_file(spec: Spec) -> bool:
+    """Return whether a workflow came straight from a command line. A file from `--print` has no description."""
+    return bool(spec.description) and is_one_line(spec)
+
+
+def stores_its_directory(spec: Spec, launch: Launch) -> bool:
+    """Return whether a launch is that of a one-line job whose artifact is its whole private directory."""
+    path = launch.env.get(artifact_variable(ONE_LINE_ARTIFACT))
+    if path is None or launch.attempt.task != ONE_LINE_TASK:
+        return False
+    return posixpath.normpath(posixpath.join(launch.workdir, path)) == "." and is_one_line(spec)
+
+
+def regex_outputs(pattern: str) -> list[str]:
+    """Return the outputs that a single job gets from `--regex`: one for each metric whose name can be an output's."""
+    names = [name.lower() for name in re.findall(r"\(\?P<([A-Za-z][A-Za-z0-9_]{0,62})>", pattern) if name != "step"]
+    return [name for name in names if name != ONE_LINE_ARTIFACT]
+
+
+def restart_hint(spec: Spec) -> str:
+    """Say how to send edits. `--with FILE` sends the graph and the code together, but a one-line job has no file."""
+    text = "the task runs the same code as before; to send your edits, "
+    if has_no_file(spec):
+        return text + "save the job with `ffd run --print ... > job.yaml`, and use --with job.yaml"
+    return text + "use --with FILE"

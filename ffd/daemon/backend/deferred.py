@@ -1,0 +1,47 @@
+"""The modules of the backend that are slow to load. Each is imported on first use (see `slow_imports`)."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from types import ModuleType
+from typing import TYPE_CHECKING
+
+__all__ = [
+    "answers",
+    "cluster",
+    "explanations",
+    "gpu_map",
+    "pending",
+    "quota_preview",
+    "run_diff",
+    "submit",
+    "used_documents",
+    "why",
+]
+
+MODULES = {
+    "answers": "ffd.views.explain.answers",
+    "cluster": "ffd.views.cluster",
+    "explanations": "ffd.daemon.backend.explanations",
+    "gpu_map": "ffd.views.gpu_map",
+    "pending": "ffd.views.pending",
+    "quota_preview": "ffd.views.quota_preview",
+    "run_diff": "ffd.daemon.backend.diff.run_diff",
+    "submit": "ffd.core.handlers.submit",
+    "used_documents": "ffd.compiler.source.used_documents",
+    "why": "ffd.views.why",
+}
+
+if TYPE_CHECKING:
+    from ffd.compiler.source import used_documents
+    from ffd.core.handlers import submit
+    from ffd.daemon.backend import explanations
+    from ffd.daemon.backend.diff import run_diff
+    from ffd.views import cluster, gpu_map, pending, quota_preview, why
+    from ffd.views.explain import answers
+else:
+
+    def __getattr__(name: str) -> ModuleType:
+        if name not in MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return import_module(MODULES[name])

@@ -1,0 +1,48 @@
+"""Stream and read the event log for clients, in the internal or the public format."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+from ffd.daemon.loaded_term import LoadedTerm
+from ffd.daemon.queries.publisher import P, Position, Scope, position_of
+from ffd.daemon.queries.removed_events import gap_token
+from ffd.errors import Refusal
+
+
+async def watch_events(
+    kind: type[P], term: LoadedTerm, scope: Scope, after: Position | None, follow: bool
+) -> AsyncGenerator[P, None]:
+    """Stream batches of the events in `scope`, starting after the event log position `after`.
+
+    `kind` is the batch type, which determines the event format. Callers parse the client's resume token into
+    `after` outside this generator, so that an invalid token is rejected before the stream starts.
+    """
+    workflow = scope.workflow
+    if workflow:
+        await check_exists(term, workflow)
+    if after is not None and (kept := term.lineage.last_kept(after[0], term.publisher.number)) < after[0]:
+        yield kind(str(kept), gap=True)  # the client has seen commits that a restore has lost
+        after = position_of(str(kept))
+    elif token := await gap_token(term.records, scope, after):
+        yield kind(token, gap=True)
+
+    async def has_ended() -> bool:
+        return bool(workflow) and workflow not in term.state.workflows and await term.commits.wait_durable()
+
+    async with aclosing(term.publisher.watch(kind, scope, after, has_ended, follow=follow)) as pages:
+        async for page in pages:
+            yield page
+
+
+async def read_event_log(kind: type[P], term: LoadedTerm, workflow: int, token: str, limit: int) -> P:
+    after = position_of(token) or (0, 0)
+    if workflow:
+        await check_exists(term, workflow)
+    return await term.publisher.read_event_log(kind, Scope(workflow), after, limit)
+
+
+async def check_exists(term: LoadedTerm, workflow: int) -> None:
+    if not await term.names.handle(workflow):
+        raise Refusal(f"there is no run {workflow}", code="not_found", field="ref")

@@ -1,0 +1,149 @@
+"""Find out, before a cache hit, what has changed since the result was made: its inputs, its packages and its outputs.
+
+`core.cache.hit_checks` decides what follows from the changes.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from itertools import islice
+
+from msgspec.structs import astuple, replace
+
+from ffd.core.cache.hit_checks import rerun_reason
+from ffd.core.cache.misses import NOTED_ITEMS_COUNT, slot_of
+from ffd.core.cache.reads import PACKAGES_NOTE, WRITES_NOTE, upstream_names
+from ffd.core.effects import CheckArtifacts, _ReadsCheck
+from ffd.core.reports import ReplicaExited, _ChangedReads
+from ffd.core.state.apply import State
+from ffd.core.text import some
+from ffd.core.workflow.doubts import new_doubt
+from ffd.core.workflow.live import LiveWorkflow
+from ffd.daemon.checks.imported_packages import changed_packages
+from ffd.daemon.checks.later_outputs import LaterOutputs
+from ffd.daemon.checks.read_checks import ReadBlob, ReadChecker
+from ffd.daemon.checks.reader import FileReader
+from ffd.daemon.checks.submitted_sources import SubmittedSources
+from ffd.daemon.checks.write_checks import WriteChecks
+from ffd.host.file_changes.versions import decode_version
+
+Changes = dict[int, _ChangedReads]  # by item
+UsedUp = dict[int, list[str]]  # by item, the outputs that their own run has used up (see `intermediate_files`)
+
+
+class CachedResults:
+    """The checks of one leader term."""
+
+    def __init__(
+        self,
+        state: State,
+        reader: FileReader,
+        read_blob: ReadBlob,
+        sources: SubmittedSources,
+        later_outputs: LaterOutputs,
+        writes: WriteChecks,
+    ) -> None:
+        self._state = state
+        self._reader = reader
+        self._reads = ReadChecker(reader, read_blob)
+        self._sources = sources
+        self._later_outputs = later_outputs
+        self._writes = writes
+        self._excused: dict[int, dict[str, set[str]]] = {}  # by run and task, the used-up outputs of its hits
+
+    def forget(self, workflow: int) -> None:
+        self._excused.pop(workflow, None)
+
+    async def changes(self, check: CheckArtifacts) -> Changes:
+        """Compare the recorded files of cached results with the present ones."""
+        live = self._state.workflows.get(check.workflow)
+        if check.reads is None or live is None:
+            return {}
+        for texts in islice(check.reads.items.values(), 1):
+            versions = {name: decode_version(name, text) for name, text in texts.items()}
+            self._later_outputs.watch(check.workflow, check.task, versions)
+        found, used_up = await self._compare(live, check.task, check.reads)
+        if not used_up:
+            return found
+        has_miss = any(each.overwritten or set(each.changed) - set(each.gone) for each in found.values())
+        if has_miss or not await self._will_dependents_hit(live, check.task, check.reads, {check.task}):
+            return _merged(found, {item: _ChangedReads(overwritten=tuple(paths)) for item, paths in used_up.items()})
+        if check.workflow in self._state.workflows:
+            self._excused.setdefault(check.workflow, {}).setdefault(check.task, set()).update(*used_up.values())
+        return found
+
+    async def after_exit(self, report: ReplicaExited) -> ReplicaExited:
+        """Add a doubt if a task ran after all without the used-up outputs of a task that it needs.
+
+        The next run then makes these outputs again.
+        """
+        attempt = report.attempt
+        excused = self._excused.get(attempt.workflow)
+        if not excused or (current := self._state.current(attempt)) is None:
+            return report
+        live, task, _, _ = current
+        if not task.vertex.spec.is_fanout or task.row.skips_cache:
+            excused.pop(attempt.task, None)  # It ran, and so wrote them again.
+        for name in [need.task for need in task.vertex.spec.needs if need.task in excused]:
+            paths = sorted(excused[name])
+            await self._writes.stop_excusing(live, name, paths)
+            text = (
+                f"{name} reused a cached result, but an earlier run had deleted or changed its output {some(paths)}; "
+                f"if this task reads that, use `ffd retry {live.handle}/{name}`"
+            )
+            report = replace(report, doubts=(*report.doubts, new_doubt("cached_overwritten", text)))
+        return report
+
+    async def _compare(self, live: LiveWorkflow, task: str, check: _ReadsCheck) -> tuple[Changes, UsedUp]:
+        items = {item: dict(texts) for item, texts in check.items.items()}
+        writes = {item: texts.pop(WRITES_NOTE) for item, texts in items.items() if WRITES_NOTE in texts}
+        packages = {item: texts.pop(PACKAGES_NOTE) for item, texts in items.items() if PACKAGES_NOTE in texts}
+        later_outputs = self._later_outputs.of_task(live.row.id, task)
+        of_reads = await self._reads.changes(
+            replace(check, items=items), later_outputs, self._sources.for_task(live, task)
+        )
+        of_writes, used_up = await self._writes.changes(live, task, writes)
+        by_note = {}
+        for note in set(packages.values()):
+            changes, unread = await self._reader.read(partial(changed_packages, note), math.inf)
+            by_note[note] = changes or _ChangedReads(unchecked=tuple(unread))
+        of_packages = {item: by_note[note] for item, note in packages.items()}
+        return _merged(of_reads, of_writes, of_packages), used_up
+
+    async def _will_dependents_hit(self, live: LiveWorkflow, task: str, like: _ReadsCheck, seen: set[str]) -> bool:
+        """Predict whether the tasks that need `task` will reuse their latest results. `seen` were examined before."""
+        dependents = [name for name, _ in live.dag.vertices[task].children]
+        upstream = [other for name in dependents for other in sorted(upstream_names(live.dag, name))]
+        results = self._state.result_cache
+        for name in (*dependents, *upstream):
+            other = live.tasks[name]
+            if name in seen or other.vertex.spec.cache is None:
+                continue
+            seen.add(name)
+            if other.row.state == "succeeded":
+                if any(item.origin is None for item in other.items):  # It ran, which changes the keys below it.
+                    return False
+                continue
+            keys = {item: results.latest_key(slot_of(live, other, item)) for item in range(NOTED_ITEMS_COUNT)}
+            if not keys[0]:
+                return False
+            stored = {item: inputs for item, key in keys.items() if (inputs := results.unkeyed_inputs(key))}
+            reads = {item: inputs.reads for item, inputs in stored.items()}
+            found, used_up = await self._compare(live, name, replace(like, items=reads, other_dirs={}))
+            for item, inputs in stored.items():
+                without_arguments = replace(inputs, key_orders={})  # They cannot be evaluated yet.
+                if rerun_reason(without_arguments, live, other.vertex.spec, item, found.get(item, _ChangedReads())):
+                    return False
+            if used_up and not await self._will_dependents_hit(live, name, like, seen):
+                return False
+        return True
+
+
+def _merged(*parts: Changes) -> Changes:
+    merged: Changes = {}
+    for part in parts:
+        for item, changes in part.items():
+            fields = zip(astuple(merged.get(item, _ChangedReads())), astuple(changes), strict=True)
+            merged[item] = _ChangedReads(*(tuple(dict.fromkeys(first + second)) for first, second in fields))
+    return merged

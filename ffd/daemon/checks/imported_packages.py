@@ -1,0 +1,84 @@
+"""Record the installed packages that a cached task imported, and tell later whether they were replaced.
+
+The read recorder logs each top-level module, such as /venv/lib/python3.12/site-packages/yaml. Its distribution is the
+one whose RECORD file lists it, here PyYAML-6.0.2. That file has a hash of each installed file, so its checksum also
+tells two builds of one version apart. A module without a distribution counts as an ordinary file. The I/O is blocking.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+import msgspec
+
+from ffd.core.reports import _ChangedReads
+from ffd.host import read_recorder as recorder
+from ffd.host.file_changes.sources import Disk, compare
+from ffd.host.file_changes.stalls import visit
+from ffd.host.file_changes.versions import decode_version, encode_version
+
+DIRECTORIES_COUNT = 16  # whose distributions are remembered
+
+# By directory, the versions of its distributions, such as "PyYAML-6.0.2", and of its other modules, such as "a.py".
+_Packages = dict[str, dict[str, str]]
+
+
+def record_packages(modules: Iterable[str]) -> str:
+    """Return the note to store with a result, or "" if the daemon sees none of the top-level `modules`."""
+    packages: _Packages = {}
+    for module in sorted(modules):
+        directory, name = os.path.split(module)
+        with suppress(OSError):
+            for entry, text in _versions(directory, name):
+                packages.setdefault(directory, {})[entry] = text
+    return recorder.OPTIONAL + msgspec.json.encode(packages).decode() if packages else ""
+
+
+def changed_packages(note: str) -> _ChangedReads:
+    """Compare a stored note with the packages that are installed now."""
+    try:
+        packages = msgspec.json.decode(note.removeprefix(recorder.OPTIONAL), type=_Packages)
+    except msgspec.DecodeError:
+        return _ChangedReads(unchecked=("its packages",))
+    changed = []
+    unchecked = []
+    for directory, versions in packages.items():
+        for entry, text in versions.items():
+            label = f"{directory}/{entry}" if entry.endswith(".py") else f"the package {entry}"
+            version = decode_version(entry, text)
+            try:
+                if version is None or compare(Disk(directory), _file_of(entry), version) != "same":
+                    changed.append(label)
+            except (OSError, ValueError):
+                unchecked.append(label)
+    return _ChangedReads(tuple(changed), tuple(unchecked))
+
+
+def _versions(directory: str, module: str) -> Iterator[tuple[str, str]]:
+    distributions = _distributions(directory, os.stat(visit(directory)).st_ctime_ns)
+    for entry in distributions.get(module) or (f"{module}.py", f"{module}/__init__.py"):
+        with suppress(OSError):
+            if version := Disk(directory).file(_file_of(entry), recorder.HASHED_FILE_BYTES):
+                yield entry, encode_version(version)
+
+
+def _file_of(entry: str) -> str:
+    return entry if entry.endswith(".py") else f"{entry}.dist-info/RECORD"
+
+
+@lru_cache(DIRECTORIES_COUNT)
+def _distributions(directory: str, changed_ns: int) -> dict[str, list[str]]:
+    """Return the distributions of each top-level module. `changed_ns` makes an installation renew the answer."""
+    by_module: dict[str, list[str]] = {}
+    for record in Path(directory).glob("*.dist-info/RECORD"):
+        with suppress(OSError):
+            if not os.path.isfile(visit(str(record))) or record.stat().st_size > recorder.HASHED_FILE_BYTES:
+                continue
+            lines = record.read_text(errors="replace").splitlines()
+            for module in {line.partition("/")[0].partition(".")[0] for line in lines}:
+                by_module.setdefault(module, []).append(record.parent.stem)
+    return by_module

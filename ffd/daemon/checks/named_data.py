@@ -1,0 +1,355 @@
+"""Record the data that a command names when its attempt ends (see `host.file_changes.named_paths`).
+
+A cached task's versions go to the core with its exit, to be stored with its result. Those of a work queue go to the
+record of the run's files. Any other task is searched only for what it adds to a cached task's directories.
+`write_checks` uses the same searches for the files that a cached task writes.
+"""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+import anyio
+from msgspec.structs import replace
+
+from ffd._portable.checkpoint_dir import is_inside
+from ffd._portable.command_words import is_source, join_path, parse_command
+from ffd._portable.logs_and_caches import is_log_or_cache
+from ffd.compiler.script import command_of
+from ffd.core.cache.cache_key import render_task_or_role
+from ffd.core.cache.reads import (
+    PACKAGES_NOTE,
+    WRITERS_COUNT,
+    WRITES_NOTE,
+    declared_outputs,
+    run_outputs,
+    upstream_names,
+)
+from ffd.core.expr import ExprError
+from ffd.core.model import AttemptId
+from ffd.core.packed_env import artifact_locations, has_inputs, program_variables
+from ffd.core.reports import AnyReport, ReplicaExited
+from ffd.core.roles import role_tasks
+from ffd.core.spec import Task
+from ffd.core.state.apply import State
+from ffd.core.text import some
+from ffd.core.workflow.files.input_artifacts import input_artifacts
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.daemon.checks.cached_results import CachedResults
+from ffd.daemon.checks.imported_packages import record_packages
+from ffd.daemon.checks.later_outputs import LaterOutputs
+from ffd.daemon.checks.read_checks import ReadBlob, open_snapshot
+from ffd.daemon.checks.reader import FileReader
+from ffd.daemon.checks.submitted_files import SubmittedFiles
+from ffd.daemon.checks.submitted_sources import SubmittedSources
+from ffd.daemon.checks.write_checks import WriteChecks, Written
+from ffd.daemon.checks.written_files import Note, listings_with_outputs
+from ffd.daemon.dependencies import Dependencies
+from ffd.errors import FfdError
+from ffd.host.file_changes.named_paths import WORDS_COUNT, Command, Found, Search
+from ffd.host.file_changes.sources import ENTRIES_COUNT, Disk, tree_root
+from ffd.host.file_changes.versions import encode_version
+from ffd.host.read_recorder import CLOCK_TICK_NS, OPTIONAL
+
+TIMEOUT_S = 20.0  # for each attempt
+REQUEST_TIMEOUT_S = 5.0  # while a worker waits for its next value
+EXAMINED_WORKERS_COUNT = 4  # at their first values; the others name the same paths
+_ADVICE = "run with --no-cache after such an edit"
+
+
+class _Project(NamedTuple):
+    """Where a task's relative paths are: in a directory, in a snapshot, or nowhere that needs a search."""
+
+    name: str
+    directory: str
+    code: str
+
+
+class NamedData:
+    """The searches of one leader term."""
+
+    def __init__(
+        self,
+        deps: Dependencies,
+        state: State,
+        reader: FileReader,
+        records: SubmittedFiles,
+        sources: SubmittedSources,
+        read_blob: ReadBlob,
+    ) -> None:
+        self._later_outputs = LaterOutputs(state, deps.local_state("later-outputs.json"))
+        self._writes = WriteChecks(state, reader, deps.local_state("written-files"))
+        self.cached_results = CachedResults(state, reader, read_blob, sources, self._later_outputs, self._writes)
+        self._imports: dict[int, dict[AttemptId, set[str]]] = {}  # by run, those of the gangs that are exiting
+        self._state = state
+        self._records = records
+        self._read_blob = read_blob
+        self._reader = reader
+
+    def forget(self, workflow: int) -> None:
+        self._later_outputs.forget(workflow)
+        self._writes.forget(workflow)
+        self.cached_results.forget(workflow)
+        self._imports.pop(workflow, None)
+
+    async def record_queue_inputs(self, attempt: AttemptId) -> None:
+        """Record the paths that a durable worker has left unchanged up to its first done value.
+
+        It has usually written a result by then, so these are inputs, even if they are replaced before it exits. One
+        that only grows is an output after all (see `SubmittedFiles.find_queue_outputs`).
+        """
+        if (current := self._state.current(attempt)) is None:
+            return
+        live, task, item, _ = current
+        if attempt.item >= EXAMINED_WORKERS_COUNT or item.worker is None or item.worker.done_count:
+            return
+        with anyio.move_on_after(REQUEST_TIMEOUT_S), suppress(ExprError, FfdError, OSError):
+            for each in await self._search(attempt, {}):
+                if self._state.current(attempt) is not None and task.row.work_queue is not None:
+                    inputs = each.versions.keys() - run_outputs(live.dag)
+                    self._records.note_queue_data(live, task, each.versions, each.written, inputs)
+
+    def concerns(self, report: ReplicaExited) -> bool:
+        return self._needs_versions(report) or self._may_add_outputs(report) or self._may_have_written(report)
+
+    def _may_have_written(self, report: ReplicaExited) -> bool:
+        is_needed = not report.rank or bool(report.writes) or self._needs_versions(report)
+        return is_needed and self._writes.concerns(report.attempt)
+
+    def _may_add_outputs(self, report: ReplicaExited) -> bool:
+        return not report.rank and bool(self._later_outputs.watched_for(report.attempt))
+
+    def _needs_versions(self, report: ReplicaExited) -> bool:
+        """Return whether a report is the exit of a worker with done values, or may complete a cached result."""
+        if (current := self._state.current(report.attempt)) is None:
+            return False
+        _, task, item, attempt = current
+        if task.row.work_queue is not None:
+            return item.worker is not None and item.worker.done_count > 0
+        spec = task.vertex.spec
+        if spec.cache is None or spec.resolves_python:
+            return False
+        return report.exit_code == 0 or 0 in attempt.exited.values()  # A gang's last exit may be a stopped service.
+
+    async def record(self, reports: list[AnyReport]) -> list[AnyReport]:
+        """Return the reports with their `named_reads`. A path that several attempts name is examined once."""
+        searches: dict[_Project, Search] = {}
+        found: dict[AttemptId, list[Found]] = {}
+        is_hung = False
+        exits = [each for each in reports if isinstance(each, ReplicaExited) and self._needs_versions(each)]
+        for attempt in dict.fromkeys(each.attempt for each in exits):
+            found[attempt] = [Found({}, [], ["the files that the command names"], {}, runs_python=False)]
+            if not is_hung:
+                with anyio.move_on_after(TIMEOUT_S) as scope, suppress(ExprError, FfdError, OSError):
+                    found[attempt] = await self._search(attempt, searches)
+                    if current := self._state.current(attempt):
+                        written = [name for each in found[attempt] for name in each.written]
+                        await self._records.find_queue_outputs(current[0], current[1], written)
+                is_hung = scope.cancelled_caught
+        with anyio.move_on_after(TIMEOUT_S):
+            for report in reports:
+                if isinstance(report, ReplicaExited) and self._may_add_outputs(report) and not is_hung:
+                    with suppress(ExprError, FfdError, OSError):
+                        await self._find_outputs(report.attempt, searches)
+        writes = {} if is_hung else await self._record_writes(reports, searches)
+        completed = []
+        for report in reports:
+            if type(report) is ReplicaExited:
+                if report.attempt in found:
+                    written_files = writes.get(report.attempt) or Written(Note(), [], [])
+                    report = self._with_versions(report, found[report.attempt], written_files)
+                    report = await self._with_own_listings(report, written_files.note)
+                    report = await self._with_packages(report)
+                report = await self.cached_results.after_exit(report)
+            completed.append(report)
+        return completed
+
+    async def _with_own_listings(self, report: ReplicaExited, note: Note) -> ReplicaExited:
+        """Keep the task's own outputs from changing a directory that it has listed."""
+        listings = {name: text for name, text in (report.reads or {}).items() if name.endswith("/")}
+        if not listings or not note.written or (current := self._state.current(report.attempt)) is None:
+            return report
+        live, _, _, running = current
+        disk = Disk(live.row.base_dir or "/")
+        started_ns = running.admitted_at_ms * 1_000_000 - CLOCK_TICK_NS
+        versions, _ = await self._reader.read(partial(listings_with_outputs, disk, listings, note.written, started_ns))
+        return replace(report, reads={**(report.reads or {}), **(versions or {})})
+
+    async def _with_packages(self, report: ReplicaExited) -> ReplicaExited:
+        """Add the note about the packages that the attempt's replicas have imported."""
+        if report.named_reads is None or (current := self._state.current(report.attempt)) is None:
+            return report
+        _, _, _, running = current
+        modules = set(report.imports)
+        if len(running.places) > 1:  # Only the last exit's notes are stored.
+            modules = self._imports.setdefault(report.attempt.workflow, {}).setdefault(report.attempt, set())
+            modules.update(report.imports)
+        if not modules:
+            return report
+        note, _ = await self._reader.read(partial(record_packages, tuple(modules)))
+        return replace(report, named_reads={**report.named_reads, PACKAGES_NOTE: note}) if note else report
+
+    async def _record_writes(
+        self, reports: list[AnyReport], searches: dict[_Project, Search]
+    ) -> dict[AttemptId, Written]:
+        logged: dict[AttemptId, dict[str, bool]] = {}
+        opened: dict[AttemptId, dict[str, str]] = {}
+        for report in reports:
+            if type(report) is ReplicaExited and self._may_have_written(report):
+                logged.setdefault(report.attempt, {}).update(report.writes or {})
+                opened.setdefault(report.attempt, {}).update(report.reads or {})
+        written = {}
+        for attempt, paths in logged.items():
+            written[attempt] = Written(Note(), [], ["the files that the task wrote"])
+            with anyio.move_on_after(TIMEOUT_S), suppress(ExprError, FfdError, OSError):
+                search, commands = await self._prepare(attempt, searches)
+                commands = [command._replace(opened=tuple(opened[attempt])) for command in commands]
+                written[attempt] = await self._writes.record(attempt, search, commands, paths)
+        return written
+
+    async def _search(self, attempt: AttemptId, searches: dict[_Project, Search]) -> list[Found]:
+        search, commands = await self._prepare(attempt, searches)
+        found, unread = await self._reader.read(lambda: list(map(search.record, commands)), math.inf)
+        return [*(found or ()), Found({}, [], unread, {}, runs_python=False)]
+
+    async def _prepare(self, attempt: AttemptId, searches: dict[_Project, Search]) -> tuple[Search, list[Command]]:
+        """Return the search of an attempt's project, and the command of each of its roles."""
+        if (current := self._state.current(attempt)) is None:
+            return Search(None), []
+        live, task, _, running = current
+        spec = task.vertex.spec
+        started_at_ms = running.admitted_at_ms
+        if spec.kind == "sbatch":  # The job waited in Slurm's queue.
+            started_at_ms = running.running_at_ms or started_at_ms
+        known = self._later_outputs.of_task(attempt.workflow, attempt.task)
+        outputs = [join_path(tree_root(name), path) for name, paths in known.items() for path in paths]
+        commands = [_command(live, task, role, attempt.item, started_at_ms, outputs) for role in role_tasks(spec)]
+
+        row = live.row
+        is_snapshot_unkeyed = task.row.work_queue is None and spec.cache is not None and spec.cache._replaces_snapshot
+        directory = "" if row.code or has_inputs(spec.env) else row.base_dir
+        project = _Project(row.project, directory, row.code if is_snapshot_unkeyed else "")
+        return await self._open(project, searches), commands
+
+    async def _find_outputs(self, attempt: AttemptId, searches: dict[_Project, Search]) -> None:
+        """Note what an attempt has added to the directories of the run's cached tasks."""
+        if (current := self._state.current(attempt)) is None:
+            return
+        live, task, _, running = current
+        row = live.row
+        command = _command(live, task, role_tasks(task.vertex.spec)[0], attempt.item, running.admitted_at_ms, [])
+        search = await self._open(_Project(row.project, "" if row.code else row.base_dir, row.code), searches)
+        for (cached_task, name), version in self._later_outputs.watched_for(attempt).items():
+            find = partial(search.created_paths, command, Disk(row.base_dir), name, version)
+            with suppress(OSError):
+                paths, _ = await self._reader.read(find)
+                if paths:
+                    self._later_outputs.add(live, cached_task, name, paths, attempt.task)
+
+    async def _open(self, project: _Project, searches: dict[_Project, Search]) -> Search:
+        if project not in searches and project.code:
+            content = await self._read_blob(project.name, project.code)
+            searches[project] = Search(await self._reader.wait_for(partial(open_snapshot, content)))
+        elif project not in searches:
+            searches[project] = Search(Disk(project.directory) if project.directory else None)
+        return searches[project]
+
+    def _with_versions(self, report: ReplicaExited, found: list[Found], written: Written) -> ReplicaExited:
+        if (current := self._state.current(report.attempt)) is None:
+            return report
+        live, task, _, _ = current
+        versions = {name: version for each in found for name, version in each.versions.items()}
+        warnings = dict(report.artifact_warnings)
+        if names := list(dict.fromkeys([name for each in found for name in each.incomplete] + written.incomplete)):
+            risk = f"a cache hit can miss an edit there; {_ADVICE}"
+            if task.row.work_queue is not None:
+                retry = f"ffd retry {live.handle}/{report.attempt.task}"
+                risk = f"the results can mix two versions of it; after such an edit, start over with `{retry}`"
+            reason = f"unreadable, or over a limit such as {ENTRIES_COUNT:,} entries"
+            warnings["unrecorded paths"] = f"ffd could not record all of {some(names)} ({reason}), so {risk}"
+        if task.row.work_queue is not None:
+            self._records.note_queue_data(live, task, versions, [name for each in found for name in each.written])
+            return replace(report, artifact_warnings=warnings)
+
+        self._later_outputs.watch(live.row.id, report.attempt.task, versions)
+        run_started_ns = live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS
+        older = {path for each in found for path, changed_ns in each.untouched.items() if changed_ns < run_started_ns}
+        if written.note.data:
+            older = set(written.left_out)
+        if names := sorted(older.difference(versions, report.reads or ())):
+            warnings["written directory"] = (
+                "a directory that the command names changed while it ran, so a cache hit can miss an edit of an input "
+                f"there; declare the outputs as artifacts, or name the inputs. Not recorded: {some(names)}"
+            )
+        runs_python = task.vertex.spec.function or (found and found[0].runs_python)
+        if report.reads is None and report.rank == 0 and runs_python:
+            warnings["unrecorded reads"] = (
+                "the recording of Python's reads did not start, so a cache hit can miss an edit of a file that the "
+                f"command does not name; {_ADVICE}, or see `ffd docs cache-keys#recorded-files`"
+            )
+        named_reads = {name: encode_version(version) for name, version in versions.items()}
+        # A generated script counts as the task left it, and not as the submission saw it.
+        generated = [path for path in report.writes or () if is_source(path) and path in written.note.written]
+        for path, text in (*written.inputs.items(), *((path, written.note.written[path]) for path in generated)):
+            named_reads[path] = OPTIONAL + text.removeprefix(OPTIONAL)
+        if written.note.written or written.note.data:
+            named_reads[WRITES_NOTE] = written.note.encode()
+        return replace(report, named_reads=named_reads, artifact_warnings=warnings)
+
+
+def _command(
+    live: LiveWorkflow, task: LiveTask, role: Task, item: int, started_at_ms: int, later_outputs: list[str]
+) -> Command:
+    """Describe what an item of `task` ran. `role` is the task's definition, or that of one of its gang roles."""
+    argv, with_, env, files, workdir, checkpoint = render_task_or_role(live, role, True, item, {})
+    others = [each for each in islice(live.tasks.values(), WRITERS_COUNT) if each is not task]
+    started = [each for each in others if each.row.opened_at_ms]
+
+    declared = (*artifact_locations(env).values(), *files, checkpoint)
+    own = [join_path(workdir, path) for path in declared if path and isinstance(path, str)]
+    redirected = [word.path for word in parse_command(role.script, workdir) if word.role == "redirection"]
+    outputs = own + redirected + [path for each in (task, *others) for path in declared_outputs(each.vertex.spec)]
+    outputs = [path for path in outputs if path != "." and not is_inside(workdir, path)]
+    cache = task.vertex.spec.cache if task.row.work_queue is None else None
+    keyed = [artifact.path for artifact in input_artifacts(live, task, [argv, with_, env])]
+    # What an upstream task wrote is an input, unless the cache follows it as that task's output.
+    upstream = upstream_names(live.dag, task.vertex.spec.name) if cache and not cache.key else set()
+    covered = started
+    if cache and not cache.key:
+        covered = [each for each in started if each.vertex.spec.name in upstream and _follows_outputs(each.vertex.spec)]
+    expected = [path for path, name in run_outputs(live.dag).items() if name not in upstream or is_log_or_cache(path)]
+    return Command(
+        script=shlex.join(argv) if argv and not role.function else command_of(role),
+        values=(*argv, *islice(_strings(with_), WORDS_COUNT)),
+        env=program_variables(env),
+        workdir=workdir,
+        started_ns=started_at_ms * 1_000_000 - CLOCK_TICK_NS,
+        excluded=(*outputs, *keyed, *(cache.files if cache else ())),
+        outputs=(*outputs, *later_outputs, *expected),
+        ignores_code=cache is not None and bool(cache.key or cache.version),
+        declared=tuple(path for path in own if path in outputs),
+        run_started_ns=live.row.started_at_ms * 1_000_000 - CLOCK_TICK_NS if started else 0,
+        other_commands="\n".join(command_of(each.vertex.spec) for each in started),
+        covered_commands="\n".join(command_of(each.vertex.spec) for each in covered),
+    )
+
+
+def _follows_outputs(task: Task) -> bool:
+    """Return whether a change of an undeclared output makes a task run again."""
+    if task.cache is None or task.cache.rerun_on_change is False or "cached_overwritten" in task.accept_doubts:
+        return False
+    return not any(map(task.is_artifact, task.outputs))
+
+
+def _strings(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list | tuple):
+        for child in islice(value.values() if isinstance(value, dict) else value, WORDS_COUNT):
+            yield from _strings(child)

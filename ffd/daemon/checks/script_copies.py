@@ -1,0 +1,196 @@
+"""Sort the edits that a launch meets, and make its command run the submitted text of the scripts that it names.
+
+A shell has no hook, so `bash jobs/train.sh` becomes `bash jobs/.ffd-12-5d1f03aa-train.sh`. The copy is beside the
+script, so that `dirname $0` still works. A command that sets PYTHONPATH would lose Python's hook, so each such
+assignment gets the hook's directory first. A launch that meets no edit keeps its command. Everything here blocks.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+from zlib import crc32
+
+from msgspec.structs import replace
+
+from ffd._portable.command_words import (
+    COMMENT,
+    MAKEFILES,
+    SHELL_SUFFIXES,
+    WRITTEN,
+    is_source,
+    join_path,
+    parse_command,
+)
+from ffd._portable.program_files import has_name
+from ffd._portable.shell_commands import is_script_option, is_shell
+from ffd.compiler.script import VARIABLE as VALUE_PREFIX
+from ffd.core.effects import Launch, _RoleLaunch, _SubmittedFile
+from ffd.daemon.checks.named_files import launch_words
+from ffd.daemon.checks.python_commands import runs_only_python
+from ffd.host.atomic_file import replace_file
+from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.hook import DIRECTORY_VARIABLE
+from ffd.host.submitted.languages import is_foreign_code, is_python
+from ffd.host.submitted.texts import OLDER, SAME, UNSETTLED, TaskView
+
+COMPARED_COUNT = 2_000  # Further edits are left to the hook.
+DELETED_COUNT = 200  # modules
+LISTED_COUNT = 20  # other edits
+# Slurm reports the path from which a script was submitted. A script that looks it up must not be submitted as a copy.
+OWN_PATH_LOOKUP = b"Command="
+
+_BRANCH = re.compile(r"\|\||(?:\]|\btest [^;&\n]{0,200})\s*&&|(?<![^\s;(])(?:then|do|esac)(?![^\s;)])")
+_ASSIGNMENT = re.compile(r"(?<![^\s;&(])PYTHONPATH=(?=[^\s;])")
+
+Program = TypeVar("Program", Launch, _RoleLaunch)
+
+
+def written_sources(launch: Launch, named: Iterable[_SubmittedFile], read: Callable[[str], bytes | None]) -> list[str]:
+    """Return the source files that a launch's command, its shell scripts or its inline `files` write."""
+    words = list(launch_words(launch))
+    for file in named:
+        if is_shell_script(file) and (text := read(file.path)) and not is_python(file.path, text):
+            words += parse_command(os.fsdecode(text))
+    names = [word.path for word in words if word.role in WRITTEN]
+    names += [name for program in launch.roles or (launch,) for name in program.files]
+    return [join_path(launch.base_dir, launch.workdir, name) for name in names if _is_source_name(name)]
+
+
+def _is_source_name(name: str) -> bool:
+    return is_source(name) or name.endswith(".json")
+
+
+def is_shell_script(file: _SubmittedFile) -> bool:
+    return file.path.endswith((*SHELL_SUFFIXES, *MAKEFILES)) or (file.is_script and not file.path.endswith(".py"))
+
+
+class EditedLaunch:
+    """The result is `launch`.
+
+    Args:
+        named: The files that the command leads to.
+        differing: The stored files that the disk had in another version a moment ago.
+        copies: The run's hidden copies, to which new ones are added.
+    """
+
+    def __init__(
+        self, launch: Launch, view: TaskView, named: Sequence[_SubmittedFile], differing: list[str], copies: list[str]
+    ) -> None:
+        self.launch = launch
+        self._stored = view.stored
+        self._copies = copies
+        self._named = {key: file for file in named if (key := view.stored.find(visit(file.path)))}
+        keys = dict.fromkeys((*self._named, *differing[:COMPARED_COUNT]))
+        self._verdicts = {key: _verdict(view, key) for key in keys}
+        older = [key for key in keys if self._verdicts[key] == OLDER]
+        self._texts = {key: self._stored.text_of_key(key) for key in (*self._named, *older)}
+        self._scripts = [key for key in self._named if self._is_foreign_code(key)]
+        hooked = [key for key in older if not self._is_foreign_code(key)]
+
+        self._supply_scripts([key for key in older if self._is_foreign_code(key)], needs_hook=bool(hooked))
+        if hooked:
+            self._rewrite(_with_hook)
+        direct = {join_path(launch.base_dir, launch.workdir, word.path) for word in launch_words(launch)}
+        named_hooked = [key for key in hooked if key in self._named]
+        imported = [key for key in named_hooked if key.endswith(".py") and self._named[key].path not in direct]
+        runs_python = any(is_python(key, self._texts[key]) for key in self._named)
+        scripts = {os.path.basename(key): os.fsdecode(self._texts[key]) for key in self._scripts}
+        shell_code = (launch.script, *launch.argv, *scripts.values())
+        are_known = len(scripts) == len(self._scripts) and all(
+            self._verdicts[key] in (SAME, OLDER) for key in self._scripts
+        )
+        self._describe(
+            needs_hook=bool(hooked),
+            runs_only_python=are_known and runs_only_python(launch, scripts),
+            has_branches=bool(launch.roles) or any(_BRANCH.search(COMMENT.sub("", text)) for text in shell_code),
+            named=tuple([key for key in named_hooked if key not in imported]),
+            imported=tuple(imported),
+            others=tuple([key for key in hooked if key not in self._named and runs_python][:LISTED_COUNT]),
+            deleted=tuple([key for key in hooked if not os.path.lexists(key)][:DELETED_COUNT]),
+            checked=tuple([file.path for key, file in self._named.items() if self._verdicts[key] != UNSETTLED]),
+        )
+
+    def _describe(self, **fields: Any) -> None:
+        assert self.launch.submitted is not None
+        self.launch = replace(self.launch, submitted=replace(self.launch.submitted, **fields))
+
+    def _supply_scripts(self, edited: list[str], needs_hook: bool) -> None:
+        """Give the task the submitted text of the `edited` scripts where possible, and note the others."""
+        unsupplied = [key for key in edited if self._is_nested(key)]
+        copied: list[str] = []
+        for key in self._scripts:
+            text = self._texts[key]
+            if needs_hook:
+                text = os.fsencode(_with_hook(os.fsdecode(text)))
+            if key in unsupplied or self._verdicts[key] not in (SAME, OLDER):
+                continue
+            if self._named[key].script_index >= 0 and OWN_PATH_LOOKUP not in text:
+                self._describe(job_script=text)
+                is_supplied = True
+            elif key in edited or text != self._texts[key]:
+                is_supplied = not self.launch.is_sbatch and self._run_copy(key, text)
+            if key in edited:
+                (copied if is_supplied else unsupplied).append(key)
+        self._describe(unsupplied=tuple(unsupplied), copied=tuple(copied))
+
+    def _is_foreign_code(self, key: str) -> bool:
+        return is_foreign_code(key, self._texts[key])
+
+    def _is_nested(self, key: str) -> bool:
+        """Return whether another of the task's scripts names a script."""
+        name = os.path.basename(key)
+        others = (self._texts[other] for other in self._scripts if other != key)
+        return "." in name and any(has_name(COMMENT.sub("", os.fsdecode(text)), name) for text in others)
+
+    def _run_copy(self, key: str, text: bytes) -> bool:
+        """Make the command name a copy of a script with this `text`, and return whether that was possible."""
+        launch = self.launch
+        name = f".ffd-{launch.attempt.workflow}-{crc32(text):08x}-{os.path.basename(key)}"
+        workdir = join_path(launch.base_dir, launch.workdir)
+        for word in launch_words(launch):
+            if word.role != "makefile" and join_path(workdir, word.path) == self._named[key].path:
+                pattern = re.compile(rf"(?<![\w./-]){re.escape(word.text)}(?![\w./-])")
+                renamed = os.path.join(os.path.dirname(word.text), name)
+                self._rewrite(partial(pattern.sub, renamed.replace("\\", r"\\")), includes_values=True)
+        if self.launch == launch:
+            return False
+        copy = os.path.join(os.path.dirname(key), name)
+        if copy not in self._copies:
+            self._copies.append(copy)
+        try:
+            if not os.path.exists(visit(copy)):
+                replace_file(copy, text, durable=False, mode=0o700)
+        except OSError:
+            self.launch = launch
+            return False
+        return True
+
+    def _rewrite(self, change: Callable[[str], str], includes_values: bool = False) -> None:
+        """Change the command's text. `includes_values` adds the arguments and the values of its expressions."""
+
+        def rewritten(program: Program) -> Program:
+            argv: tuple[str, ...] = program.argv
+            env = program.env
+            if includes_values:
+                argv = tuple(map(change, argv))
+                env = {name: change(text) if name.startswith(VALUE_PREFIX) else text for name, text in env.items()}
+            elif len(argv) > 2 and is_shell(argv[0]) and is_script_option(argv[1]):
+                argv = (*argv[:2], change(argv[2]), *argv[3:])
+            return replace(program, script=change(program.script), argv=argv, env=env)
+
+        self.launch = replace(rewritten(self.launch), roles=tuple(map(rewritten, self.launch.roles)))
+
+
+def _verdict(view: TaskView, key: str) -> str:
+    try:
+        return view.verdict(visit(key))
+    except OSError:  # The check of named files reports one that stalls.
+        return UNSETTLED
+
+
+def _with_hook(script: str) -> str:
+    return _ASSIGNMENT.sub(f"PYTHONPATH=${{{DIRECTORY_VARIABLE}}}:", script)

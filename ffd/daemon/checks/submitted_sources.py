@@ -1,0 +1,362 @@
+"""Store a run's code and settings at submission, and tell each launch which of them have been edited since.
+
+`ffd.host.submitted` has the mechanism. A retry and a restart store the files again.
+
+| An edited file                                     | The task                                      |
+|----------------------------------------------------|-----------------------------------------------|
+| Python code or settings                            | Gets the submitted text from the hook         |
+| Another script that the command names              | Runs a hidden copy (`script_copies`)          |
+| A script that such a script names, or a Makefile   | Fails with the cause `input`                  |
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property, partial
+from itertools import islice
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+import anyio.to_thread
+from msgspec.structs import replace
+
+from ffd._portable.checkpoint_dir import is_inside
+from ffd._portable.command_words import CODE_SUFFIXES, join_path
+from ffd.core.effects import Launch, _Submitted, _SubmittedFile
+from ffd.core.model import AttemptId, Workflow, _Doubt
+from ffd.core.packed_env import artifact_locations
+from ffd.core.spec import Spec
+from ffd.core.state.apply import State
+from ffd.core.text import some
+from ffd.core.workflow.doubts import new_doubt
+from ffd.core.workflow.live import LiveWorkflow
+from ffd.daemon.checks.named_files import SCANNED_TASKS_COUNT, is_data
+from ffd.daemon.checks.python_commands import runs_only_python
+from ffd.daemon.checks.reader import FileReader
+from ffd.daemon.checks.script_copies import EditedLaunch, is_shell_script, written_sources
+from ffd.daemon.dependencies import Dependencies
+from ffd.errors import Unavailable
+from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.search import Files, Search, is_storable, signature_of
+from ffd.host.submitted.store import Entry, SourceStore, Submission, delete_copies
+from ffd.host.submitted.texts import FOREVER_NS, StoredSet, TaskView, key_of, mark_written
+from ffd.plugins.interfaces import optional
+
+ROOTS_COUNT = 8  # the submit directory, and working directories
+OUTPUTS_COUNT = 50
+REMEMBERED_COUNT = 8  # searches
+# Launches share a comparison with the disk for this multiple of its duration. The hook notices later edits.
+SHARED_FACTOR = 20
+MIN_SHARED_MS = 100.0
+MS_NS = 1_000_000
+
+# Runs blocking work, and returns its result or None, and the paths that did not answer.
+SharedRead = Callable[[Callable[[], Launch]], Awaitable[tuple[Launch | None, list[str]]]]
+
+
+class _Found(NamedTuple):
+    started_ms: float  # by the monotonic clock
+    started_at_ns: int
+    files: Files
+
+
+class _Run:
+    """An unfinished run's entry, and what its launches share."""
+
+    def __init__(self, entry: Entry, store: SourceStore) -> None:
+        self.compared_tasks: set[str] = set()  # those that `mixed_versions_doubt` has examined
+        self.entry = entry
+        self.stored = StoredSet(store.path, entry.submissions[-1].packs)
+        self.differing: list[str] = []
+        self.compared_until_ms = 0.0  # by the monotonic clock
+        self.written: dict[AttemptId, list[str]] = {}  # the source files that each attempt's command writes
+        self.declared: tuple[Spec, tuple[str, ...]] | None = None  # a definition, and its output paths
+
+
+class SubmittedSources:
+    """The stored files of all runs. Use it only if tasks share the daemon's files."""
+
+    def __init__(self, deps: Dependencies, state: State, reader: FileReader) -> None:
+        self._deps = deps
+        self._state = state
+        self._reader = reader
+        self._runs: dict[int, _Run] = {}
+        self._found: dict[str, _Found] = {}  # by directory, its last search
+        self._searching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._other_stores: dict[str, SourceStore] = {}  # of earlier runtimes
+
+    @cached_property
+    def _local_runs_dir(self) -> str:
+        assert self._deps.variables_dir is not None
+        return os.path.abspath(self._deps.variables_dir.with_name("runs"))
+
+    @cached_property
+    def _store(self) -> SourceStore:
+        deps = self._deps
+        if not optional.supports(deps.runtime_type, optional.DeclaresWorkDirectory):
+            return SourceStore(self._local_runs_dir, self._local_runs_dir)
+        assert self._state.store_identity is not None
+        settings = deps.settings.of_plugin(deps.settings.daemon.runtime)
+        return SourceStore(deps.runtime_type.runs_dir_of(settings, self._state.store_identity[0]), self._local_runs_dir)
+
+    def _now_ns(self) -> int:
+        return self._deps.clock.wall_ms() * MS_NS
+
+    def recover(self) -> None:
+        for workflow, live in self._state.workflows.items():
+            if live.row.base_dir and (entry := self._entry_of(live.row)):
+                self._runs[workflow] = _Run(entry, self._store)
+
+    def _entry_of(self, row: Workflow) -> Entry | None:
+        run = self._runs.get(row.id)
+        entry = run.entry if run else self._store.load(row.id)
+        return entry if entry and entry.accepted_at_ms == row.accepted_at_ms else None
+
+    # ------------------------------------------------------------------------------------------------------ submission
+
+    async def read(
+        self, spec: Spec, base_dir: str, named: Iterable[_SubmittedFile], received_ms: float
+    ) -> tuple[Submission | None, list[str]]:
+        """Store the source files below `base_dir` and the `named` ones. Also return the paths that did not answer.
+
+        Requests share a search that began after they were received, as those of a batch do.
+        """
+        scripts = [file.path for file in named if not is_data(file)]
+        work = partial(self._add, _roots(spec, base_dir), scripts, received_ms)
+        try:
+            async with self._searching.setdefault(base_dir, asyncio.Lock()):
+                return await self._reader.read(work)
+        except OSError as error:
+            raise _storage_error(error) from None
+
+    def _add(self, roots: list[str], scripts: list[str], received_ms: float) -> Submission | None:
+        files: Files = {}
+        read_at_ns = self._now_ns()
+        root = os.path.realpath(visit(roots[0]))
+        for directory in map(os.path.realpath, map(visit, roots)):
+            is_covered = any(key.startswith(f"{directory}/") for key in files)
+            if directory == root or (not is_covered and is_storable(directory, root)):
+                found = self._search(directory, received_ms)
+                files |= found.files
+                read_at_ns = min(read_at_ns, found.started_at_ns)
+        for key in map(key_of, map(visit, scripts)):
+            if key not in files and is_storable(os.path.realpath(key), root) and (signature := signature_of(key)):
+                files[key] = signature
+        return self._store.add(files, read_at_ns) if files else None
+
+    def _search(self, directory: str, received_ms: float) -> _Found:
+        found = self._found.get(directory)
+        if found is None or found.started_ms <= received_ms:
+            found = _Found(self._deps.clock.monotonic_ms(), self._now_ns(), Search(directory, self._store.path).files)
+            if len(self._found) >= REMEMBERED_COUNT:
+                self._found.clear()
+            self._found[directory] = found
+        return found
+
+    def accept(self, row: Workflow, submission: Submission | None, is_midway: bool) -> None:
+        """Make `submission` the files of a run from now on. Call this before the command is committed.
+
+        `is_midway` means that the run has not ended, and that its tasks continue with these files.
+        """
+        entry = self._entry_of(row)
+        if entry is None and submission is None:
+            return
+        entry = entry or Entry(row.accepted_at_ms)
+        submission = submission or Submission(self._now_ns())
+        submission.since_ms = self._deps.clock.wall_ms()
+        entry.submissions.append(submission)
+        submission.is_midway = is_midway
+        if not is_midway:
+            entry.first_launch_at_ns = 0
+        self._runs[row.id] = _Run(entry, self._store)
+        self._save(row.id, entry)
+
+    def _save(self, workflow: int, entry: Entry) -> None:
+        """Write a run's entry. If that fails, this daemon still has it in memory."""
+        try:
+            self._store.save(workflow, entry)
+        except OSError as error:
+            self._deps.log.error("cannot save the list of a run's submitted files", run=workflow, reason=str(error))
+
+    # --------------------------------------------------------------------------------------------------------- queries
+
+    def for_task(self, live: LiveWorkflow, task: str) -> TaskView | None:
+        """Return the source files as a task would get them now, or None if the run has none stored."""
+        run = self._runs.get(live.row.id)
+        if run is None or not run.stored.packs:
+            return None
+        stored_at_ns = run.entry.submissions[-1].read_at_ns
+        return TaskView(
+            run.stored, stored_at_ns, CODE_SUFFIXES, _outputs(run, live), _upstream_periods(run, live, task)
+        )
+
+    def stored_at(self, row: Workflow, at_ms: int) -> StoredSet | None:
+        """Return the files with which a run's tasks started at a time, or None if they are unknown. This blocks."""
+        view = self.for_result(row, at_ms)
+        return view.stored if view else None
+
+    def for_result(self, row: Workflow, at_ms: int) -> TaskView | None:
+        """Return the view of `stored_at`, in which a file has older text if it was edited since. This blocks."""
+        entry = self._entry_of(row)
+        earlier = [each for each in entry.submissions if each.since_ms <= at_ms] if entry else []
+        if not earlier or not earlier[-1].packs:
+            return None
+        return TaskView(StoredSet(self._store.path, earlier[-1].packs), earlier[-1].read_at_ns, CODE_SUFFIXES)
+
+    # ---------------------------------------------------------------------------------------------------------- launch
+
+    async def prepare(
+        self, launch: Launch, named: Sequence[_SubmittedFile], are_named_unchanged: bool, read: SharedRead
+    ) -> tuple[Launch, list[str]]:
+        """Return a launch that uses the submitted text, and the paths that did not answer.
+
+        `named` has the files that its command leads to.
+        """
+        attempt = launch.attempt
+        live = self._state.workflows.get(attempt.workflow)
+        view = self.for_task(live, attempt.task) if live and attempt.task in live.tasks else None
+        if live is None or view is None or (launch.staging and launch.staging.shell):  # A shell is for editing.
+            return launch, []
+        run = self._runs[attempt.workflow]
+        if not run.entry.first_launch_at_ns and len(live.tasks) > 1:
+            run.entry.first_launch_at_ns = self._now_ns()
+            self._save(attempt.workflow, run.entry)
+        submitted = _Submitted(
+            store=self._store.path,
+            packs=tuple(run.stored.packs),
+            stored_at_ns=view.stored_at_ns,
+            outputs=view.outputs,
+            unobserved=view.unobserved,
+            runs_only_python=runs_only_python(launch, {}),
+            earlier_attempt_at_ns=_earlier_attempt_at_ns(live, attempt),
+        )
+        launch = replace(launch, submitted=submitted)
+        is_quiet = are_named_unchanged and not run.differing and self._deps.clock.monotonic_ms() < run.compared_until_ms
+        if is_quiet and not written_sources(launch, named, lambda path: None) and not any(map(is_shell_script, named)):
+            return launch, []
+        copies_count = len(run.entry.copies)
+        try:
+            prepared, unread = await read(partial(self._compare, run, view, launch, named))
+        except OSError as error:
+            self._deps.log.error("cannot read a run's submitted files", run=launch.handle, reason=str(error))
+            return launch, [self._store.path]
+        if len(run.entry.copies) > copies_count:
+            self._save(attempt.workflow, run.entry)
+        return prepared or launch, unread
+
+    def _compare(self, run: _Run, view: TaskView, launch: Launch, named: Sequence[_SubmittedFile]) -> Launch:
+        written = [key_of(visit(path)) for path in written_sources(launch, named, run.stored.text)]
+        run.written[launch.attempt] = written
+        if launch.report_only:
+            return launch
+        _mark_all(visit(self._store.path), written)
+        started_ms = self._deps.clock.monotonic_ms()
+        if started_ms >= run.compared_until_ms:
+            run.differing = self._store.differing(run.stored)
+            ended_ms = self._deps.clock.monotonic_ms()
+            run.compared_until_ms = ended_ms + max(SHARED_FACTOR * (ended_ms - started_ms), MIN_SHARED_MS)
+        return EditedLaunch(launch, view, named, run.differing, run.entry.copies).launch
+
+    async def mixed_versions_doubt(self, attempt: AttemptId, named: Sequence[_SubmittedFile]) -> _Doubt | None:
+        """Return a doubt if a restart or a retry gave a running fan-out other code than its finished items had."""
+        live = self._state.workflows.get(attempt.workflow)
+        run = self._runs.get(attempt.workflow)
+        if live is None or run is None or attempt.task in run.compared_tasks:
+            return None
+        *earlier, current = run.entry.submissions
+        if not earlier or not current.packs or earlier[-1].packs == current.packs or not current.is_midway:
+            return None
+        run.compared_tasks.add(attempt.task)
+        task = live.tasks[attempt.task]
+        before = self.stored_at(live.row, current.since_ms - 1)
+        if before is None or task.row.work_queue or not any(item.state == "succeeded" for item in task.items):
+            return None
+        names, _ = await self._reader.read(
+            lambda: [file.name for file in named if before.text(visit(file.path)) != run.stored.text(file.path)]
+        )
+        text = f"its finished items ran an earlier version of {some(names or ())}; to run them again, retry the task"
+        return new_doubt("kept_result", text) if names else None
+
+    def note_exit(self, attempt: AttemptId) -> None:
+        """Mark the files that an attempt's command writes again, for the runs that were submitted while it ran."""
+        run = self._runs.get(attempt.workflow)
+        if run and (written := run.written.pop(attempt, None)):
+            threading.Thread(target=_mark_all, args=(self._store.path, written), daemon=True).start()
+
+    # -------------------------------------------------------------------------------------------------------- deletion
+
+    def forget(self, workflow: int) -> None:
+        """Unload a run that has ended, unless a retry has already reopened it, and delete its copies of scripts."""
+        if workflow not in self._state.workflows and (run := self._runs.pop(workflow, None)) and run.entry.copies:
+            threading.Thread(target=delete_copies, args=(replace(run.entry),), daemon=True).start()
+            run.entry.copies = []
+
+    async def delete(self, workflows: Sequence[int], runs_dir: str) -> None:
+        """Delete the files of runs that are gone. `runs_dir` is that of their runtime, or "" for the local one."""
+        if self._deps.variables_dir is None:
+            return
+        runs_dir = runs_dir or self._local_runs_dir
+        store = self._store
+        if runs_dir != os.path.dirname(store.path):
+            store = self._other_stores.setdefault(runs_dir, SourceStore(runs_dir, self._local_runs_dir))
+        try:
+            await anyio.to_thread.run_sync(store.delete, workflows, abandon_on_cancel=True)
+        except OSError as error:
+            self._deps.log.error("cannot delete submitted files", path=store.path, reason=str(error))
+
+
+def _mark_all(store: str, keys: Iterable[str]) -> None:
+    with suppress(OSError):  # The disk is full.
+        for key in keys:
+            mark_written(store, key)
+
+
+def _storage_error(error: OSError) -> Unavailable:
+    return Unavailable(f"cannot store the submitted code and settings: {error}", code="storage_full")
+
+
+def _roots(spec: Spec, base_dir: str) -> list[str]:
+    """Return `base_dir`, and the working directories, which its search may not reach."""
+    tasks = islice((*spec.tasks, *spec.finally_tasks), SCANNED_TASKS_COUNT)
+    workdirs = [join_path(base_dir, task.workdir) for task in tasks if task.workdir and isinstance(task.workdir, str)]
+    return list(dict.fromkeys((base_dir, *(path for path in workdirs if "\0" not in path))))[:ROOTS_COUNT]
+
+
+def _outputs(run: _Run, live: LiveWorkflow) -> tuple[str, ...]:
+    """Return the literal paths of a run's artifacts and checkpoints, except those that contain a working directory."""
+    spec = live.dag.spec
+    if run.declared is None or run.declared[0] is not spec:
+        paths = []
+        for task in islice(live.dag.tasks.values(), SCANNED_TASKS_COUNT):
+            if isinstance(task.workdir, str):
+                workdir = join_path(live.row.base_dir, task.workdir)
+                declared = (*artifact_locations(task.env).values(), task.checkpoint.path if task.checkpoint else "")
+                joined = [join_path(workdir, path) for path in declared if isinstance(path, str) and "\0" not in path]
+                paths += [path for path in joined if not is_inside(workdir, path)]
+        run.declared = (spec, tuple(dict.fromkeys(paths))[:OUTPUTS_COUNT])
+    return run.declared[1]
+
+
+def _upstream_periods(run: _Run, live: LiveWorkflow, name: str) -> list[tuple[int, int]]:
+    """Return the time in which the tasks and runs that a task waited for may have written files."""
+    task = live.tasks[name]
+    vertex = task.vertex
+    until_ns = (task.row.opened_at_ms + 1) * MS_NS
+    if vertex.producer or not task.row.opened_at_ms:
+        until_ns = FOREVER_NS
+    if live.row._after_runs:
+        return [(0, until_ns)]
+    if run.entry.first_launch_at_ns and (vertex.spec.needs or vertex.producer or vertex.is_final):
+        return [(run.entry.first_launch_at_ns, until_ns)]
+    return []
+
+
+def _earlier_attempt_at_ns(live: LiveWorkflow, attempt: AttemptId) -> int:
+    """Return a time before the item's earlier attempts in this round began, or 0 if it had none."""
+    if attempt.attempt <= live.tasks[attempt.task].row.attempts_before + 1:
+        return 0
+    return max(live.row.first_attempt_at_ms or 0, live.tasks[attempt.task].row.opened_at_ms) * MS_NS

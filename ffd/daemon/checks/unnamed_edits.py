@@ -1,0 +1,64 @@
+"""Find the edited code and settings that no command leads to, for a retry.
+
+    prep.py reads conf/config.yaml, as Hydra does     `edited_scripts` does not see that file
+
+Any task that runs the project's code may have used such a file. So the files that were stored when the task's result
+was made are compared with the disk. Those that a task may have written, and the workflow's own files, do not count.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+from ffd.core.model import Workflow
+from ffd.core.repeats.source_files import source_of
+from ffd.core.spec import Spec
+from ffd.daemon.checks.submitted_sources import MS_NS, SubmittedSources
+from ffd.host.file_changes.stalls import visit
+from ffd.host.submitted.store import SourceStore
+from ffd.host.submitted.texts import OLDER, TaskView, key_of
+
+FILES_COUNT = 10  # that are reported for one result
+
+
+class UnnamedEdits:
+    """One comparison for an ended run. `named` has the paths that commands lead to, and `specs` its definitions."""
+
+    def __init__(self, sources: SubmittedSources, row: Workflow, named: Iterable[str], specs: Iterable[Spec]) -> None:
+        self._sources = sources
+        self._row = row
+        self._named = set(map(key_of, named))
+        self._workflow_files = workflow_file_names(specs)
+        self._found: dict[int, list[str]] = {}  # by the time at which a set was stored
+
+    def since(self, at_ms: int) -> list[str]:
+        """Return the files that differ from those with which tasks started at `at_ms`. This blocks."""
+        row = self._row
+        view = self._sources.for_result(row, at_ms)
+        if view is None:
+            return []
+        if view.stored_at_ns not in self._found:
+            found = self._found[view.stored_at_ns] = []
+            view.unobserved = ((row.accepted_at_ms * MS_NS, (row.ended_at_ms + 1) * MS_NS),)
+            root = os.path.join(os.path.realpath(visit(row.base_dir)), "")
+            with suppress(OSError):
+                for key in edited_keys(view):
+                    is_known = key in self._named or os.path.basename(key) in self._workflow_files
+                    if not is_known and len(found) < FILES_COUNT:
+                        found.append(key.removeprefix(root))
+        return self._found[view.stored_at_ns]
+
+
+def edited_keys(view: TaskView) -> Iterator[str]:
+    """Yield the stored files that are on the disk with other text, which no task wrote. This blocks."""
+    runs_dir = os.path.dirname(view.stored.store)
+    for key in SourceStore(runs_dir, local_runs_dir=runs_dir).differing(view.stored):  # This reads only the packs.
+        if os.path.exists(key) and view.verdict(key) == OLDER:
+            yield key
+
+
+def workflow_file_names(specs: Iterable[Spec]) -> set[str]:
+    sources = filter(None, map(source_of, specs))
+    return {os.path.basename(name) for files in sources for name in (files.filename, *files.documents)}

@@ -1,0 +1,223 @@
+"""Apply `written_files` and `intermediate_files` to the exits and the cache hits of runs."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from ffd._portable.program_files import has_name
+from ffd.core.cache.reads import upstream_names
+from ffd.core.model import AttemptId
+from ffd.core.reports import _ChangedReads
+from ffd.core.state.apply import State
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.daemon.checks.intermediate_files import changes_by_task, dependents_digest
+from ffd.daemon.checks.reader import FileReader
+from ffd.daemon.checks.write_records import WriteRecords
+from ffd.daemon.checks.written_files import Note, WrittenFiles
+from ffd.host.file_changes.named_paths import TREES_COUNT, Command, Search
+from ffd.host.file_changes.sources import Disk
+from ffd.host.file_changes.stalls import visit
+from ffd.host.read_recorder import CLOCK_TICK_NS
+
+OUTPUTS_COUNT = 5_000  # of one run, watched for what its later tasks do to them
+LAST_ITEMS_COUNT = 32  # In a larger fan-out, the outputs are examined only when the last items end.
+MS_NS = 1_000_000  # An attempt's start is rounded down to milliseconds.
+
+
+class Written(NamedTuple):
+    note: Note
+    left_out: list[str]  # the files beside its outputs that may be data
+    incomplete: list[str]  # the paths that exceed a limit or did not answer
+    inputs: Mapping[str, str] = {}  # the versions of upstream outputs that only seemed to be its own
+
+
+class WriteChecks:
+    """The checks of one leader term. A run's later tasks are searched for outputs in its cached tasks' directories."""
+
+    def __init__(self, state: State, reader: FileReader, directory: Path | None) -> None:
+        self._state = state
+        self._reader = reader
+        self._records = WriteRecords(directory)
+        self._watched: dict[int, dict[str, str]] = {}  # by run and directory, the first cached task that writes there
+        self._outputs: dict[int, dict[tuple[str, str], str]] = {}  # by run, cached task and path, the version
+
+    def concerns(self, attempt: AttemptId) -> bool:
+        current = self._state.current(attempt)
+        if current is None:
+            return False
+        return attempt.workflow in self._watched or _is_cached(current[1]) or self._may_change_outputs(*current[:2])
+
+    def _may_change_outputs(self, live: LiveWorkflow, task: LiveTask) -> bool:
+        return bool(self._outputs.get(live.row.id)) and task.left <= LAST_ITEMS_COUNT
+
+    def forget(self, workflow: int) -> None:
+        self._watched.pop(workflow, None)
+        self._outputs.pop(workflow, None)
+
+    async def record(
+        self, attempt: AttemptId, search: Search, commands: list[Command], logged: Mapping[str, bool]
+    ) -> Written:
+        """Record what an attempt wrote, whether or not it has succeeded."""
+        if (current := self._state.current(attempt)) is None:
+            return Written(Note(), [], [])
+        live, task, _, running = current
+        cache = task.vertex.spec.cache if _is_cached(task) else None
+        files = WrittenFiles(self._records, live, attempt.task, is_gang=len(running.places) > 1)
+        of_others = [name for name, first in self._watched.get(attempt.workflow, {}).items() if first != attempt.task]
+        on_disk = Search(Disk(live.row.base_dir or "/"))
+        presumed: set[str] = set()
+        earlier: set[str] = set()
+
+        def examine() -> Written:
+            written = Written(Note(), [], [])
+            for command in commands:
+                for directory in of_others:
+                    with suppress(OSError):
+                        times = (search if search.covers(directory) else on_disk).file_times(directory)
+                        files.note_changes(directory, times, command, logged, search.text_of(command))
+                if cache is None:
+                    continue
+                writes = files.note_outputs(written.note, attempt.item, search, command, logged)
+                presumed.update(set(writes.presumed).difference(writes.named))
+                unlogged = written.note.written.keys() - logged.keys()
+                earlier.update(path for path in unlogged if _precedes_start(live.row.base_dir, path, command))
+                for directory, times in writes.directories.items():
+                    if directory not in of_others:
+                        files.note_changes(directory, times, command, logged, None)
+                    if cache._follows_inputs:
+                        written.left_out.extend(files.note_data(written.note, directory, times, command))
+                written.incomplete.extend(name for name in writes.truncated if written.note.data.get(name))
+            return written
+
+        if self._may_change_outputs(live, task):
+            await self._note_later_use(live, task, search, commands, logged)
+        written, unread = await self._reader.read(examine)
+        written = written or Written(Note(), [], [])
+        written.incomplete.extend(unread)
+        self._watch(attempt.workflow, attempt.task, [written.note])
+        if presumed and self._runs_elsewhere(live, attempt.task):  # They may be that run's unfinished files.
+            written.note.written = {path: text for path, text in written.note.written.items() if path not in presumed}
+        inputs = self._upstream_outputs(live, attempt.task, written.note.written, logged)
+        if cache is not None and not cache.key:  # With a key, what the run's other tasks write does not count.
+            inputs |= {path: text for path, text in written.note.written.items() if path in earlier}
+        foreign = earlier.union(inputs)
+        written.note.written = {path: text for path, text in written.note.written.items() if path not in foreign}
+        self._watch_outputs(live, attempt.task, written.note.written)
+        return written._replace(inputs=inputs)
+
+    def _upstream_outputs(
+        self, live: LiveWorkflow, task: str, versions: Mapping[str, str], logged: Mapping[str, bool]
+    ) -> dict[str, str]:
+        """Return the files that are as an upstream task left them. File times are too coarse to show that."""
+        watched = self._outputs.get(live.row.id, {})
+        upstream = upstream_names(live.dag, task) if versions and watched else ()
+        return {
+            path: text
+            for path, text in versions.items()
+            if path not in logged and any(watched.get((name, path)) == text for name in upstream)
+        }
+
+    async def _note_later_use(
+        self, live: LiveWorkflow, task: LiveTask, search: Search, commands: list[Command], logged: Mapping[str, bool]
+    ) -> None:
+        """Record what an attempt of `task` has done to the outputs of the run's cached results."""
+        watched = self._outputs[live.row.id]
+        by_writer: dict[str, dict[str, str]] = {}
+        for (writer, path), version in watched.items():
+            if writer in live.tasks:
+                by_writer.setdefault(writer, {})[path] = version
+        disk = Disk(live.row.base_dir or "/")
+
+        def examine() -> list[tuple[str, str]]:
+            text = "\n".join(map(search.text_of, commands))
+            settled = []
+            for writer, outputs in by_writer.items():
+                changes = changes_by_task(disk, outputs, text, logged, commands[0].started_ns)
+                if not changes:
+                    continue
+                files = WrittenFiles(self._records, live, writer)
+                if writer == task.vertex.spec.name:  # An item saw the unfinished files of another.
+                    files.note_later_use([path for path in changes if changes[path] == "deleted"], is_taken_over=True)
+                else:
+                    # Each run of an uncached task would add to the file again.
+                    using_up = ("deleted", "updated") if _is_cached(task) else ("deleted",)
+                    used_up = [path for path in changes if changes[path] in using_up]
+                    files.note_later_use(used_up, used_up_by=dependents_digest(live, writer))
+                    files.note_later_use([path for path in changes if changes[path] == "replaced"], is_taken_over=True)
+                settled += [(writer, path) for path in changes]
+            return settled
+
+        settled, _ = await self._reader.read(examine)
+        for key in settled or ():
+            watched.pop(key, None)
+
+    def _watch_outputs(self, live: LiveWorkflow, task: str, versions: Mapping[str, str]) -> None:
+        if versions and live.row.id in self._state.workflows:
+            watched = self._outputs.setdefault(live.row.id, {})
+            for path, version in versions.items():
+                if len(watched) < OUTPUTS_COUNT or (task, path) in watched:
+                    watched[task, path] = version
+
+    async def stop_excusing(self, live: LiveWorkflow, task: str, paths: Iterable[str]) -> None:
+        """Make the next lookup of `task` miss if these outputs are still used up."""
+        await self._reader.read(lambda: WrittenFiles(self._records, live, task).note_later_use(paths))
+
+    def _runs_elsewhere(self, live: LiveWorkflow, name: str) -> bool:
+        """Return whether another run from the same project and directory is running a task of this name."""
+        place = (live.row.project, live.row.base_dir)
+        return any(
+            item.live is not None and item.live.running_at_ms
+            for other in self._state.workflows.values()
+            if other is not live and name in other.tasks and (other.row.project, other.row.base_dir) == place
+            for item in other.tasks[name].items
+        )
+
+    async def changes(
+        self, live: LiveWorkflow, task: str, texts: Mapping[int, str]
+    ) -> tuple[dict[int, _ChangedReads], dict[int, list[str]]]:
+        """Compare the encoded notes of a task's cached results with the present files.
+
+        Return, by item, the changes and the used-up outputs, which matter only if a task that needs them runs.
+        """
+        if not texts:
+            return {}, {}
+        notes = {item: Note.decode(text) for item, text in texts.items()}
+        self._watch(live.row.id, task, notes.values())
+        files = WrittenFiles(self._records, live, task)
+        digest = dependents_digest(live, task)
+        found, unread = await self._reader.read(lambda: files.changes(notes, digest), math.inf)
+        used_up = {}
+        for item, note in notes.items():
+            if paths := sorted(files.used_up.intersection(note.written)):
+                used_up[item] = paths
+            self._watch_outputs(live, task, {path: text for path, text in note.written.items() if path not in paths})
+        return found or dict.fromkeys(notes, _ChangedReads(unchecked=tuple(unread))), used_up
+
+    def _watch(self, workflow: int, task: str, notes: Iterable[Note]) -> None:
+        for directory in (directory for note in notes for directory in note.data):
+            if workflow in self._state.workflows and len(self._watched.setdefault(workflow, {})) < TREES_COUNT:
+                self._watched[workflow].setdefault(directory, task)
+
+
+def _precedes_start(base_dir: str, path: str, command: Command) -> bool:
+    """Return whether a file that another task names has changed in the clock tick before `command` started.
+
+    File times are coarse, so the search for a task's outputs includes that tick, in which an upstream task has ended.
+    """
+    if path in command.excluded or not has_name(command.other_commands, os.path.basename(path)):
+        return False
+    try:
+        changed_ns = os.stat(visit(os.path.join(base_dir, path))).st_ctime_ns
+    except OSError:
+        return False
+    return 0 <= changed_ns - command.started_ns < CLOCK_TICK_NS + MS_NS
+
+
+def _is_cached(task: LiveTask) -> bool:
+    spec = task.vertex.spec
+    return spec.cache is not None and not spec.resolves_python and task.row.work_queue is None

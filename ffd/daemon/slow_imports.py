@@ -1,0 +1,79 @@
+"""The imports that functions defer, so that short commands start quickly.
+
+* `DAEMON_MODULES` compile workflows and run tasks. `ffd ls` and `ffd logs` read the saved state without them.
+* `PACKAGES` serve a daemon's first log message or first call from a task. A short `ffd run` does not load them.
+* `RARE_MODULES` serve requests that most runs never make. A short `ffd run` does not load them either.
+
+A daemon loads all in advance. Later, an import would block the event loop, and could fail for lack of file descriptors
+or because pip is replacing the package. When you defer an import, add its module here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+
+DAEMON_MODULES = (
+    "ffd.api.operations.schedules",
+    "ffd.api.operations.users",
+    "ffd.api.submit.submission",
+    "ffd.daemon.app",
+    "ffd.daemon.backend.explanations",
+    "ffd.daemon.backend.service_phases",
+    "ffd.daemon.checks.run_checks",
+    "ffd.daemon.execution.executor",
+    "ffd.daemon.jobs.schedule_runner",
+    "ffd.daemon.queries.gpu_sampler",
+    "ffd.daemon.queries.tenant_metrics",
+    "ffd.daemon.write_path.controller",
+    "ffd.compiler.source.used_documents",
+    "ffd.compiler.compile",
+    "ffd.compiler.schema",
+    "ffd.views.explain.answers",
+    "ffd.views.explain.recovery",
+    "ffd.core.handlers.attention",
+    "ffd.core.handlers.control",
+    "ffd.core.handlers.submit",
+    "ffd.core.scheduler.demand",
+    "ffd.views.cluster",
+    "ffd.views.gpu_map",
+    "ffd.views.pending",
+    "ffd.views.reserved_gpus",
+    "ffd.views.unallocated_gpus",
+    "ffd.views.why",
+    "numpy",
+    "prometheus_client",
+)
+PACKAGES = ("jwt", "structlog")
+RARE_MODULES = (
+    "ffd.api.operations.schedule_upgrade",
+    "ffd.api.submit.run_inputs",
+    "ffd.daemon.backend.diff.run_diff",
+    "ffd.daemon.backend.tags",
+    "ffd.views.quota_preview",
+    "ffd.views.run_artifacts",
+)
+DELAY_S = 2.0
+
+
+def load_daemon_modules() -> None:
+    for name in DAEMON_MODULES:
+        import_module(name)
+
+
+def preload() -> None:
+    for name in (*PACKAGES, *RARE_MODULES):
+        import_module(name)
+
+
+@contextmanager
+def preloading_later() -> Iterator[None]:
+    """Import the packages and the rare modules in a thread if the block lasts longer than `DELAY_S`."""
+    loop = asyncio.get_running_loop()
+    timer = loop.call_later(DELAY_S, loop.run_in_executor, None, preload)
+    try:
+        yield
+    finally:
+        timer.cancel()

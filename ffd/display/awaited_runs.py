@@ -1,0 +1,30 @@
+"""Describe the runs that a workflow waits for (`after`), and those that its inputs came from."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ffd.core.text import some
+
+if TYPE_CHECKING:
+    from ffd.core.pages import InputPage, WorkflowPage
+
+LISTED_INPUTS_COUNT = 10
+
+
+def start_text(page: WorkflowPage) -> str:
+    if len(page.after_runs) > 1:
+        return f"{page.handle} starts when {', '.join(page.after_runs[:-1])} and {page.after_runs[-1]} have succeeded"
+    return f"{page.handle} starts when {page.after} has succeeded"
+
+
+def after_text(page: WorkflowPage) -> str:
+    """List the runs, with the state of the one that decides, and say where the files are."""
+    runs = [f"{run} ({page.after_state})" if run == page.after else run for run in page.after_runs or (page.after,)]
+    return "; ".join(filter(None, (", ".join(runs), page.after_files)))
+
+
+def inputs_text(inputs: Sequence[InputPage]) -> str:
+    """Return a text such as `run:lm@prod/train/model from lm.7 by ana`, or "" without such inputs."""
+    return some([f"{each.reference} from {each.handle} by {each.by}" for each in inputs], LISTED_INPUTS_COUNT)

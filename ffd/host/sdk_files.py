@@ -1,0 +1,137 @@
+"""The files of the standalone SDK, which needs Python 3.9 and no other package.
+
+`ffd sdk --copy` and the local runtime write them to a directory. The Kubernetes runtime mounts them into pods.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import io
+import marshal
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from importlib.util import MAGIC_NUMBER, source_hash
+from pathlib import Path
+
+import msgspec
+
+from ffd.errors import WrongSettings
+from ffd.host.atomic_file import replace_file
+
+PARTS = ("__init__.py", "aio.py", "errors.py", "py.typed", "sdk", "_runner", "_portable")
+LEFT_OUT = (
+    "__pycache__",
+    "transport.py",  # gRPC needs dependencies and generated code, so copies use HTTP
+    "local_daemon.py",  # only `installed` and the CLI use it
+    "installed",  # starts the code of the CLI
+)
+# The files that define public names. They keep their docstrings in the archive, for `help(ffd.task)`.
+DOCUMENTED = re.compile(r"(sdk/)?\w+\.py|sdk/_authoring/(builder|pickled|workflows)\.py")
+# A string literal, which is group 1, or a comment. A regular expression is enough, because the SDK is Python 3.9 code,
+# in which an f-string cannot contain its own quotes.
+STRING_OR_COMMENT = re.compile(rb"""(("{3}|'{3}|"|')(?:\\.|[^\\])*?\2)|[ ]*+#[^\n]*""", re.DOTALL)
+UNCHECKED_HASH = b"\x01\0\0\0"  # the flags of a .pyc file that is valid without a look at its source (PEP 552)
+# The files that a task's processes commonly import as they start. The bytecode of all files would fill a ConfigMap.
+PRECOMPILED = re.compile(
+    r"errors|.*/__init__|_portable/(addresses|buckets|checkpoint_dir|contexts|keepalive|process_tree|stack_signal)"
+    r"|_portable/address_order|_portable/masker|_portable/non_finite|_portable/report_lines"
+    r"|_portable/tcp|_portable/work_queue"
+    r"|_runner/((?!service_)\w+|sidecar/(directory_check|environment|private_output|relay|spool))"
+    r"|_runner/artifacts/failure_store"
+    r"|_runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"
+    r"|sdk/(call|context|errors|pinning|retry|target|task|values|task_api/(files|lines|masking|session|stop))"
+    r"|sdk/(blobs/(?!transfer|local_inputs).*|http/(?!http1).*|reporting/.*)"
+    r"|sdk/(snapshots/(archive|import_path)|results/(artifacts|stored_input))"
+)
+
+
+def sdk_files() -> dict[str, bytes]:
+    """Return the contents of the SDK's files in a stable order, keyed by path relative to the `ffd` package."""
+    package_dir = Path(__file__).parents[1]
+    # A part is a package or a single file. For a file, `rglob` finds nothing.
+    paths = [path for name in PARTS for path in sorted((package_dir / name).rglob("*.py")) or [package_dir / name]]
+    paths += [path for name in ("_runner", "_portable") for path in sorted((package_dir / name).rglob("*.sh"))]
+    paths = [path for path in paths if path.name not in LEFT_OUT and path.parent.name not in LEFT_OUT]
+    own = {str(path.relative_to(package_dir)): path.read_bytes() for path in paths}
+    return own | _tomli_files()
+
+
+def content_digest(files: dict[str, bytes]) -> str:
+    """Return a short digest of the names and contents of `files`, which names the directory of their copy."""
+    return hashlib.sha256(msgspec.msgpack.encode(files)).hexdigest()[:12]
+
+
+def write_copy(directory: Path, files: Mapping[str, bytes]) -> None:
+    """Write the `files` that are missing or damaged in `directory`, read-only. Several processes may do so at once."""
+    for name, content in files.items():
+        path = directory / name
+        if path.exists() and path.read_bytes() == content:  # A crash may have left a file incomplete.
+            continue
+        path.parent.mkdir(parents=True, exist_ok=True)
+        replace_file(path, content, durable=False)
+        path.chmod(0o444)
+
+
+def sdk_archive(files: Mapping[str, bytes]) -> bytes:
+    """Return a zip archive of `sdk_files()`, with bytecode for this Python version (see `archive_import`).
+
+    Comments and the docstrings of internal files are left out, so that the archive fits in a ConfigMap.
+    Equal code can be serialized differently, so identify an archive by its sources and `MAGIC_NUMBER`.
+    """
+    import zipfile  # slow import
+
+    packed = io.BytesIO()
+    with zipfile.ZipFile(packed, "w") as archive:
+        for name, source in files.items():
+            if name.endswith(".py") and not DOCUMENTED.fullmatch(name):
+                source = _without_docstrings(source)
+            if name.endswith(".py") and not name.startswith("_tomli/"):  # tomli's comments state its license.
+                source = STRING_OR_COMMENT.sub(rb"\1", source)
+            archive.writestr(zipfile.ZipInfo(f"ffd/{name}"), source, zipfile.ZIP_DEFLATED, 9)
+            if PRECOMPILED.fullmatch(name.removesuffix(".py")):
+                level = 0 if DOCUMENTED.fullmatch(name) else 2  # 2 leaves out assertions
+                code = marshal.dumps(compile(source, name, "exec", dont_inherit=True, optimize=level))
+                content = MAGIC_NUMBER + UNCHECKED_HASH + source_hash(source) + code
+                archive.writestr(zipfile.ZipInfo(f"ffd/{_cache_path(name)}"), content, zipfile.ZIP_DEFLATED, 9)
+    return packed.getvalue()
+
+
+def _without_docstrings(source: bytes) -> bytes:
+    """Empty each docstring. All code keeps its line number, so a traceback from a pod matches the installed files."""
+    lines = source.splitlines(keepends=True)
+    for docstring in _docstrings(ast.parse(source)):
+        first, last = docstring.lineno - 1, (docstring.end_lineno or docstring.lineno) - 1
+        before, after = lines[first][: docstring.col_offset], lines[last][docstring.end_col_offset :]
+        lines[first : last + 1] = [before + b'""' + after, *[b"\n"] * (last - first)]
+    return b"".join(lines)
+
+
+def _docstrings(scope: ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[ast.stmt]:
+    if ast.get_docstring(scope, clean=False):
+        yield scope.body[0]
+    for statement in scope.body:
+        if isinstance(statement, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+            yield from _docstrings(statement)
+
+
+def _cache_path(name: str) -> Path:
+    """Return the default place of a file's bytecode, whatever this process's options and PYTHONPYCACHEPREFIX are."""
+    return Path(name).parent / "__pycache__" / f"{Path(name).stem}.{sys.implementation.cache_tag}.pyc"
+
+
+def _tomli_files() -> dict[str, bytes]:
+    """Return the installed tomli's source and license as the package `ffd._tomli`, without its compiled modules."""
+    from importlib.metadata import PackageNotFoundError, distribution  # slow import
+
+    try:
+        tomli = distribution("tomli")
+    except PackageNotFoundError:
+        hint = "install ffd again, e.g. with `pip install -e .` after a `git pull`"
+        raise WrongSettings("ffd needs the package tomli, which is not installed", hint=hint) from None
+    sources = sorted(Path(str(tomli.locate_file("tomli"))).glob("*.py"))
+    files = {f"_tomli/{path.name}": path.read_bytes() for path in sources}
+    if license_text := tomli.read_text("licenses/LICENSE") or tomli.read_text("LICENSE"):
+        files["_tomli/LICENSE"] = license_text.encode()
+    return files

@@ -1,0 +1,56 @@
+"""Read what a run's labels say about ranking its trials, as in `ffd-maximize: train.accuracy`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from ffd.core.metric_names import distinct_metrics, output_name
+from ffd.core.spec import _MAXIMIZE_LABEL, _MINIMIZE_LABEL
+
+EXTREMES = {"_min": min, "_max": max}  # by the suffix of an output's name
+
+
+class Objective(NamedTuple):
+    """The output by which a run's trials are ranked."""
+
+    task: str
+    output: str
+    is_maximized: bool
+
+    @property
+    def key(self) -> str:
+        """The output's name in a list of runs."""
+        return f"{self.task}.{self.output}"
+
+
+def find_objective(labels: Mapping[str, str]) -> Objective | None:
+    """Return the objective that the labels name. As in the daemon, `ffd-minimize` wins if there are both."""
+    task, _, output = labels.get(_MINIMIZE_LABEL, labels.get(_MAXIMIZE_LABEL, "")).partition(".")
+    if not output:
+        return None
+    return Objective(task, output, is_maximized=_MINIMIZE_LABEL not in labels)
+
+
+def source_metric(output: str, metrics: Mapping[str, object]) -> str:
+    """Return the metric from which a successful task would take `output`, or "" if none or several fit.
+
+    For example, `Loss/val` feeds `loss_val` and `loss_val_min`. So does `fit/Loss/val`, if no name fits better.
+    """
+    for wanted in (output, output[:-4]) if output[-4:] in EXTREMES else (output,):
+        if wanted in metrics:
+            return wanted
+        matches = [name for name in metrics if output_name(name) == wanted]
+        matches = matches or [name for name in distinct_metrics([metrics]) if _is_in_directory(name, wanted)]
+        if matches:
+            return matches[0] if len(matches) == 1 else ""
+    return ""
+
+
+def _is_in_directory(metric: str, output: str) -> bool:
+    return metric[: -len(output)].endswith("/") and output_name(metric[-len(output) :]) == output
+
+
+def incomplete_mark(output: str) -> str:
+    """Return the mark of a last report that stands in for `output`. For `loss_min`, it need not be the minimum."""
+    return "(last value)" if output[-4:] in EXTREMES else "(so far)"

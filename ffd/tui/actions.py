@@ -1,0 +1,328 @@
+"""Dashboard actions that modify workflows, tasks and nodes, including the fixes that `ffd why` suggests.
+
+Each action requires a permission (as reported by `whoami`), prompts the user once, and returns a result. A result
+with warnings has several lines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from rich.text import Text
+
+from ffd.core.model import TERMINAL
+from ffd.core.pages import DrainPage, Explain, NodePage, RetryPage, TaskPage, WorkflowPage
+from ffd.display import formatting, terminal
+from ffd.display.budgets import awaited_after_drain
+from ffd.display.changed_run import changed_run_text
+from ffd.display.notices import wish_text
+from ffd.errors import Refusal
+from ffd.tui import state_styles as _state_styles
+
+if TYPE_CHECKING:
+    from ffd.client.client import Client
+    from ffd.core.commands import Done, NodesMarked
+
+STOPS_SHOWN = 8
+MIB = 1 << 20
+
+
+class Action(NamedTuple):
+    """An operation that the user can perform on the selected row by pressing a key.
+
+    Attributes:
+        key: The key that triggers the action.
+        name: The label in the key bar, which also identifies the action.
+        verb: The permission that the action requires.
+        is_possible: Returns whether the action applies to the row.
+        question: Returns the prompt for the row.
+        act: Performs the action, given the client, the row, and the user's input or the preview that they confirmed.
+            Returns a result message.
+        preview: Returns dry-run output to show with the prompt.
+        is_typed: Whether the prompt asks for text instead of yes or no.
+    """
+
+    key: str
+    name: str
+    verb: str
+    is_possible: Callable[[Any], bool]
+    question: Callable[[Any], str]
+    act: Callable[[Client, Any, str], Awaitable[str]]
+    preview: Callable[[Client, Any], Awaitable[Sequence[Text]]] | None = None
+    is_typed: bool = False
+
+
+def with_warnings(result: str, warnings: Sequence[str]) -> str:
+    """Add a line for each warning to the result of an action."""
+    return "\n".join((result, *(f"warning: {warning}" for warning in warnings)))
+
+
+async def _run_result(client: Client, done: Done) -> str:
+    return with_warnings(await changed_run_text(client, done), done.preemptions)
+
+
+def _node_result(marked: NodesMarked, state: str) -> str:
+    count = marked.stopping_count
+    stopping = ""
+    if count == 1:
+        stopping = "; 1 attempt is being stopped"
+    elif count:
+        stopping = f"; {count} attempts are being stopped"
+    return f"{', '.join(formatting.node_results(marked, state))}{stopping}"
+
+
+async def _cancel(client: Client, page: WorkflowPage, typed: str) -> str:
+    done = await client.cancel(str(page.id), if_round=page.round)
+    return f"{done.handle} {formatting.state(done.state, 'cancelled')}"
+
+
+async def _notify(client: Client, page: WorkflowPage, typed: str) -> str:
+    return wish_text(await client.notify(str(page.id)))
+
+
+async def _suspend(client: Client, page: WorkflowPage, typed: str) -> str:
+    return await _run_result(client, await client.suspend(str(page.id), if_round=page.round))
+
+
+async def _resume(client: Client, page: WorkflowPage, typed: str) -> str:
+    return await _run_result(client, await client.resume(str(page.id), if_round=page.round))
+
+
+async def _retry(client: Client, page: WorkflowPage, confirmed: str) -> str:
+    """Retry a run. It may discard results, or keep outdated ones, only if the current preview was confirmed."""
+    preview = await client.preview_retry(str(page.id))
+    is_current = confirmed == "\n".join(line.plain for line in _retry_lines(preview))
+    may_lose = is_current and bool(preview.lost or preview.lost_checkpoints or preview.older_code)
+    return await _run_result(client, await client.retry(str(page.id), if_round=page.round, may_lose=may_lose))
+
+
+def _retry_lines(preview: RetryPage) -> list[Text]:
+    return [_state_styles.line(line) for line in formatting.retry_lines(preview)]
+
+
+async def _preview_retry(client: Client, page: WorkflowPage) -> Sequence[Text]:
+    return _retry_lines(await client.preview_retry(str(page.id)))
+
+
+async def _set_priority(client: Client, page: WorkflowPage, typed: str) -> str:
+    if not typed.isdecimal():
+        raise Refusal(f"priority must be an integer from 0 to 1000, got {typed!r}")
+    done = await client.set_priority(str(page.id), int(typed))
+    return with_warnings(f"{page.handle} now has priority {typed}", done.preemptions)
+
+
+class SelectedTask(NamedTuple):
+    """The selected task and the workflow that it belongs to."""
+
+    workflow: WorkflowPage
+    page: TaskPage
+
+    @property
+    def label(self) -> str:
+        return f"{self.workflow.handle}/{self.page.name}"
+
+
+async def _approve(client: Client, task: SelectedTask, typed: str) -> str:
+    done = await client.approve(str(task.workflow.id), task.page.name, if_round=task.workflow.round)
+    return with_warnings(f"{task.label} approved", done.preemptions)
+
+
+async def _reject(client: Client, task: SelectedTask, typed: str) -> str:
+    await client.approve(str(task.workflow.id), task.page.name, reject=True, reason=typed, if_round=task.workflow.round)
+    return f"{task.label} rejected"
+
+
+async def _restart(client: Client, task: SelectedTask, typed: str) -> str:
+    done = await client.restart(str(task.workflow.id), task.page.name, if_round=task.workflow.round)
+    state = "paused" if done.state == "suspended" else "restarting"
+    return with_warnings(f"{task.label} {state}", (*done.warnings, *done.preemptions))
+
+
+async def _cordon(client: Client, page: NodePage, typed: str) -> str:
+    return _node_result(await client.cordon([page.name], why=typed), "cordoned")
+
+
+async def _uncordon(client: Client, page: NodePage, typed: str) -> str:
+    return _node_result(await client.uncordon([page.name]), "open")
+
+
+async def _drain(client: Client, page: NodePage, typed: str) -> str:
+    return _node_result(await client.drain([page.name]), "drained")
+
+
+async def _preview_drain(client: Client, page: NodePage) -> Sequence[Text]:
+    return list(_drain_preview_lines(await client.preview_drain([page.name])))
+
+
+def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
+    if not page.stops:
+        yield _state_styles.line("no tasks are running on this node")
+    for stop in page.stops[:STOPS_SHOWN]:
+        lost = f"loses {terminal.duration(stop.lost_ms)} of work" + ("" if stop.has_checkpoint else ", no checkpoint")
+        destination = (
+            f"can move to {formatting.truncated_list(stop.elsewhere, 2)}"
+            if stop.elsewhere
+            else f"would wait for {awaited_after_drain(stop)}"
+        )
+        name = formatting.attempt(stop) if stop.workflow else "another project's task"
+        yield _state_styles.line(f"stops {name}: {lost}; {destination}")
+    if len(page.stops) > STOPS_SHOWN:
+        yield _state_styles.line(f"and {len(page.stops) - STOPS_SHOWN} more")
+
+
+def run_label(page: WorkflowPage) -> str:
+    """Format a workflow's name with its project, because a name such as `train.3` is unique only within a project."""
+    return f"{page.handle} ({page.project})"
+
+
+def owner_note(subject: object, user: str) -> str:
+    """Name the owner if `subject` is another user's run, or a task of one. Otherwise, return ""."""
+    run = subject.workflow if isinstance(subject, SelectedTask) else subject
+    owner = getattr(run, "by", "")  # A node has no owner.
+    return f"{owner}'s run" if owner and owner != user else ""
+
+
+WORKFLOW_ACTIONS = (
+    Action(
+        "x", "cancel", "cancel", lambda page: page.state not in TERMINAL and not page.verdict,
+        lambda page: f"Cancel {run_label(page)}? Running tasks will be stopped.", _cancel,
+    ),
+    Action(
+        "s", "suspend", "suspend", lambda page: page.state == "running",
+        lambda page: f"Suspend {run_label(page)}? Running tasks continue, but no new tasks start.", _suspend,
+    ),
+    Action(
+        "s", "resume", "resume", lambda page: page.state == "suspended",
+        lambda page: f"Resume {run_label(page)}?", _resume,
+    ),
+    Action(
+        "r", "retry", "retry", lambda page: page.state in ("failed", "cancelled"),
+        lambda page: f"Retry {run_label(page)}?", _retry, _preview_retry,
+    ),
+    Action(
+        "e", "priority", "set_priority", lambda page: page.state not in TERMINAL,
+        lambda page: f"new priority for {page.handle} (0-1000, now {page.priority}; can stop running tasks)",
+        _set_priority, is_typed=True,
+    ),
+    Action(
+        "b", "notify me", "notify", lambda page: page.state not in TERMINAL,
+        lambda page: f"Get a message when {run_label(page)} starts, has a problem or ends?", _notify,
+    ),
+)  # fmt: skip
+TASK_ACTIONS = (
+    Action(
+        "a", "approve", "approve", lambda task: task.page.state == "unapproved",
+        lambda task: f"Approve {task.label} and allow it to start?", _approve,
+    ),
+    Action(
+        "A", "reject", "approve", lambda task: task.page.state == "unapproved",
+        lambda task: f"reason for rejecting {task.label} (visible to other users)", _reject, is_typed=True,
+    ),
+    Action(
+        "R", "restart", "restart", lambda task: task.page.state in ("launching", "running", "backoff"),
+        lambda task: f"Restart {task.label}? Work since its last checkpoint is lost.", _restart,
+    ),
+)  # fmt: skip
+NODE_ACTIONS = (
+    Action(
+        "u", "cordon", "cordon",
+        lambda page: page.state in ("ready", "probation") and not getattr(page, "streak", None),
+        lambda page: f"Cordon {page.name}? Its running tasks continue, but it gets no new tasks.", _cordon,
+    ),
+    Action(
+        "u", "uncordon", "uncordon",
+        lambda page: page.state in ("cordoned", "draining", "quarantined") or bool(getattr(page, "streak", None)),
+        lambda page: f"Uncordon {page.name} so that it accepts new tasks?", _uncordon,
+    ),
+    Action(
+        "D", "drain", "drain", lambda page: page.state not in ("draining", "lost"),
+        lambda page: f"Drain {page.name}? Its tasks will be stopped and restarted elsewhere.", _drain, _preview_drain,
+    ),
+    Action(
+        "U", "cordon with reason", "cordon", lambda page: page.state in ("ready", "probation"),
+        lambda page: f"reason for cordoning {page.name} (visible to other users)", _cordon, is_typed=True,
+    ),
+)  # fmt: skip
+
+
+# ---------------------------------------------------------------------------------------- fixes suggested by `ffd why`
+
+
+class Remedy(NamedTuple):
+    """A fix suggested by `ffd why` that the dashboard can apply, such as raising a priority.
+
+    Suggestions that require editing the workflow file or adding nodes cannot be applied from the dashboard.
+    """
+
+    question: str
+    verb: str  # the required permission
+    apply: Callable[[Client, str], Awaitable[str]]  # takes the client and a workflow reference
+
+
+def remedies(page: Explain) -> dict[int, Remedy]:
+    """Return the fixes suggested by `ffd why` that the dashboard can apply, keyed by hint number (starting at 1).
+
+    `page` is the daemon's explanation. It lists the suggested changes in `what_ifs`, and the advice shown to the user
+    in `hints`. The first hints describe those changes in the same order, so change N belongs to hint N.
+    """
+    by_number = {}
+    for number, what_if in enumerate(page.what_ifs, start=1):
+        keys = {change.partition("=")[0].partition(".")[0] for change in what_if.changes}
+        if what_if.outcome == "starts" and len(keys) == 1 and (key := keys.pop()) in APPLY:
+            permission, apply = APPLY[key]
+            question = f"Set {' and '.join(what_if.changes)}? {page.subject} would start now."
+            question += " This can stop running tasks." if key in ("priority", "quota") else ""
+            by_number[number] = Remedy(question, permission, _with_changes(apply, what_if.changes))
+    return by_number
+
+
+def _with_changes(apply: Apply, changes: Sequence[str]) -> Callable[[Client, str], Awaitable[str]]:
+    async def apply_all(client: Client, ref: str) -> str:
+        warnings: list[str] = []
+        for change in changes:
+            key, _, value = change.partition("=")
+            warnings += await apply(client, ref, key, value)
+        return with_warnings(f"applied {' and '.join(changes)}", warnings)
+
+    return apply_all
+
+
+async def _apply_priority(client: Client, ref: str, key: str, value: str) -> Sequence[str]:
+    return (await client.set_priority(ref, int(value))).preemptions
+
+
+async def _apply_uncordon(client: Client, ref: str, key: str, value: str) -> Sequence[str]:
+    await client.uncordon([value])
+    return ()
+
+
+async def _apply_quota(client: Client, ref: str, key: str, value: str) -> Sequence[str]:
+    """Raise the quotas that apply to the workflow `ref` by the amount that `ffd why` suggested.
+
+    `key` names the resource, e.g. `quota.gpus`, and `value` is the increase, e.g. `+8`.
+
+    This raises the nominal quota (the amount usable without borrowing) at every level of the project's path. For the
+    project `research/llm`, these levels are the tenants `/`, `research` and `research/llm`. Tenants that have no
+    nominal quota for the resource are skipped.
+    """
+    resource = key.removeprefix("quota.")
+    increase = int(value[1:-2]) * MIB if value.endswith("Mi") else int(value[1:])
+    levels = (await client.get(ref)).project.split("/")
+    for depth in range(len(levels) + 1):
+        tenant = "/".join(levels[:depth]) or "/"
+        for quota in await client.quotas(tenant):
+            if quota.tenant == tenant and quota.resource == resource and quota.nominal is not None:
+                nominal = quota.nominal + increase
+                await client.set_quota(
+                    tenant, {resource: {"nominal": int(nominal) if nominal == int(nominal) else nominal}}
+                )
+    return ()
+
+
+Apply = Callable[["Client", str, str, str], Awaitable[Sequence[str]]]  # returns the warnings
+APPLY: dict[str, tuple[str, Apply]] = {  # change key -> (required permission, function that applies the change)
+    "priority": ("set_priority", _apply_priority),
+    "uncordon": ("uncordon", _apply_uncordon),
+    "quota": ("set_quota", _apply_quota),
+}

@@ -1,0 +1,299 @@
+"""The six views of a workflow (tasks, graph, timeline, events, outputs and source), and a task's item list."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from rich.text import Text
+from textual.binding import Binding
+from textual.content import Content
+
+from ffd.core.model import TERMINAL
+from ffd.core.pages import TaskPage, WorkflowPage
+from ffd.display import details, document, formatting, terminal
+from ffd.display.gang_events import GangEvents
+from ffd.display.refs import Target, format_ref
+from ffd.errors import FfdError, Refusal
+from ffd.tui import lists as _lists
+from ffd.tui import state_styles as _state_styles
+from ffd.tui.actions import TASK_ACTIONS, WORKFLOW_ACTIONS, Action, SelectedTask
+from ffd.tui.screens.frame import Frame, action_bindings
+from ffd.tui.screens.item_rows import ItemRows
+from ffd.tui.screens.live_list import LiveList, Rows
+from ffd.tui.screens.pager import Pager
+from ffd.tui.screens.report import Report, facts
+from ffd.tui.widgets import graph, timeline
+from ffd.tui.widgets.bars import Part
+from ffd.tui.widgets.log import Entry
+
+if TYPE_CHECKING:
+    from ffd.client.client import Client
+
+MAX_GRAPH_TASKS = 1_000  # maximum number of tasks in a graph or timeline
+OUTPUT_CHARS = 2_000  # display limit per output, because a large fan-out produces long lists
+DESCRIPTION_COLUMNS = 50
+VIEWS = ("tasks", "graph", "timeline", "events", "outputs", "source")
+
+
+class WorkflowScreen(Frame):
+    """The base class for the views of one workflow.
+
+    `chosen` is the name of the selected task, which is preserved when the user switches views.
+    """
+
+    BINDINGS = [
+        *action_bindings(WORKFLOW_ACTIONS),
+        *(
+            Binding(str(number), f"side('{side}')", "views", key_display="1-6", tooltip=side)
+            for number, side in enumerate(VIEWS, start=1)
+        ),
+    ]
+    actions: ClassVar[tuple[Action, ...]] = WORKFLOW_ACTIONS
+    side = "tasks"
+
+    def __init__(self, workflow: WorkflowPage, chosen: str = "") -> None:
+        self.workflow = workflow
+        self.chosen = chosen
+        super().__init__()
+        self.crumb = f"{workflow.handle} {self.side}".removesuffix(" tasks")
+
+    def on_mount(self) -> None:
+        self.run_worker(self._follow_workflow())
+
+    async def _follow_workflow(self) -> None:
+        """Keep `self.workflow` up to date by subscribing to this workflow's row in the daemon's workflow list."""
+        after = str(self.workflow.id + 1)
+        try:
+            async with aclosing(self.live(WorkflowPage, after=after, limit=1)) as updates:
+                async for page in updates:
+                    self.workflow = page.rows[0] if page.rows else self.workflow
+                    self.update_frame()
+        except FfdError as error:
+            self.show_error(error)
+
+    def facts(self) -> list[Part]:
+        page = self.workflow
+        state = formatting.workflow(page)
+        return [
+            Part(_state_styles.with_symbol(state), _state_styles.style(state), worth=8),
+            Part(formatting.run_time(page, self.dashboard.now_ms()), worth=5),
+            Part(formatting.counts(page.counts), worth=2),
+            Part(terminal.fit_command(page.description, DESCRIPTION_COLUMNS), _state_styles.DIM, worth=1),
+            *super().facts(),
+        ]
+
+    def frame_title(self) -> Content:
+        """List the views as tabs."""
+        tabs = [
+            (f" {number} {side} ", "bold reverse" if side == self.side else "dim")
+            for number, side in enumerate(VIEWS, start=1)
+        ]
+        return Content.assemble(*tabs)
+
+    def target(self) -> Target:
+        return Target(str(self.workflow.id), self.chosen)
+
+    def target_label(self) -> str:
+        return self.chosen or self.workflow.handle
+
+    def cli_command(self) -> str:
+        return f"ffd describe {self.workflow.handle}"
+
+    def acted_on(self) -> WorkflowPage:
+        return self.workflow
+
+    def action_side(self, name: str) -> None:
+        """Switch to the named view of the workflow."""
+        if self.side != name:
+            screens: tuple[type[WorkflowScreen], ...] = (Tasks, Graph, Timeline, Events, Outputs, Document)
+            self.app.switch_screen(screens[VIEWS.index(name)](self.workflow, self.target().task))
+
+
+class Tasks(WorkflowScreen, LiveList):
+    """A view that lists a workflow's tasks in the order of the workflow file.
+
+    A fan-out task appears as a single row. Opening that row lists the task's instances.
+    """
+
+    BINDINGS = action_bindings(TASK_ACTIONS)
+    actions = (*WORKFLOW_ACTIONS, *TASK_ACTIONS)
+    listing = _lists.TASKS
+
+    def subject_of(self, one: Action) -> Any | None:
+        if one not in TASK_ACTIONS:
+            return self.workflow
+        return SelectedTask(self.workflow, self.row) if self.row else None
+
+    def listed(self) -> Rows:
+        rows = Rows(self.listing, str(self.workflow.id))
+        rows.table.choose(self.chosen or None)
+        return rows
+
+    def target(self) -> Target:
+        return Target(str(self.workflow.id), self.row.name if self.row else self.chosen)
+
+    def target_label(self) -> str:
+        return self.row.name if self.row else self.workflow.handle
+
+    def name_to_copy(self) -> str:
+        return format_ref(self.workflow.handle, self.target().task)
+
+    def action_open(self) -> None:
+        if self.row:
+            self.app.push_screen(Items(self.workflow, self.row))
+
+
+class OpenedRun(Tasks):
+    """The task list of a run that the user has just opened. If there is only one task, its trials or log open next."""
+
+    def on_mount(self) -> None:
+        if self.workflow.task_count == 1:
+            self.run_worker(self._open_only_task())
+
+    async def _read_tasks(self, client: Client) -> list[TaskPage]:
+        return [task async for task in client.all_tasks(str(self.workflow.id))]
+
+    async def _open_only_task(self) -> None:
+        try:
+            tasks = await self.feed.ask(self._read_tasks)
+        except FfdError:  # the task list shows the error
+            return
+        if len(tasks) != 1 or not tasks[0].started_at_ms or self.app.screen is not self:
+            return
+        self.chosen = tasks[0].name
+        if tasks[0].fanout:
+            self.app.push_screen(Items(self.workflow, tasks[0]))
+        else:
+            self.dashboard.action_show("logs")
+
+
+class Graph(Tasks):
+    """A view of the dependency graph, with each task drawn below its dependencies."""
+
+    side = "graph"
+    drawn: type[graph.Graph | timeline.Timeline] = graph.Graph
+    listing = _lists.GRAPH
+
+    def listed(self) -> Rows:
+        rows = Rows(self.listing, str(self.workflow.id), limit=MAX_GRAPH_TASKS, drawn=self.drawn)
+        rows.table.choose(self.chosen or None)
+        return rows
+
+
+class Timeline(Graph):
+    """A view that shows when each task was queued and when it ran."""
+
+    side = "timeline"
+    drawn = timeline.Timeline
+    listing = _lists.TIMELINE
+
+    def facts(self) -> list[Part]:
+        return [*super().facts(), Part(timeline.LEGEND, _state_styles.DIM, worth=2)]
+
+
+class Events(WorkflowScreen, Pager):
+    """A view that follows the workflow's event log."""
+
+    side = "events"
+
+    def cli_command(self) -> str:
+        return f"ffd events {self.workflow.handle}"
+
+    def on_mount(self) -> None:
+        self.run_worker(self._follow_events())
+
+    async def _follow_events(self) -> None:
+        gang_events = GangEvents()
+        try:
+            async with aclosing(self.feed.events(str(self.workflow.id))) as batches:
+                async for batch in batches:
+                    self.add([_entry(event) for event in gang_events.shorten(batch.events)])
+        except FfdError as error:
+            self.show_error(error)
+
+
+def _entry(event: Any) -> Entry:
+    return Entry(terminal.clock(event.at_ms), _state_styles.DIM, terminal.cell(event.text))
+
+
+class Outputs(WorkflowScreen, Report):
+    """A view that lists the outputs of the workflow's tasks."""
+
+    side = "outputs"
+
+    def cli_command(self) -> str:
+        return f"ffd describe {self.workflow.handle} -o yaml"
+
+    async def find(self, client: Client) -> list[TaskPage]:
+        return [page async for page in client.all_tasks(str(self.workflow.id)) if page.outputs]
+
+    def is_final(self, found: Any) -> bool:
+        return self.workflow.state in TERMINAL
+
+    def text(self, found: Any, now_ms: int) -> Sequence[Text]:
+        outputs = [
+            (f"{page.name}.{name}", terminal.fit(details.value(value), OUTPUT_CHARS))
+            for page in found
+            for name, value in page.outputs.items()
+        ]
+        return list(facts(outputs)) or [_state_styles.line(("no outputs yet", _state_styles.DIM))]
+
+
+class Document(WorkflowScreen, Report):
+    """A view that shows the files that the user submitted, or else the compiled definition as YAML."""
+
+    side = "source"
+
+    def cli_command(self) -> str:
+        return f"ffd describe {self.workflow.handle} --source"
+
+    async def find(self, client: Client) -> str:
+        try:
+            source = await client.source(str(self.workflow.id))
+        except Refusal as refusal:
+            reason = refusal.message
+        else:
+            if not source.is_python:
+                files = {source.filename: source.source, **source.documents}
+                return "\n".join(f"# {name}\n{data.decode(errors='replace')}" for name, data in files.items())
+            reason = "a Python function built the workflow"
+        compiled = document.to_text(document.readable(await client.spec(str(self.workflow.id))))
+        return f"# This is the compiled definition: {reason}\n{compiled}"
+
+    def is_final(self, found: Any) -> bool:
+        return True
+
+    def text(self, found: str, now_ms: int) -> Sequence[Text]:
+        return [_state_styles.line(line.expandtabs()) for line in found.splitlines()]
+
+
+class Items(LiveList):
+    """A screen that lists the instances (items) of one task."""
+
+    listing = _lists.ITEMS
+
+    def __init__(self, workflow: WorkflowPage, task: TaskPage) -> None:
+        self._workflow = workflow
+        self._task_page = task
+        super().__init__()
+        self.crumb = task.name
+
+    def listed(self) -> Rows:
+        return ItemRows(str(self._workflow.id), self._task_page)
+
+    def target(self) -> Target:
+        return Target(str(self._workflow.id), self._task_page.name, self.row.item if self.row else -1)
+
+    def target_label(self) -> str:
+        return str(self.row.item) if self.row else ""
+
+    def name_to_copy(self) -> str:
+        return format_ref(self._workflow.handle, *self.target()[1:])
+
+    def action_open(self) -> None:
+        self.dashboard.action_show("describe")
+
+    def cli_command(self) -> str:
+        return f"ffd items {self._workflow.handle}/{self._task_page.name}"

@@ -1,0 +1,124 @@
+"""Reconstruct the attempt history of task instances (items) from the event log.
+
+The row of a finished item keeps only its last cause and outputs. The nodes, timing and outcome of each attempt come
+from the event log, which the caller reads in batches:
+
+    histories = Histories("train", range(0, 100))
+    for entry in entries: histories.note(entry.at_ms, entry.events)
+    histories.added_to(page)  # the item's page, including its attempts
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core.model import AttemptId
+from ffd.core.pages import AttemptPage, ItemPage
+from ffd.core.state.apply_clock import moved
+from ffd.views.measured_use import values_of
+
+STATES = {ev.AttemptLaunching: "launching", ev.AttemptRunning: "running", ev.AttemptStopping: "stopping"}
+
+
+class Histories:
+    """The attempt histories for a range of one task's instances (items), built from the event log."""
+
+    def __init__(self, task: str, items: range) -> None:
+        self.task = task
+        self.items = items
+        self._attempts: dict[int, dict[int, AttemptPage]] = {}  # by item index, then by attempt number
+        self._nodes: dict[AttemptId, list[str]] = {}  # by rank
+        self._code = self._commit = ""  # the workflow's current code snapshot
+        self._params: dict[str, Any] = {}  # its current params
+        self._last_params: dict[int, dict[str, Any]] = {}  # those of each item's latest attempt
+        self._revision = 0  # how often a restart or retry has brought a definition
+        self._revisions: dict[tuple[int, int], int] = {}  # by item index and attempt number
+
+    def note(self, at_ms: int, events: Iterable[ev.AnyEvent]) -> None:
+        """Update the histories with the next events from the log, which all have the timestamp `at_ms`."""
+        for event in events:
+            if isinstance(event, (ev.WorkflowAccepted, ev.WorkflowReopened, ev.WorkflowUpdated)):
+                if event.code:
+                    self._code, self._commit = event.code, event.code_commit
+                if not isinstance(event, ev.WorkflowReopened) or event.mended:
+                    self._params = event.params
+                    self._revision += 1
+            elif isinstance(event, ev.ClockStepped):
+                self._move_active(event.by_ms)
+            attempt = getattr(event, "attempt", None)
+            if attempt is None or attempt.task != self.task or attempt.item not in self.items:
+                continue
+            attempts = self._attempts.setdefault(attempt.item, {})
+            page = attempts.get(attempt.attempt)
+            if isinstance(event, ev.ItemAdmitted):
+                nodes = self._nodes[attempt] = [place.node for place in event.places]
+                attempts[attempt.attempt] = AttemptPage(
+                    attempt=attempt.attempt,
+                    state="admitted",
+                    nodes=tuple(dict.fromkeys(nodes)),
+                    admitted_at_ms=at_ms,
+                    code=self._code,
+                    replicas=len(nodes),
+                    code_commit=self._commit,
+                    params=None if self._params == self._last_params.get(attempt.item, {}) else self._params,
+                )
+                self._last_params[attempt.item] = self._params
+                self._revisions[attempt.item, attempt.attempt] = self._revision
+            elif page is not None and isinstance(event, ev.ReplicaMoved):
+                nodes = self._nodes[attempt]
+                nodes[event.rank] = event.place.node
+                attempts[attempt.attempt] = replace(page, nodes=tuple(dict.fromkeys(nodes)))
+            elif page is not None and isinstance(event, ev.JobSubmitted):
+                attempts[attempt.attempt] = replace(page, job_id=event.job_id)
+            elif page is not None and type(event) in STATES:
+                started_at_ms = at_ms if isinstance(event, ev.AttemptRunning) else page.started_at_ms
+                attempts[attempt.attempt] = replace(page, state=STATES[type(event)], started_at_ms=started_at_ms)
+            elif page is not None and isinstance(event, ev.AttemptEnded):
+                use = values_of(event.use) if event.use else None
+                ended_at_ms = max(event.exited_at_ms, page.started_at_ms) if event.exited_at_ms else at_ms
+                attempts[attempt.attempt] = replace(
+                    page,
+                    state=event.outcome,
+                    ended_at_ms=ended_at_ms,
+                    cause=event.cause,
+                    progress=event.metrics,
+                    use=use,
+                )
+
+    def _move_active(self, by_ms: int) -> None:
+        """Move the times of the attempts that have not ended by a step of the clock."""
+        for attempts in self._attempts.values():
+            for number, page in attempts.items():
+                if not page.ended_at_ms:
+                    admitted_at_ms = moved(page.admitted_at_ms, by_ms)
+                    started_at_ms = moved(page.started_at_ms, by_ms)
+                    attempts[number] = replace(page, admitted_at_ms=admitted_at_ms, started_at_ms=started_at_ms)
+
+    def is_same_work(self, item: int, earlier: int, later: int) -> bool:
+        """Return whether two attempts are known to have the same definition, code and gang size."""
+        attempts = self._attempts.get(item, {})
+        if earlier not in attempts or later not in attempts:
+            return False
+        first, second = attempts[earlier], attempts[later]
+        has_same_definition = self._revisions[item, earlier] == self._revisions[item, later]
+        return has_same_definition and first.code == second.code and first.replicas == second.replicas
+
+    def new_nodes(self, item: int, earlier: int, later: int) -> list[str]:
+        """Return the nodes of the later attempt that the earlier one did not have."""
+        known = set(self._attempts[item][earlier].nodes)
+        return [node for node in self._attempts[item][later].nodes if node not in known]
+
+    def added_to(self, page: ItemPage) -> ItemPage:
+        """Return a task instance's API response (`page`) with its attempts added, oldest first.
+
+        If the response has no nodes or progress, they are filled in from the last attempt.
+        """
+        attempts = tuple(self._attempts.get(page.item, {}).values())
+        if not attempts:
+            return page
+        nodes, progress = page.nodes or attempts[-1].nodes, page.progress or attempts[-1].progress
+        return replace(page, attempts=attempts, nodes=nodes, progress=progress)

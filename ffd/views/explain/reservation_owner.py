@@ -1,0 +1,18 @@
+"""Find the preemption that makes room for a pending item."""
+
+from __future__ import annotations
+
+from ffd.core.queue.groups import item_key
+from ffd.core.scheduler.backfill import Reservation
+from ffd.core.scheduler.reservation_owner import reserved_for
+from ffd.views.explain.examination import Examination
+
+
+def own_preemption(exam: Examination) -> Reservation | None:
+    """Return the item's reservation if other gangs are being preempted to make room for the item, or else None."""
+    own: list[Reservation] = [found for found in exam.state.reservations.values() if found.lane is exam.lane]
+    for found in own:  # The first reservation goes to the first gang in the lane, and the others to their owners.
+        owner = reserved_for(exam.state, found, exam.shape) if found is own[0] else found.entry
+        if owner is not None and item_key(owner) == item_key(exam.entry):
+            return found
+    return None
