@@ -28,7 +28,7 @@ def extra_hint(extra: str) -> str:
 
 def is_core_compiled() -> bool:
     """Return whether the core was compiled with mypyc, without importing it."""
-    return any(os.path.exists(f"{_PACKAGE_DIR}/core/_step{suffix}") for suffix in EXTENSION_SUFFIXES)
+    return any(os.path.exists(f"{_PACKAGE_DIR}/core/step{suffix}") for suffix in EXTENSION_SUFFIXES)
 
 
 def module_command(module: str) -> tuple[str, ...]:
