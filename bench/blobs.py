@@ -23,8 +23,8 @@ from ffd.core.spec import Spec, Task
 from ffd.daemon.bootstrap import running
 from ffd.daemon.project_blobs import BlobId
 from ffd.host.config import settings
-from ffd.sdk.blobs.client import BlobClient
-from ffd.sdk.blobs.transfer import download, upload
+from ffd.sdk.blob_store.client import BlobClient
+from ffd.sdk.blob_store.transfer import download, upload
 
 Row = tuple[str, str, str]
 FILES_COUNT = 10_000

@@ -19,8 +19,8 @@ import ffd
 from bench.daemon import Daemon, daemon, scratch
 from bench.table import show, verdict
 from bench.task_cost import Row
-from ffd.sdk.blobs.client import BlobClient
-from ffd.sdk.blobs.transfer import upload, uri_of
+from ffd.sdk.blob_store.client import BlobClient
+from ffd.sdk.blob_store.transfer import upload, uri_of
 
 MODEL_MIB, FILES_COUNT, FILE_BYTES = 1024, 20_000, 4096
 TOGETHER_MIB, TOGETHER_COUNT = 128, 8

@@ -177,7 +177,7 @@ def _fetch(setup: Setup, uri: str, path: str) -> None:
     if uri.startswith(BUCKET_SCHEMES):
         _fetch_from_bucket(setup, uri, path)
     else:
-        from ffd.sdk.blobs.transfer import download, parse_uri
+        from ffd.sdk.blob_store.transfer import download, parse_uri
 
         download(setup.daemon.blobs, parse_uri(uri)[1], path)
 

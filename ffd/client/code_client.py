@@ -12,7 +12,7 @@ from ffd.protocol.shapes import PENDING_CODE, CodeRequest, Submission
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
-    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blob_store.client import BlobClient
     from ffd.sdk.snapshots.upload import Snapshot
 
 
@@ -60,6 +60,6 @@ async def attach_snapshot(
 
 def blob_client(client: Client, project: str, patience_s: float = 30.0) -> BlobClient:
     """Create a blocking client for a project's blobs, with the address and token of `client`."""
-    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blob_store.client import BlobClient
 
     return BlobClient(*client._connection.credentials(), project, patience_s)

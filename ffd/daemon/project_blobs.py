@@ -65,7 +65,7 @@ class BlobId(NamedTuple):
 
 
 class Manifest(msgspec.Struct):
-    """The part of a manifest that the daemon reads. `ffd.sdk.blobs.manifest` defines the format."""
+    """The part of a manifest that the daemon reads. `ffd.sdk.blob_store.manifest` defines the format."""
 
     chunks: list[tuple[str, int]]
 

@@ -42,7 +42,7 @@ PRECOMPILED = re.compile(
     r"|_runner/artifacts/failure_store"
     r"|_runner/(inputs/.*|python_env/env_store|flight_recorder/watch)"
     r"|sdk/(call|context|errors|pinning|retry|target|task|values|task_api/(files|lines|masking|session|stop))"
-    r"|sdk/(blobs/(?!transfer|local_inputs).*|http/(?!http1).*|reporting/.*)"
+    r"|sdk/(blob_store/(?!transfer|local_inputs).*|http/(?!http1).*|reporting/.*)"
     r"|sdk/(snapshots/(archive|import_path)|results/(artifacts|stored_input))"
 )
 

@@ -27,7 +27,7 @@ from ffd._portable.addresses import FORMS, split_address
 from ffd._portable.contexts import check_token, resolve
 from ffd._portable.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.http.http1 import Answer, BadAnswer, Event, Http
 from ffd.sdk.http.problems import error_of, parse_problem
 from ffd.sdk.http.retry_after import RateLimited, delay_after

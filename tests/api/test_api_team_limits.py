@@ -27,7 +27,7 @@ from ffd.daemon.failpoints import Failpoints
 from ffd.daemon.write_path.inbox import Inbox
 from ffd.errors import Refusal, Unavailable
 from ffd.host.config.limits import Limits
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.calls import Calls
 from ffd.testing.builders import from_yaml, submit
 

@@ -21,9 +21,9 @@ from ffd.cli.main import main
 from ffd.daemon import blob_collector
 from ffd.daemon.blob_collector import UNUSED_COUNT
 from ffd.errors import Unavailable
-from ffd.sdk.blobs.client import BlobClient, exchange
-from ffd.sdk.blobs.manifest import Chunk, Entry, Manifest
-from ffd.sdk.blobs.transfer import download, upload
+from ffd.sdk.blob_store.client import BlobClient, exchange
+from ffd.sdk.blob_store.manifest import Chunk, Entry, Manifest
+from ffd.sdk.blob_store.transfer import download, upload
 from ffd.sdk.errors import Superseded
 from ffd.sdk.http import blocking_retries
 

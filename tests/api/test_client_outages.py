@@ -31,7 +31,7 @@ from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk import calls, run_calls
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.context import read_env
 from ffd.sdk.retry import SystemClock
 from ffd.sdk.task_api import link
@@ -82,7 +82,7 @@ async def task_client(transport: type[link.Wire], address: str, deadline_s: floa
 
 @asynccontextmanager
 async def wrapper_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
-    with patch.dict(os.environ, task_env(address)), patch("ffd.sdk.blobs.client.SILENCE_S", deadline_s):
+    with patch.dict(os.environ, task_env(address)), patch("ffd.sdk.blob_store.client.SILENCE_S", deadline_s):
         client = DaemonLink()
         client._retries.patience_s = deadline_s  # a real wrapper waits forever
         yield lambda: asyncio.to_thread(client.post, "outputs", {"outputs": {"loss": 0.5}})
@@ -99,7 +99,7 @@ async def blobs_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
     client = BlobClient(address, "", "default", deadline_s)
     with (
         patch.object(ScriptedEngine, "project_blobs", project_blobs, create=True),
-        patch("ffd.sdk.blobs.client.SILENCE_S", deadline_s),
+        patch("ffd.sdk.blob_store.client.SILENCE_S", deadline_s),
     ):
         yield lambda: asyncio.to_thread(client.put, b"data", is_manifest=True)
 

@@ -27,9 +27,9 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.blobs import signed_uploads
 from ffd.plugins.blobs.s3 import S3BlobStore
 from ffd.plugins.blobs.settings import BlobSettings
-from ffd.sdk.blobs import batches, transfer
-from ffd.sdk.blobs.client import BlobClient, exchange
-from ffd.sdk.blobs.transfer import download, upload
+from ffd.sdk.blob_store import batches, transfer
+from ffd.sdk.blob_store.client import BlobClient, exchange
+from ffd.sdk.blob_store.transfer import download, upload
 from ffd.sdk.http.keep_alive import ConnectionPool, Response
 
 pytestmark = pytest.mark.process
@@ -75,7 +75,7 @@ class Network:
 def network(monkeypatch):
     monkeypatch.setattr(transfer, "CHUNK_BYTES", CHUNK_BYTES)
     monkeypatch.setattr(batches, "MIN_DIRECT_BYTES", 0)
-    monkeypatch.setattr("ffd.sdk.blobs.client.MIN_DIRECT_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr("ffd.sdk.blob_store.client.MIN_DIRECT_BYTES", CHUNK_BYTES)
     monkeypatch.setattr(batches, "RETRY_S", 0)
     return Network(monkeypatch)
 

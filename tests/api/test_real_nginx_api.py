@@ -33,7 +33,7 @@ from ffd.client.client import Client
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.auth.local import LocalAuth
 from ffd.proto.ffd.v1 import exec_pb2
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 
 pytestmark = [pytest.mark.anyio, pytest.mark.full]
 

@@ -31,7 +31,7 @@ from ffd.errors import PluginError, Refusal
 from ffd.host.config import settings
 from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.blobs.settings import BlobSettings
-from ffd.sdk.blobs import transfer
+from ffd.sdk.blob_store import transfer
 from ffd.sdk.http.keep_alive import ConnectionPool
 from ffd.testing.conformance import blobs as _blobs
 

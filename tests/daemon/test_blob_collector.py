@@ -22,7 +22,7 @@ from ffd.errors import PluginError, Refusal
 from ffd.plugins.blobs.memory import MemoryBlobStore
 from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.store.memory import MemoryStore
-from ffd.sdk.blobs.manifest import Chunk, Entry, Manifest
+from ffd.sdk.blob_store.manifest import Chunk, Entry, Manifest
 from ffd.testing.simloop import simulate
 
 PROJECT = "default"

@@ -13,8 +13,8 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.servers.s3 import garage_server
 
-from ffd.sdk.blobs import batches, transfer
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store import batches, transfer
+from ffd.sdk.blob_store.client import BlobClient
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.safety]
 

@@ -23,7 +23,7 @@ from ffd.client import Client
 from ffd.errors import Refusal
 from ffd.plugins.auth.tokens import add_token
 from ffd.protocol.shapes import Submission
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.snapshots.archive import pack
 from ffd.testing.ports import free_ports
 

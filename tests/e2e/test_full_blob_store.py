@@ -16,7 +16,7 @@ import ffd
 from ffd.cli.main import main
 from ffd.daemon import blob_space
 from ffd.plugins.blobs import directory
-from ffd.sdk.blobs.client import exchange
+from ffd.sdk.blob_store.client import exchange
 
 pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 

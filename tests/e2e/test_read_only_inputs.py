@@ -14,7 +14,7 @@ from support.e2e.read_only_scenario import FAILURE, INPUTS, READ, TASKS
 from support.e2e.staging import WAIT_S, causes, daemon, stored, submit, submit_directory, succeed
 
 import ffd
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 pytestmark = pytest.mark.safety

@@ -22,7 +22,7 @@ from support.servers.nginx import SOURCE, Nginx
 
 import ffd
 from ffd.plugins.auth.tokens import digest
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 

@@ -24,7 +24,7 @@ from ffd.client import Client
 from ffd.compiler.compile import PYTHON_LABEL
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Submission
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 
 pytestmark = pytest.mark.slow
 

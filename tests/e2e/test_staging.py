@@ -12,8 +12,8 @@ from support.e2e.harness import RealDaemon
 from support.e2e.staging import WAIT_S, causes, daemon, stored, submit, submit_directory, succeed
 
 from ffd.errors import Refusal
-from ffd.sdk.blobs.client import BlobClient
-from ffd.sdk.blobs.transfer import download, parse_uri
+from ffd.sdk.blob_store.client import BlobClient
+from ffd.sdk.blob_store.transfer import download, parse_uri
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 

@@ -19,8 +19,8 @@ from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.plugins.sinks.redis import RedisSink
 from ffd.sdk import calls
-from ffd.sdk.blobs import client as blob_client
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store import client as blob_client
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.results.stored_input import StoredInput
 
 pytestmark = [pytest.mark.anyio, pytest.mark.process]

@@ -28,7 +28,7 @@ from ffd.errors import Refusal, Unavailable
 from ffd.host.sdk_files import sdk_files
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.proto.ffd.v1.workflows_pb2 import StoryRequest
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.tui.feed import Feed
 
 

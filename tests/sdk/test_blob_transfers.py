@@ -13,9 +13,9 @@ import pytest
 
 from ffd.daemon import project_blobs
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk.blobs import manifest, transfer
-from ffd.sdk.blobs.manifest import MAGIC
-from ffd.sdk.blobs.transfer import download, parse_uri, upload, uri_of
+from ffd.sdk.blob_store import manifest, transfer
+from ffd.sdk.blob_store.manifest import MAGIC
+from ffd.sdk.blob_store.transfer import download, parse_uri, upload, uri_of
 
 
 class FakeBlobs(dict):

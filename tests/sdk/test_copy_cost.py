@@ -17,8 +17,8 @@ import pytest
 import ffd
 from ffd._runner.setup import Setup, signatures
 from ffd.plugins._runtime.local.sdk_copy import SdkCopy
-from ffd.sdk.blobs import transfer
-from ffd.sdk.blobs.local_inputs import LocalInputs, Request
+from ffd.sdk.blob_store import transfer
+from ffd.sdk.blob_store.local_inputs import LocalInputs, Request
 
 LIST_OPENED_FILES = """
 import sys

@@ -26,9 +26,9 @@ from ffd._runner.function_files import FunctionFiles
 from ffd._runner.setup import Setup, StagingError
 from ffd.errors import Refusal
 from ffd.plugins._runtime.wrapper_report import parse_artifacts
-from ffd.sdk.blobs import transfer
-from ffd.sdk.blobs.client import BlobClient
-from ffd.sdk.blobs.manifest import MAGIC, decode_manifest
+from ffd.sdk.blob_store import transfer
+from ffd.sdk.blob_store.client import BlobClient
+from ffd.sdk.blob_store.manifest import MAGIC, decode_manifest
 
 PHASES = ("listed", "uploaded", "finished")
 NAMES = ("a", "a.b", "b", "d", "d/a", "d/b", "d/e/a", "d-e", "f/a", "é")

@@ -21,7 +21,7 @@ from ffd.compiler import staging
 from ffd.daemon.blob_collector import MARK_CHARS, marks_in
 from ffd.errors import Refusal
 from ffd.sdk._authoring import local_paths
-from ffd.sdk.blobs.local_inputs import LocalInputs, Request
+from ffd.sdk.blob_store.local_inputs import LocalInputs, Request
 
 __all__ = ["daemon", "submit_directory"]  # fixtures
 

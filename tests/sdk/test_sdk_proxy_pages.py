@@ -12,7 +12,7 @@ import pytest
 
 from ffd._runner.daemon_link import DaemonLink
 from ffd.errors import Refusal
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.calls import Calls
 from ffd.sdk.context import read_env
 from ffd.sdk.http.problems import parse_problem

@@ -30,7 +30,7 @@ from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.artifacts.store import Artifact
-    from ffd.sdk.blobs.transfer import Stored
+    from ffd.sdk.blob_store.transfer import Stored
 
 NOT_FAILURES = ("preempted", "leader-done")  # the task runs again as soon as it can, or has succeeded
 CANCELLED = ("cancelled", "item-cancelled")

@@ -22,14 +22,14 @@ from ffd._runner.artifacts.gang_store import Assembly, Layout, ReplicaCopy, Shar
 from ffd._runner.artifacts.gang_tree import Listing, NeedsFiles
 from ffd._runner.artifacts.outside_links import link_rule
 from ffd.errors import Refusal
-from ffd.sdk.blobs.parallel import start
-from ffd.sdk.blobs.transfer import Stored, in_parallel
+from ffd.sdk.blob_store.parallel import start
+from ffd.sdk.blob_store.transfer import Stored, in_parallel
 from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.artifacts.store import Artifact
     from ffd._runner.setup import Setup
-    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blob_store.client import BlobClient
 
 LIST, LAYOUT, SHARE, STORED = ".list", ".layout", ".share", ".stored"
 REFUSED = ".refused"

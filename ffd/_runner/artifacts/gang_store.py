@@ -31,14 +31,14 @@ from ffd._runner.artifacts.gang_tree import REGULAR, Conflict, Listing, MergedTr
 from ffd._runner.artifacts.room import stored_size
 from ffd._runner.setup import signature
 from ffd.errors import Refusal
-from ffd.sdk.blobs import chunking, transfer
-from ffd.sdk.blobs.chunking import Span
-from ffd.sdk.blobs.manifest import DIRECTORY, Chunk, Entry, Manifest, check_entries
-from ffd.sdk.blobs.transfer import Stored
+from ffd.sdk.blob_store import chunking, transfer
+from ffd.sdk.blob_store.chunking import Span
+from ffd.sdk.blob_store.manifest import DIRECTORY, Chunk, Entry, Manifest, check_entries
+from ffd.sdk.blob_store.transfer import Stored
 
 if TYPE_CHECKING:
     from ffd._runner.artifacts.gang_changes import InitialFiles
-    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blob_store.client import BlobClient
 
 TEMPORARY = b"ffd temporary blob "  # a blob that starts with the SHA-256 of this and a key can be deleted with that key
 MARK_BYTES = 32

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
-from ffd.sdk.blobs.manifest import DIRECTORY, EXECUTABLE, FILE, LINK, Entry
+from ffd.sdk.blob_store.manifest import DIRECTORY, EXECUTABLE, FILE, LINK, Entry
 
 REGULAR = (FILE, EXECUTABLE)
 

@@ -38,8 +38,8 @@ from ffd._runner.artifacts.space_wait import wait_after_success
 from ffd._runner.s3 import transfers
 from ffd._runner.setup import Setup, StagingError, failing_as, signatures
 from ffd.sdk._authoring.returned_files import collect_returned, send_returned
-from ffd.sdk.blobs.manifest import DIRECTORY, Entry
-from ffd.sdk.blobs.transfer import Stored, chunks_of, download, scan_tree, upload_entries, uri_of
+from ffd.sdk.blob_store.manifest import DIRECTORY, Entry
+from ffd.sdk.blob_store.transfer import Stored, chunks_of, download, scan_tree, upload_entries, uri_of
 from ffd.sdk.task_api.lines import notice
 
 _CHANGES = ".changes"  # ends the name of the part that has a replica's `InitialFiles.changes`

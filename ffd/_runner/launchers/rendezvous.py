@@ -25,7 +25,7 @@ from typing import Any, TypeVar
 from ffd._portable import tcp
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.launchers.replica import LauncherError, Replica, first_of
-from ffd.sdk.blobs.parallel import start
+from ffd.sdk.blob_store.parallel import start
 
 MAX_MESSAGE_BYTES = 1 << 20
 HANDSHAKE_S = 30.0

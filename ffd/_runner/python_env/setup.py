@@ -31,7 +31,7 @@ from ffd._runner.python_env.build_inputs import RECORD_FILE, RUNS_FILE, current
 from ffd._runner.python_env.env_store import EnvStore
 from ffd._runner.setup import Setup, failing_as
 from ffd.errors import Refusal
-from ffd.sdk.blobs.transfer import download, parse_uri
+from ffd.sdk.blob_store.transfer import download, parse_uri
 
 if TYPE_CHECKING:
     from ffd._runner.python_env.uv_runner import Uv

@@ -16,7 +16,7 @@ from ffd._portable.checkpoint_dir import CheckpointLink, is_inside
 from ffd._runner.setup import Setup, failing_as
 from ffd._runner.shell import COMMAND, TASK_COMMAND
 from ffd._runner.shell.files import copy_checkpoint
-from ffd.sdk.blobs.transfer import download, parse_uri
+from ffd.sdk.blob_store.transfer import download, parse_uri
 from ffd.sdk.task_api.lines import notice
 
 START = (

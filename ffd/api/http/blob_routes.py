@@ -2,7 +2,7 @@
 
 The data is streamed between the connection and the blob store, without passing through the controller. Threads
 do the hashing and the file operations. They also use the connection itself (`lent_connection`), for a large download
-and for an upload that asks for an upgrade (see `ffd.sdk.blobs.upgraded_upload`).
+and for an upload that asks for an upgrade (see `ffd.sdk.blob_store.upgraded_upload`).
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ MAX_ENTRIES_COUNT = 100_000
 MAX_DEPTH = 100
 STORE_HINT = "add `store: true` to the artifact, and run the task again"
 
-Entry = tuple[str, str, int]  # the relative path, kind and size, as in a manifest (`ffd.sdk.blobs.manifest`)
+Entry = tuple[str, str, int]  # the relative path, kind and size, as in a manifest (`ffd.sdk.blob_store.manifest`)
 
 
 class ArtifactFiles:

@@ -272,7 +272,7 @@ def _without_local_inputs(source: Source, texts: dict[str, str], project: str) -
     """Put placeholders in place of the local files that a submission of a Python workflow would upload."""
     import json
 
-    from ffd.sdk.blobs.local_inputs import LocalInputs, Request
+    from ffd.sdk.blob_store.local_inputs import LocalInputs, Request
     from ffd.simulate.pipelines.placeholders import placeholder_uri
 
     inputs = LocalInputs(Request(source.data.decode(), {}, texts))

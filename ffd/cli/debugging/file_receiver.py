@@ -19,8 +19,17 @@ import anyio.to_thread
 from ffd._portable.checkpoint_dir import is_inside
 from ffd.errors import Refusal, Unavailable
 from ffd.proto.ffd.v1 import exec_pb2 as pb
-from ffd.sdk.blobs.manifest import DIRECTORY, EXECUTABLE, FILE, LINK, MAX_ENTRIES_COUNT, Entry, check_entries, is_name
-from ffd.sdk.blobs.transfer import file_errors, partial_download
+from ffd.sdk.blob_store.manifest import (
+    DIRECTORY,
+    EXECUTABLE,
+    FILE,
+    LINK,
+    MAX_ENTRIES_COUNT,
+    Entry,
+    check_entries,
+    is_name,
+)
+from ffd.sdk.blob_store.transfer import file_errors, partial_download
 
 if TYPE_CHECKING:
     from ffd.client.client import Client

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.pages import WorkflowPage
     from ffd.protocol.shapes import CodeRequest, RunSource
-    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blob_store.client import BlobClient
 
 FAULTS_COUNT = 20
 LOCKS = ".ffd/locks"  # left out of snapshots, so the restored directory has the same digest as the original
@@ -241,7 +241,7 @@ def _filling(directory: str) -> Iterator[str]:
 async def _lock_files(client: Client, blobs: BlobClient, ref: str) -> dict[str, bytes]:
     """Download the lock file of each Python environment that the workflow has resolved, by the resolver's name."""
     from ffd.core.packed_env import python_request
-    from ffd.sdk.blobs.transfer import download, parse_uri
+    from ffd.sdk.blob_store.transfer import download, parse_uri
 
     spec = await client.spec(ref)
     tasks = (*spec["tasks"], *spec.get("finally_tasks", ()))

@@ -1,4 +1,4 @@
-"""Upload the local inputs of a Python workflow for the commands that send one. See `ffd.sdk.blobs.local_inputs`."""
+"""Upload the local inputs of a Python workflow that a command sends. See `ffd.sdk.blob_store.local_inputs`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ffd.client.code_client import blob_client
 from ffd.display import terminal
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Submission
-from ffd.sdk.blobs.local_inputs import LocalInputs, Request, with_stored_inputs, without_local_paths
+from ffd.sdk.blob_store.local_inputs import LocalInputs, Request, with_stored_inputs, without_local_paths
 
 
 async def with_local_inputs(

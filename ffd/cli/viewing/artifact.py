@@ -18,7 +18,7 @@ from ffd.display import terminal
 from ffd.display.expiry import print_expiry
 from ffd.display.formatting import subworkflow_hint
 from ffd.errors import FfdError, Refusal
-from ffd.sdk.blobs.transfer import in_parallel, parse_uri
+from ffd.sdk.blob_store.transfer import in_parallel, parse_uri
 from ffd.sdk.results.artifact_download import (
     Artifact,
     artifacts_among,

@@ -5,7 +5,7 @@
     load.step(data)             inputs: {ffd-inputs/f: "${{ params.data }}"}, so `data` is a file parameter
 
 The document stays the same when a file changes, and is valid without a daemon. At submission,
-`ffd.sdk.blobs.local_inputs` replaces each marked path with the URI of the file's content.
+`ffd.sdk.blob_store.local_inputs` replaces each marked path with the URI of the file's content.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from ffd.sdk._authoring import call_targets, operator_hooks, partial_text, retur
 from ffd.sdk._authoring.placeholders import AuthoringError
 from ffd.sdk._authoring.stale_bytecode import ignore_stale_bytecode
 from ffd.sdk._authoring.workflows import Workflow
-from ffd.sdk.blobs import client  # noqa: F401
+from ffd.sdk.blob_store import client  # noqa: F401
 from ffd.sdk.pinning import pin_standard_modules
 from ffd.sdk.snapshots.import_path import comes_last
 

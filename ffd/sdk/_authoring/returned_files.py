@@ -23,7 +23,7 @@ from ffd.sdk.reporting.local_rank import LOCAL_RANK_VARIABLES
 from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
-    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blob_store.client import BlobClient
 
 SUFFIX = ".returned"
 LIST_VARIABLE = "_FFD_RETURNED"  # names the file in which the task wrapper expects all returned paths

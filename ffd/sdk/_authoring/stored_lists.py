@@ -69,8 +69,8 @@ def _upload_each(values: Sequence[Any], are_pickled: bool, directory: str, label
 
     from ffd.sdk._authoring.pickle_files import dump
     from ffd.sdk._authoring.returned_files import note_returned
-    from ffd.sdk.blobs.client import BlobClient
-    from ffd.sdk.blobs.transfer import upload, uri_of
+    from ffd.sdk.blob_store.client import BlobClient
+    from ffd.sdk.blob_store.transfer import upload, uri_of
 
     client = BlobClient._for_program()
     elements: list[dict[str, Any]] = []

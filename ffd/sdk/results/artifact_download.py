@@ -21,9 +21,9 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from ffd.errors import FfdError, Refusal
-from ffd.sdk.blobs.client import BlobClient
-from ffd.sdk.blobs.manifest import DIRECTORY, Entry, check_entries
-from ffd.sdk.blobs.transfer import (
+from ffd.sdk.blob_store.client import BlobClient
+from ffd.sdk.blob_store.manifest import DIRECTORY, Entry, check_entries
+from ffd.sdk.blob_store.transfer import (
     create_tree,
     download,
     file_errors,

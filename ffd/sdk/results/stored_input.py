@@ -27,8 +27,8 @@ class StoredInput(dict[str, Any]):
     def __fspath__(self) -> str:
         import fcntl
 
-        from ffd.sdk.blobs.client import BlobClient
-        from ffd.sdk.blobs.transfer import download, parse_uri
+        from ffd.sdk.blob_store.client import BlobClient
+        from ffd.sdk.blob_store.transfer import download, parse_uri
 
         client, digest = BlobClient._for_program(), parse_uri(self["uri"])[1]
         path = os.path.join(read_env().spool_dir, ".inputs", digest)

@@ -31,7 +31,7 @@ from ffd.sdk.snapshots.tree_warnings import checkout_warnings
 from ffd.sdk.task_api.lines import notice
 
 if TYPE_CHECKING:
-    from ffd.sdk.blobs.client import BlobClient
+    from ffd.sdk.blob_store.client import BlobClient
     from ffd.sdk.calls import Calls
 
 UNNAMED_DOCUMENT = "workflow.yaml"  # the name under which a workflow that is not a file is stored

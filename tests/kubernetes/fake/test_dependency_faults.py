@@ -34,7 +34,7 @@ from ffd.daemon.write_path import controller
 from ffd.errors import Refusal
 from ffd.host.config.settings import build
 from ffd.plugins.blobs.directory import DirectoryBlobStore
-from ffd.sdk.blobs.client import BlobClient, exchange
+from ffd.sdk.blob_store.client import BlobClient, exchange
 from ffd.testing.ports import free_ports
 
 pytestmark = [pytest.mark.full, pytest.mark.process]

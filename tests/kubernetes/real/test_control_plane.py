@@ -34,7 +34,7 @@ from ffd.errors import Refusal
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.interfaces import optional
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.testing.conformance.runtime import CHECKS, Check, Wish, attempt_of, launched_waiting, opened
 from ffd.testing.polling import next_poll
 from ffd.testing.ports import free_ports

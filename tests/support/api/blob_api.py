@@ -15,7 +15,7 @@ from ffd.daemon.bootstrap import running
 from ffd.errors import Refusal
 from ffd.host.config import settings
 from ffd.plugins.auth.tokens import add_token
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 
 
 @contextmanager

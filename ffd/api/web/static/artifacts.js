@@ -115,7 +115,7 @@ async function open(artifact) {
 
 /**
  * List an artifact in the blob store. It is one blob, or a manifest of files whose contents are joined and cut into
- * chunks (see `ffd.sdk.blobs.manifest`).
+ * chunks (see `ffd.sdk.blob_store.manifest`).
  * @param {Artifact} artifact
  * @returns {Promise<Entry[]>}
  */

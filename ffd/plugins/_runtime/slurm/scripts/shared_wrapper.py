@@ -27,7 +27,7 @@ from ffd._runner.daemon_link import DaemonLink
 from ffd.errors import FfdError
 from ffd.plugins._runtime.slurm.scripts.output_files import CHUNK_BYTES, Position, read_lines
 from ffd.plugins._runtime.slurm.scripts.wrapper_client import ReadMetrics, Response, Unpack
-from ffd.sdk.blobs.client import BlobClient
+from ffd.sdk.blob_store.client import BlobClient
 from ffd.sdk.snapshots.archive import unpack
 
 RESTARTS_PER_READER = 1_000  # A reader's restart numbers must exceed those of the earlier readers.

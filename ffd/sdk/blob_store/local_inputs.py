@@ -23,8 +23,8 @@ from urllib.parse import quote
 
 from ffd.errors import Refusal
 from ffd.sdk._authoring.local_paths import LOCAL_SCHEME, file_params, is_local_path
-from ffd.sdk.blobs.client import BlobClient
-from ffd.sdk.blobs.transfer import Stored, file_errors, scan_tree, upload_entries, uri_of
+from ffd.sdk.blob_store.client import BlobClient
+from ffd.sdk.blob_store.transfer import Stored, file_errors, scan_tree, upload_entries, uri_of
 from ffd.sdk.results.artifact_download import ProgressBar
 from ffd.sdk.snapshots.tree import size_text
 from ffd.sdk.task_api.lines import notice

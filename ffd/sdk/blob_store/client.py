@@ -18,10 +18,10 @@ from urllib.parse import urlencode
 
 from ffd._portable.addresses import is_tls
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
-from ffd.sdk.blobs.batches import DAEMON_COUNT, MIN_DIRECT_BYTES, Batches, Upload
-from ffd.sdk.blobs.manifest import MAX_BLOB_BYTES, check_digest
-from ffd.sdk.blobs.upgraded_upload import UpgradingPool
-from ffd.sdk.blobs.upload_window import UploadTimeout, UploadWindow
+from ffd.sdk.blob_store.batches import DAEMON_COUNT, MIN_DIRECT_BYTES, Batches, Upload
+from ffd.sdk.blob_store.manifest import MAX_BLOB_BYTES, check_digest
+from ffd.sdk.blob_store.upgraded_upload import UpgradingPool
+from ffd.sdk.blob_store.upload_window import UploadTimeout, UploadWindow
 from ffd.sdk.context import content_of, read_env
 from ffd.sdk.http.blocking_retries import NEEDS_REPAIR, BlockingRetries
 from ffd.sdk.http.keep_alive import ConnectionPool

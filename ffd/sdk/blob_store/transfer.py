@@ -1,6 +1,6 @@
 """Upload and download files and directories as blobs.
 
-A small file is stored as one blob. Anything else is stored as chunks and a manifest (`ffd.sdk.blobs.manifest`). In
+A small file is stored as one blob. Anything else is stored as chunks and a manifest (`ffd.sdk.blob_store.manifest`). In
 both cases, one digest identifies the whole content. Downloads verify every byte, appear at their destination only when
 they are complete, and resume after an interruption.
 """
@@ -22,10 +22,10 @@ from typing import NamedTuple, Protocol, TypeVar
 from ffd._portable.checkpoint_dir import CheckpointLink
 from ffd._portable.credential_files import is_credential
 from ffd.errors import Refusal
-from ffd.sdk.blobs import chunking
-from ffd.sdk.blobs.batches import Batches, Upload
-from ffd.sdk.blobs.chunking import Span
-from ffd.sdk.blobs.manifest import (
+from ffd.sdk.blob_store import chunking
+from ffd.sdk.blob_store.batches import Batches, Upload
+from ffd.sdk.blob_store.chunking import Span
+from ffd.sdk.blob_store.manifest import (
     DIRECTORY,
     EXECUTABLE,
     FILE,
@@ -38,7 +38,7 @@ from ffd.sdk.blobs.manifest import (
     Manifest,
     decode_manifest,
 )
-from ffd.sdk.blobs.parallel import map_in_order
+from ffd.sdk.blob_store.parallel import map_in_order
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -49,7 +49,7 @@ _URI = re.compile(r"ffd://([A-Za-z0-9][\w.-]*(?:/[A-Za-z0-9][\w.-]*)*)/([0-9a-f]
 
 
 class Blobs(Protocol):
-    """The methods of `ffd.sdk.blobs.client.BlobClient` that transfers need."""
+    """The methods of `ffd.sdk.blob_store.client.BlobClient` that transfers need."""
 
     def put(self, data: bytes, *, is_manifest: bool = False) -> str: ...
 
