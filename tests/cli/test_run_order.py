@@ -8,9 +8,10 @@ from typing import Any
 import anyio
 import pytest
 
-from ffd.cli.viewing import compare, run_order
+from ffd.cli.viewing import compare
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Refusal
+from ffd.protocol.ranking import run_order
 
 
 def run(number: int, outputs: dict[str, Any], **labels: str) -> WorkflowPage:
@@ -48,25 +49,29 @@ def test_the_table_has_one_column_and_csv_keeps_both_keys() -> None:
 def test_a_column_is_found_by_any_name_that_is_not_ambiguous() -> None:
     pages = [run(1, {"a.loss_test.best": 1, "a.n": 1, "b.n": 2, "a.text": "x"}), run(2, {}, maximize="c.late")]
     for name in ("loss_test", "Loss/test", "a.loss_test", "a.loss_test.best"):
-        assert run_order.find_column(pages, name) == "a.loss_test"
-    assert run_order.find_column(pages, "late") == "c.late"
+        assert run_order.find_column(pages, name, print) == "a.loss_test"
+    assert run_order.find_column(pages, "late", print) == "c.late"
     for name, hint in [("n", "choose one of a.n, b.n"), ("text", "the runs have a.loss_test, a.n, b.n, c.late;")]:
         with pytest.raises(Refusal) as refusal:
-            run_order.find_column(pages, name)
+            run_order.find_column(pages, name, print)
         assert hint in refusal.value.hint
 
 
 def test_a_metric_does_not_make_the_name_of_an_output_ambiguous(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_order.find_column([run(1, {"train.loss.last": 1, "test.loss": 2})], "loss") == "test.loss"
-    assert "also have train.loss" in capsys.readouterr().err
+    assert run_order.find_column([run(1, {"train.loss.last": 1, "test.loss": 2})], "loss", print) == "test.loss"
+    assert "also have train.loss" in capsys.readouterr().out
 
 
 def test_the_newest_run_that_ranks_by_the_column_decides_the_order(capsys: pytest.CaptureFixture[str]) -> None:
     pages = [run(4, {}), run(3, {}, minimize="t.y"), run(2, {}, maximize="t.x"), run(1, {}, minimize="t.x")]
-    assert [run_order.is_highest_best(pages[:3], column) for column in ("t.x", "t.y", "t.z")] == [True, False, False]
-    assert not capsys.readouterr().err
-    assert run_order.is_highest_best(pages, "t.x")
-    assert "some runs minimize t.x and others maximize it" in capsys.readouterr().err
+    assert [run_order.is_highest_best(pages[:3], column, print, "") for column in ("t.x", "t.y", "t.z")] == [
+        True,
+        False,
+        False,
+    ]
+    assert not capsys.readouterr().out
+    assert run_order.is_highest_best(pages, "t.x", print, "")
+    assert "some runs minimize t.x and others maximize it" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -84,5 +89,5 @@ def test_the_limit_covers_the_store_and_the_archive(monkeypatch, capsys, stored,
         return [run(number, {}) for number in (archived if is_archive else stored)[:count]]
 
     monkeypatch.setattr(run_order, "MAX_SORTED_RUNS", 3)
-    assert [page.id for page in anyio.run(run_order.fetch_candidates, fetch, False)] == expected
-    assert ("only the newest 3 matching" in capsys.readouterr().err) == is_cut
+    assert [page.id for page in anyio.run(run_order.fetch_candidates, fetch, False, print)] == expected
+    assert ("only the newest 3 matching" in capsys.readouterr().out) == is_cut

@@ -8,7 +8,6 @@ from collections import Counter
 import anyio
 from support.daemon.world import World, ended, lasting, run, submit, task
 
-from ffd.cli.viewing.run_order import MAX_SORTED_RUNS
 from ffd.cli.viewing.show import PAGE_SIZE
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId, Rows
@@ -17,6 +16,7 @@ from ffd.daemon.queries import reads
 from ffd.daemon.queries.sized_cache import SizedCache
 from ffd.plugins.ports import ListQuery, StoryEntry
 from ffd.plugins.store.memory import MemoryStore
+from ffd.protocol.ranking.run_order import MAX_SORTED_RUNS
 
 
 class CountingStore(MemoryStore):

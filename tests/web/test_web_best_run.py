@@ -13,6 +13,7 @@ from support.web import chromium, web_daemon
 from support.web.web_daemon import request
 
 from ffd.daemon.jobs import retention
+from ffd.protocol.ranking import run_order
 
 pytestmark = [pytest.mark.full, pytest.mark.server]
 
@@ -90,15 +91,10 @@ def test_500_runs_are_sorted_by_their_metric_and_the_best_one_is_opened(month, p
     page.locator(".items .value", has_text="433.5").first.wait_for()
 
 
-def test_the_page_notices_when_it_cannot_sort_all_runs(month, page):
-    page.goto(f"{month[0].url}/ui/#/runs")
-    script = """async (limit) => {
-        const { readCandidates } = await import("./run-order.js");
-        const { runs, isCut } = await readCandidates({}, new AbortController().signal, limit);
-        return [runs.length, runs.at(-1).handle, isCut];
-    }"""
-    assert page.evaluate(script, RUNS_COUNT) == [RUNS_COUNT, "ppo.1", False]
-    assert page.evaluate(script, RUNS_COUNT - 1) == [RUNS_COUNT - 1, "ppo.2", True]
+def test_the_page_says_when_it_cannot_sort_all_runs(month, page, monkeypatch):
+    monkeypatch.setattr(run_order, "MAX_SORTED_RUNS", RUNS_COUNT - 1)
+    page.goto(f"{month[0].url}/ui/#/runs?sort=main.ret")
+    page.get_by_text("only the newest 499 matching runs are sorted").wait_for()
 
 
 def test_a_daemon_without_an_archive_sorts_too(page):

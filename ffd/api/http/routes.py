@@ -31,6 +31,7 @@ from ffd.api.http.retention_routes import RETENTION_ROUTES
 from ffd.api.http.role_routes import ROLE_ROUTES
 from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
 from ffd.api.http.run_change_routes import RUN_CHANGE_ROUTES
+from ffd.api.http.run_table_route import RUN_TABLE_ROUTE, list_query
 from ffd.api.http.schedule_routes import SCHEDULE_ROUTES
 from ffd.api.http.secret_routes import SECRET_ROUTES
 from ffd.api.http.series_routes import EXTREMES_ROUTE, SERIES_ROUTE
@@ -50,7 +51,6 @@ from ffd.compiler import json_schema
 from ffd.core.commands import Done, Restarted, Resume, SetPriority, Suspend
 from ffd.core.pages import DaemonPage, Explain, RetryPage, WorkflowPage
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.ports import ListQuery
 from ffd.protocol.shapes import Caller, EventBatch, Submission, SubmitResult, WatchPage
 
 DOCUMENT_TYPES = ("application/yaml", "application/x-yaml", "text/yaml")
@@ -106,34 +106,9 @@ def _is_envelope(body: bytes) -> bool:
 
 
 async def list_workflows(call: Call) -> schemas.WorkflowList:
-    query = call.query
-    size = page_size(query.limit, call.access.limits)
-    pages = await call.access.workflows(
-        ListQuery(
-            project=query.project,
-            name=query.name,
-            states=query.state,
-            by=query.by,
-            before=query.before,
-            limit=size,
-            archived=query.archived,
-            outputs=query.outputs,
-            labels=tuple(map(_parse_label, query.label)),
-            holds_gpus=query.holds_gpus,
-            contains=query.contains,
-            since_at_ms=query.since_at_ms,
-            until_at_ms=query.until_at_ms,
-        )
-    )
-    pages, more = call.truncate(pages, size)
+    query = list_query(call)
+    pages, more = call.truncate(await call.access.workflows(query), query.limit)
     return schemas.WorkflowList(pages, pages[-1].id if more else None)
-
-
-def _parse_label(text: str) -> tuple[str, str]:
-    key, equals, value = text.partition("=")
-    if not equals:
-        raise Refusal(f"label {text[:80]!r} must have the form KEY=VALUE", field="label")
-    return key, value
 
 
 async def get(call: Call) -> WorkflowPage:
@@ -455,6 +430,7 @@ ROUTES: tuple[Route, ...] = (
     Route(
         "GET", W, "list", "List workflows, newest first", list_workflows, schemas.WorkflowList, schemas.ListWorkflows,
     ),
+    RUN_TABLE_ROUTE,
     Route("GET", W + "/{id}", "get", "Get a workflow", get, WorkflowPage, schemas.Scope),
     Route("DELETE", W + "/{id}", "cancel", "Cancel a workflow", cancel, Done, schemas.CancelOptions),
     Route("POST", W + "/{id}:cancel", "cancel", "Cancel a workflow", cancel, Done, schemas.Scope, schemas.CancelBody),

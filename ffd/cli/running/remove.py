@@ -9,13 +9,13 @@ import click
 
 from ffd.cli import exit_codes, hints, output, refs
 from ffd.cli.session import ClientCommand, Session, pass_session
-from ffd.cli.viewing.run_order import table_outputs, unranked_text
 from ffd.core.text import counted, some
 from ffd.display import terminal
 from ffd.display.details import pairs
 from ffd.display.run_files import kept_text, size_text
 from ffd.errors import Refusal
 from ffd.protocol.ranking.objective import find_objective
+from ffd.protocol.ranking.run_order import table_outputs, unranked_text
 from ffd.protocol.ranking.trials import rank
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 from ffd.cli import output
 from ffd.cli.output import Column
-from ffd.cli.viewing.run_order import mean_mark, table_outputs, unranked_text, value_of
 from ffd.display import formatting, terminal
+from ffd.protocol.ranking.run_order import mean_mark, table_outputs, unranked_text, value_of
 
 if TYPE_CHECKING:
     from ffd.core.pages import WorkflowPage

@@ -15,10 +15,11 @@ from msgspec.structs import replace
 from ffd.cli import hints, output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session, read_labels, together
-from ffd.cli.viewing import compare, items, run_order
+from ffd.cli.viewing import compare, items
 from ffd.display import formatting, terminal
 from ffd.display.user_label import user_label
 from ffd.errors import Refusal
+from ffd.protocol.ranking import run_order
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -194,12 +195,16 @@ def _sort(
     """Sort runs by the output `name`. Return them with its column, and whether the order is descending."""
     if form in ("name", "csv"):  # These cannot mark an incomplete score, so it must not decide their first row.
         pages = [replace(page, unranked_metrics={}) for page in pages]
-    column = run_order.find_column(pages, name)
+    column = run_order.find_column(pages, name, _say)
     if is_descending is None:
         if form in ("table", "wide"):
-            run_order.note_assumed_order(pages, column)
-        is_descending = run_order.is_highest_best(pages, column)
+            run_order.note_assumed_order(pages, column, _say, "add --desc")
+        is_descending = run_order.is_highest_best(pages, column, _say, "choose with --asc or --desc")
     return run_order.sort_runs(pages, column, is_descending), column, is_descending
+
+
+def _say(note: str) -> None:
+    terminal.say(terminal.cell(note))
 
 
 def _ref_of(current_project: str, page: WorkflowPage) -> str:
@@ -314,7 +319,7 @@ def ls(
         if holds_gpus:  # The size of the cluster limits their number.
             return sorted(await fetch(sys.maxsize, archived), key=lambda page: -page.gpu_millis), {}
         if sort:
-            return await run_order.fetch_candidates(fetch, is_archive_only=archived), {}
+            return await run_order.fetch_candidates(fetch, is_archive_only=archived, say=_say), {}
         pages = await fetch(limit + 1, archived)  # The extra one shows whether the list is cut.
         if form == "wide" or (form == "table" and not compares):
             return pages, await fetch_pending_reasons(client, pages[:limit])
@@ -344,8 +349,8 @@ def ls(
         incomplete |= {page.id: page for page in found if run_order.value_of(page, sorted_by) is None}
     compare.warn_about_missing_outputs(list(incomplete.values()))
     if sort and form in ("table", "wide"):
-        run_order.note_unsorted(found, sorted_by)
-        run_order.note_better_unranked(found, sorted_by, bool(is_descending))
+        run_order.note_unsorted(found, sorted_by, _say)
+        run_order.note_better_unranked(found, sorted_by, bool(is_descending), _say)
     if len(found) > limit:
         count = f"{len(found):,}" if sort or holds_gpus else "more"
         terminal.say(f"{count} runs match; to list more than {limit:,}, use -n COUNT")

@@ -94,6 +94,7 @@ declare namespace Api {
     at_ms?: number; next_at_ms?: number; }
   interface NoticePage { user: string; mine?: Array<string>; runs?: Array<RunWish>; deliveries?: Array<NoticeDelivery>;
     }
+  interface OutputCell { value?: any; mark?: string; is_incomplete?: boolean; is_number?: boolean; }
   interface OverviewPage { resource: string; total_millis?: number; used_millis?: number; tenants?: Array<TenantUse>;
     omitted_tenants_count?: number; pending?: Array<PendingGroup>; alerts?: Array<Alert>; trends?: Array<TrendPoint>;
     trend_step_ms?: number; gpu_phases?: GpuPhases | null; }
@@ -119,6 +120,20 @@ declare namespace Api {
   interface RoleBinding { subject: string; project: string; role: string; source?: string; display_name?: string; }
   interface RunDiff { a: ComparedRun; b: ComparedRun; differences?: Array<Difference>; unknown?: Array<Unknown>;
     omitted?: Record<string, number>; never_seen?: Array<string>; outputs?: Array<Difference>; }
+  interface RunRow { id: number; handle: string; name: string; project: string; state: string; verdict?: string;
+    priority?: number; by?: string; round?: number; description?: string; labels?: Record<string, string>;
+    params?: Record<string, any>; task_count?: number; counts?: Record<string, number>; accepted_at_ms?: number;
+    started_at_ms?: number; ended_at_ms?: number; cause?: Cause | null; number?: number; ref?: string; code?: string;
+    code_commit?: string; archived?: boolean; outputs?: Record<string, any> | null; omitted_outputs_count?: number;
+    retried_by?: string; retried_unchanged?: boolean; by_display_name?: string; retried_by_display_name?: string;
+    warning?: string; expires_at_ms?: number; will_be_archived?: boolean; doubts?: Array<DoubtPage>;
+    result_count?: number; results?: Record<string, any>; missing_results?: Record<string, string>; after?: string;
+    after_state?: string; attention?: string; gpu_millis?: number; first_attempt_at_ms?: number | null;
+    after_runs?: Array<string>; after_files?: string; unranked_metrics?: Record<string, any>; command?: string;
+    tags?: Array<string>; inputs?: Array<InputPage>; gpu_hours?: number | null; cells?: Record<string, OutputCell>;
+    objective?: string; }
+  interface RunTable { rows: Array<RunRow>; next?: number; column?: string; is_descending?: boolean;
+    notes?: Array<string>; }
   interface RunUsage { id: number; handle: string; project: string; user?: string; display_name?: string;
     state?: string; gpu_hours?: number; }
   interface RunWish { id: number; handle: string; project: string; state: string; on?: Array<string>; }

@@ -11,8 +11,9 @@ import { authorize, onUnauthorized } from "./session.js";
 
 const ROOT = new URL("../api/v1/", import.meta.url);
 const TIMEOUT_MS = 20_000; // until the response starts
+const SLOW_TIMEOUT_MS = 3_600_000;
 const RETRY_MS = 2_000;
-const LONG_INTEGER = /[:,[]-?\d{16,}[,\]}]/;
+const LONG_INTEGER = /(?<![.\d])\d{16}/;
 
 export class ApiError extends Error {
   /** @param {string} message @param {number} status The HTTP status, or 0 if there was no response. */
@@ -36,13 +37,14 @@ export function url(parts, ...values) {
  * Send a request, and return its successful response.
  * @param {string} path
  * @param {Params} params
- * @param {{method?: string, body?: string, headers?: Record<string, string>, signal?: AbortSignal}} options
+ * @param {{method?: string, body?: string, headers?: Record<string, string>, signal?: AbortSignal, isSlow?: boolean}} options
+ *   `isSlow` is for an answer whose cost grows with the user's data.
  */
 export async function request(path, params, options) {
   for (;;) {
     const headers = { ...options.headers, ...(await authorize()) };
     const timeout = new AbortController();
-    const timer = setTimeout(() => timeout.abort(), TIMEOUT_MS);
+    const timer = setTimeout(() => timeout.abort(), options.isSlow ? SLOW_TIMEOUT_MS : TIMEOUT_MS);
     const signal = AbortSignal.any([timeout.signal, options.signal ?? timeout.signal]);
     const response = await fetchFromLeader(ROOT + path + queryString(params), { ...options, headers, signal, cache: "no-store" })
       .catch(noResponse)
@@ -61,7 +63,7 @@ function noResponse() {
 }
 
 /** @param {Response} response */
-async function parse(response) {
+export async function parse(response) {
   return parseJson(await response.text().catch(noResponse));
 }
 

@@ -8,7 +8,6 @@ import * as format from "./format.js";
 import { withoutCopies } from "./metric-copies.js";
 import { href, param, query, refHref, remember } from "./router.js";
 import { readTasks } from "./run-data.js";
-import { columnsOf, meanMark, outputOf, unranked } from "./run-order.js";
 import { badge, card, checkbox, color, empty, incompleteCell, link, note, ready, swatch, table, valueCell } from "./widgets.js";
 
 /**
@@ -142,14 +141,13 @@ async function readSubject(ref, index, runs, signal) {
  * @param {Api.WorkflowPage} run @param {Pick<Subject, "values" | "marks">} subject @param {AbortSignal} signal
  */
 async function addListedScores({ id, project, archived }, { values, marks }, signal) {
-  /** @type {Api.WorkflowList} */
-  const { workflows: [run] } = await get("workflows", { project, archived, before: id + 1, limit: 1, outputs: true }, signal);
+  /** @type {Api.RunTable} */
+  const { rows: [run] } = await get("run-table", { project, archived, before: id + 1, limit: 1 }, signal);
   if (run?.id !== id) return;
-  for (const column of columnsOf(run)) {
-    const result = outputOf(run, column);
-    if (values.has(column) || Array.isArray(result)) continue;
-    values.set(column, result ?? outputOf(unranked(run), column));
-    marks.set(column, result === undefined ? INCOMPLETE : meanMark(run, column));
+  for (const [column, { value, mark = "", is_incomplete }] of Object.entries(run.cells ?? {})) {
+    if (values.has(column) || Array.isArray(value)) continue;
+    values.set(column, value);
+    marks.set(column, is_incomplete ? INCOMPLETE : mark);
   }
 }
 

@@ -4,7 +4,6 @@ import { get, poll, url } from "./api.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { href } from "./router.js";
-import { objectiveOf } from "./run-order.js";
 import { card, facts, link, note, table, valueCell } from "./widgets.js";
 
 /** @typedef {Api.Ranking & {best?: Api.ItemPage}} Ranked */
@@ -14,8 +13,8 @@ const SETTINGS_SHOWN = 10;
 const REFRESH_MS = 15_000;
 
 /** Return whether the run's objective names this fan-out. @param {Api.WorkflowPage} run @param {Api.TaskPage} task */
-export function hasObjective(run, task) {
-  return Boolean(task.fanout && objectiveOf(run)?.startsWith(`${task.name}.`));
+export function hasObjective({ labels = {} }, task) {
+  return Boolean(task.fanout && (labels["ffd-minimize"] ?? labels["ffd-maximize"])?.startsWith(`${task.name}.`));
 }
 
 /**

@@ -8,16 +8,15 @@
 // Without etl.1, `main.loss` would have its own column instead.
 
 import * as format from "./format.js";
-import { columnsOf, numberOf, objectiveOf, outputOf, unranked } from "./run-order.js";
 
 export const SCORE = "score";
 const DEFAULT_COLUMNS_COUNT = 3; // of params, and of outputs
 const MIN_FILLED_SHARE = 0.5; // of the rows, for a default column
 
-/** Return the value in a column such as `params.lr`. @param {Api.WorkflowPage} run @param {string} column */
+/** Return the value in a column such as `params.lr`. @param {Api.RunRow} run @param {string} column */
 export function valueOf(run, column) {
   const name = nameOf(column);
-  if (!column.startsWith("params.")) return outputOf(run, name) ?? outputOf(unranked(run), name);
+  if (!column.startsWith("params.")) return run.cells?.[name]?.value;
   return Object.hasOwn(run.params ?? {}, name) ? run.params?.[name] : undefined;
 }
 
@@ -26,21 +25,16 @@ export function nameOf(column) {
   return column.slice(column.indexOf(".") + 1);
 }
 
-/** @param {Api.WorkflowPage[]} runs */
+/** @param {Api.RunRow[]} runs */
 export function valueColumns(runs) {
   const params = runs.flatMap((run) => Object.keys(run.params ?? {}).map((name) => `params.${name}`));
-  const outputs = runs.flatMap((run) => columnsOf(run).map((name) => `outputs.${name}`));
+  const outputs = runs.flatMap((run) => Object.keys(run.cells ?? {}).map((name) => `outputs.${name}`));
   return [...new Set([...(outputs.length ? [SCORE] : []), ...params, ...outputs])];
 }
 
-/** @param {Api.WorkflowPage[]} runs @param {(run: Api.WorkflowPage) => unknown} read */
+/** @param {Api.RunRow[]} runs @param {(run: Api.RunRow) => unknown} read */
 export function differ(runs, read) {
   return new Set(runs.map((run) => format.json(read(run)))).size > 1;
-}
-
-/** Return whether a run has a number for an output, even an incomplete one. @param {Api.WorkflowPage} run @param {string} name */
-export function hasNumber(run, name) {
-  return (numberOf(run, name) ?? numberOf(unranked(run), name)) !== undefined;
 }
 
 /** Return whether there is a value, other than a list, a map or an artifact. @param {unknown} value */
@@ -52,22 +46,22 @@ function isScalar(value) {
  * Return the `TASK.OUTPUT` that is a run's score, if it has a value. That is the run's objective.
  * Without one, it is the objective of another listed run, or else the first number of the last task that has any.
  * Until a pipeline succeeds, a finished task may only have prepared the data, so only an unfinished task's number counts.
- * @param {Api.WorkflowPage} run @param {Api.WorkflowPage[]} runs
+ * @param {Api.RunRow} run @param {Api.RunRow[]} runs
  */
 export function scoreOf(run, runs) {
-  const names = columnsOf(run);
-  const own = objectiveOf(run);
-  const objectives = own ? [own] : runs.map(objectiveOf);
+  const names = Object.keys(run.cells ?? {});
+  const own = run.objective;
+  const objectives = own ? [own] : runs.map((each) => each.objective);
   const objective = objectives.find((name) => name && names.includes(name));
   if (own || objective) return objective;
-  const numeric = names.filter((name) => hasNumber(run, name));
+  const numeric = names.filter((name) => run.cells?.[name].is_number);
   const lastTask = numeric.at(-1)?.split(".")[0];
   const isOfLastTask = (/** @type {string} */ name) => name.startsWith(`${lastTask}.`);
   const isUnfinished = Object.keys(run.unranked_metrics ?? {}).some(isOfLastTask);
   return run.state === "succeeded" || run.task_count === 1 || isUnfinished ? numeric.find(isOfLastTask) : undefined;
 }
 
-/** Choose the scores, then the common values that tell the runs apart best. The most useful come first. @param {Api.WorkflowPage[]} runs */
+/** Choose the scores, then the common values that tell the runs apart best. The most useful come first. @param {Api.RunRow[]} runs */
 export function defaultColumns(runs) {
   const scores = new Map(runs.map((run) => [run, scoreOf(run, runs)]));
   const scoreNames = [...new Set(scores.values())].filter(Boolean);

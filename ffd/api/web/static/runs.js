@@ -1,19 +1,18 @@
 // The list of runs, with its filters, its order, its columns of params and outputs, and the selection to act on.
 
-import { get, poll, url } from "./api.js";
+import { get, parse, poll, request, url } from "./api.js";
 import { bulkButtons, MAX_SELECTED } from "./bulk.js";
 import { Selection } from "./compare.js";
 import { h, patch } from "./dom.js";
 import * as format from "./format.js";
 import { go, href, hrefWith, numberParam, param, query, remember } from "./router.js";
-import { defaultColumns, differ, hasNumber, nameOf, SCORE, scoreOf, valueColumns, valueOf } from "./run-columns.js";
-import { betterUnranked, columnOf, isHighestBest, MAX_SORTED_RUNS, meanMark, outputOf, readCandidates, sortRuns, unranked } from "./run-order.js";
-import { badge, card, checkbox, incompleteCell, link, menu, note, progressBar, ready, table, tone, valueCell } from "./widgets.js";
+import { defaultColumns, differ, nameOf, SCORE, scoreOf, valueColumns, valueOf } from "./run-columns.js";
+import { badge, card, checkbox, link, markedCell, menu, note, progressBar, ready, table, tone, valueCell } from "./widgets.js";
 
-/** @typedef {import("./widgets.js").Column<Api.WorkflowPage>} Column */
+/** @typedef {import("./widgets.js").Column<Api.RunRow>} Column */
 /**
  * The rows to show. `next` has the parameters of the next page, if there is one.
- * @typedef {{runs: Api.WorkflowPage[], next?: import("./router.js").Params, isDescending?: boolean, notes: string[]}} Page
+ * @typedef {{runs: Api.RunRow[], next?: import("./router.js").Params, sort?: string, isDescending?: boolean, notes: string[]}} Page
  */
 
 const PAGE_COUNT = 50;
@@ -30,13 +29,12 @@ const TEXT_FILTERS = { search: "Name", name: "Exact name", failed_on: "Failed on
 const LINKED_FILTERS = ["name", "failed_on"]; // These have a field only after a link has set them.
 /** @type {Record<string, string>} */
 const PLACEHOLDERS = { search: "any part", label: "key=value, …" };
-const VICTIMS_SCAN_COUNT = 500; // failed runs that one page examines
 
 /** @param {AbortSignal} signal */
 export function runsView(signal) {
   const [tools, list] = [h("div", { class: "buttons" }), h("div")];
   const selection = new Selection(draw, MAX_SELECTED);
-  const sort = columnOf(param("sort"));
+  const sort = param("sort");
   const first = Math.max(0, numberParam("first") ?? 0); // the position in a sorted list
   /** @type {Page} */
   let page;
@@ -62,7 +60,7 @@ export function runsView(signal) {
   /** @param {string[]} chosen */
   function drawColumns(chosen) {
     const all = valueColumns(page.runs);
-    const shown = sort && !chosen.includes(`outputs.${sort}`) ? [`outputs.${sort}`, ...chosen] : chosen;
+    const shown = page.sort && !chosen.includes(`outputs.${page.sort}`) ? [`outputs.${page.sort}`, ...chosen] : chosen;
     patch(tools, bulkButtons(selection, page.runs, refresh), columnChooser([...new Set([...all, ...shown])], shown, draw), selection.button());
     const { next } = page;
     patch(
@@ -84,7 +82,7 @@ export function runsView(signal) {
     if (page) draw();
   }, { signal });
   const { errors, refresh } = poll(signal, async () => {
-    page = await (sort ? sortedPage(sort, first, signal) : param("failed_on") ? victimsPage(signal) : newestPage(signal));
+    page = await readPage(first, signal);
     draw();
     const waiting = page.runs.filter(mayWait).slice(0, REASONS_COUNT);
     const ids = waiting.map((run) => run.id).join();
@@ -99,42 +97,15 @@ export function runsView(signal) {
   return h("div", {}, h("div", { class: "title" }, h("h1", {}, "Runs"), tools), filters(), errors, list);
 }
 
-/** @param {AbortSignal} signal @returns {Promise<Page>} */
-async function newestPage(signal) {
-  const { workflows, next } = await get("workflows", { ...listParams(), before: param("before"), limit: PAGE_COUNT }, signal);
-  return { runs: workflows, next: next === null ? undefined : { before: next }, notes: [] };
-}
-
-/** List the runs that failed on one node. The daemon has no such filter. @param {AbortSignal} signal @returns {Promise<Page>} */
-async function victimsPage(signal) {
-  /** @type {Api.WorkflowList} */
-  const { workflows, next } = await get("workflows", { ...listParams(), before: param("before"), limit: VICTIMS_SCAN_COUNT }, signal);
-  const victims = workflows.filter(matchesNode);
-  const runs = victims.slice(0, MAX_SELECTED);
-  const before = runs.length < victims.length ? runs.at(-1)?.id : next;
-  return { runs, next: before ? { before } : undefined, notes: before ? ["Older runs may have failed on this node too. Older searches them."] : [] };
-}
-
-/** @param {Api.WorkflowPage} run */
-function matchesNode(run) {
-  return !param("failed_on") || (run.state === "failed" && run.cause?.node === param("failed_on"));
-}
-
-/** @param {string} column @param {number} first @param {AbortSignal} signal @returns {Promise<Page>} */
-async function sortedPage(column, first, signal) {
-  const { runs: candidates, isCut } = await readCandidates(listParams(), signal);
-  const runs = candidates.filter(matchesNode);
-  const isDescending = param("order") ? param("order") === "desc" : isHighestBest(runs, column);
-  const notes = [];
-  if (isCut) notes.push(`Only the newest ${format.number(MAX_SORTED_RUNS)} runs are sorted, so an older one may be better. Narrow the filters.`);
-  const unread = runs.filter((run) => !run.outputs || (run.omitted_outputs_count && outputOf(run, column) === undefined));
-  if (unread.length) notes.push(`Runs whose outputs could not all be listed come last, such as ${unread[0].handle}.`);
-  const sorted = sortRuns(runs, column, isDescending);
-  const better = betterUnranked(sorted, column, isDescending).map((run) => run.handle);
-  if (better.length) notes.push(`A job or trial that has not succeeded beats the first row: ${format.some(better)}.`);
-  const end = first + PAGE_COUNT;
-  const next = end < runs.length ? { first: end } : undefined;
-  return { runs: sorted.slice(first, end), next, isDescending, notes };
+/** @param {number} first @param {AbortSignal} signal @returns {Promise<Page>} */
+async function readPage(first, signal) {
+  const [sort, failed_on] = [param("sort"), param("failed_on")];
+  const position = sort ? { sort, order: param("order"), first } : { before: param("before") };
+  const params = { ...listParams(), ...position, failed_on, limit: failed_on && !sort ? MAX_SELECTED : PAGE_COUNT };
+  /** @type {Api.RunTable} */
+  const { rows, next, column, is_descending, notes = [] } = await parse(await request("run-table", params, { signal, isSlow: Boolean(sort) }));
+  signal.throwIfAborted();
+  return { runs: rows, next: next ? { [sort ? "first" : "before"]: next } : undefined, sort: column, isDescending: is_descending, notes };
 }
 
 /** Return whether a run is in progress without a running task. @param {Api.WorkflowPage} run */
@@ -180,10 +151,9 @@ function listParams() {
     contains: param("search"),
     project: param("project").replace(/([^/])$/, "$1/"), // includes the sub-projects
     by: param("user"),
-    state: param("state") || (param("failed_on") && "failed"),
+    state: param("state"),
     label: query().getAll("label"),
     archived: Boolean(param("archived")),
-    outputs: true,
   };
 }
 
@@ -225,36 +195,25 @@ function columnChooser(all, shown, draw) {
     h("div", {}, all.length ? boxes : h("span", { class: "muted" }, "These runs have no params or outputs.")));
 }
 
-/** Show an output, with a mark if it is a mean or incomplete. @param {Api.WorkflowPage} run @param {string} name @param {boolean} [isDescending] */
-function outputCell(run, name, isDescending) {
-  const value = outputOf(run, name, isDescending);
-  const last = outputOf(unranked(run), name, isDescending);
-  if (value === undefined && last !== undefined) return incompleteCell(last, name);
-  const mark = meanMark(run, name, isDescending);
-  const hint = "The mean of the best setting, without its unfinished, failed and NaN trials";
-  return [valueCell(value), mark && h("small", { title: hint }, mark)];
-}
-
-/** Make the column that has each run's score above its name, which sorts by it. @param {Api.WorkflowPage[]} runs @returns {Column} */
+/** Make the column that has each run's score above its name, which sorts by it. @param {Api.RunRow[]} runs @returns {Column} */
 function scoreColumn(runs) {
   return ["Score", (run) => {
     const name = scoreOf(run, runs);
     return name && [
-      h("div", { class: "row-line" }, outputCell(run, name)),
+      h("div", { class: "row-line" }, markedCell(run.cells?.[name])),
       h("a", { href: hrefWith({ ...FIRST_PAGE, sort: name, order: "" }), class: "cut detail", title: `Sort by ${name}` }, name),
     ];
   }, "score"];
 }
 
 /** Make the column of a param or an output. The title of an output with numbers sorts by it. @param {Page} page @param {string} column @returns {Column} */
-function valueColumn({ runs, isDescending }, column) {
+function valueColumn({ runs, sort, isDescending }, column) {
   const name = nameOf(column);
   const title = h("span", { class: "verbatim", title: column }, name);
   if (column.startsWith("params.")) return [title, (run) => valueCell(valueOf(run, column))];
-  const isSorted = name === columnOf(param("sort"));
-  const order = isSorted ? isDescending : undefined;
-  const cell = (/** @type {Api.WorkflowPage} */ run) => outputCell(run, name, order);
-  if (!isSorted && !runs.some((run) => hasNumber(run, name))) return [title, cell];
+  const isSorted = name === sort;
+  const cell = (/** @type {Api.RunRow} */ run) => markedCell(run.cells?.[name]);
+  if (!isSorted && !runs.some((run) => run.cells?.[name]?.is_number)) return [title, cell];
   const reversed = isDescending ? "asc" : "desc";
   const onclick = () => go({ ...FIRST_PAGE, sort: name, order: isSorted && reversed });
   const arrow = isSorted && (isDescending ? " ↓" : " ↑");

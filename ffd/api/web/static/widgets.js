@@ -19,6 +19,7 @@ const STATES = {
   cordoned: "‖ warn", draining: "◑ warn", probation: "◐ warn", cancelled: "⊘ idle", skipped: "⊘ idle",
 };
 const COLORS_COUNT = 10;
+const INCOMPLETE_HINT = "The last report of a job or trial that has not succeeded";
 const CELL_CHARS = 200;
 
 /** Return the class that gives an element the color of a state. @param {string} state */
@@ -110,8 +111,13 @@ export function valueCell(value, isExact = false) {
 /** Show the last report of a job or trial that has not succeeded. For `loss_min`, it need not be the minimum. @param {unknown} value @param {string} name */
 export function incompleteCell(value, name, isExact = false) {
   const mark = /_m(in|ax)$/.test(name) ? "(last value)" : "(so far)";
-  const title = "The last report of a job or trial that has not succeeded";
-  return [valueCell(value, isExact), !["nan", "inf", "-inf"].includes(String(value)) && h("small", { title }, mark)];
+  return [valueCell(value, isExact), !["nan", "inf", "-inf"].includes(String(value)) && h("small", { title: INCOMPLETE_HINT }, mark)];
+}
+
+/** Show an output in a table of runs, with its mark if it is a mean or incomplete. @param {Api.OutputCell} [cell] */
+export function markedCell({ value, mark, is_incomplete } = {}, isExact = false) {
+  const title = is_incomplete ? INCOMPLETE_HINT : "The mean of the best setting, without its unfinished, failed and NaN trials";
+  return [valueCell(value, isExact), mark && h("small", { title }, mark)];
 }
 
 /** List the facts that have a value. @param {[string, Child][]} entries */

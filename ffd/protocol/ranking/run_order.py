@@ -1,4 +1,4 @@
-"""Sort runs by an output, for `ffd ls --sort`. `api/web/static/run-order.js` has the same rules.
+"""Sort runs by an output, for `ffd ls --sort` and the web pages.
 
     WORKFLOW  listed outputs                                   main.ret
     ppo.2     main.ret = [308, 433, 384], main.ret.best = 433       433
@@ -9,7 +9,7 @@
     ppo.4     none, because it failed                                 -
 
 The highest value comes first if the newest run that ranks by the output maximizes it.
-`views.listed_metrics` explains the keys.
+`views.listed_metrics` explains the keys. A function with the argument `say` passes its notes for the user to that.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from ffd.core.metric_names import output_name
-from ffd.display import formatting, terminal
+from ffd.core.text import some
 from ffd.errors import Refusal
 from ffd.protocol.ranking.objective import find_objective, incomplete_mark
 from ffd.protocol.ranking.trial_means import NON_FINITE
@@ -38,11 +38,12 @@ _KINDS = {  # the keys that stand for a column, in order of preference, by `is_d
 }
 
 Fetch = Callable[[int, bool], Awaitable[list["WorkflowPage"]]]  # lists this many runs of the store or the archive
+Say = Callable[[str], object]
 
 
 def table_outputs(page: WorkflowPage) -> dict[str, Any]:
     """Return a run's outputs and metrics by column. One number replaces the list of a sweep."""
-    columns = map(_column_of, (*(page.outputs or {}), *page.unranked_metrics))
+    columns = map(column_of, (*(page.outputs or {}), *page.unranked_metrics))
     return {column: value_of(page, column) for column in columns}
 
 
@@ -89,12 +90,13 @@ def _key_of(outputs: dict[str, Any], column: str, is_descending: bool | None) ->
     return next((key for key in keys if key in outputs), column)
 
 
-def _column_of(key: str) -> str:
+def column_of(key: str) -> str:
+    """Return an output's column. A sweep's `main.loss.best` shares `main.loss` with single jobs."""
     match = _SUMMARY.fullmatch(key)
     return match[1] if match else key
 
 
-async def fetch_candidates(fetch: Fetch, is_archive_only: bool) -> list[WorkflowPage]:
+async def fetch_candidates(fetch: Fetch, is_archive_only: bool, say: Say) -> list[WorkflowPage]:
     """Fetch the newest `MAX_SORTED_RUNS` runs of the store and the archive together, and warn if there are more."""
     stored = []
     if not is_archive_only:  # The store is read first, so that a run which is being archived is not missed.
@@ -107,56 +109,54 @@ async def fetch_candidates(fetch: Fetch, is_archive_only: bool) -> list[Workflow
         archived = []
     by_id = {page.id: page for page in (*stored, *archived)}
     if len(by_id) > MAX_SORTED_RUNS:
-        terminal.say(
-            f"warning: --sort reads only the newest {MAX_SORTED_RUNS:,} matching runs, so an older one may be "
-            "better; narrow the list with --name, --label, --by or --project"
+        say(
+            f"warning: only the newest {MAX_SORTED_RUNS:,} matching runs are sorted, so an older one may be better; "
+            "filter by name, label, user or project"
         )
     return [by_id[workflow] for workflow in sorted(by_id, reverse=True)[:MAX_SORTED_RUNS]]
 
 
-def find_column(pages: Sequence[WorkflowPage], name: str) -> str:
+def find_column(pages: Sequence[WorkflowPage], name: str, say: Say) -> str:
     """Return the `TASK.OUTPUT` that `name` stands for. It may omit the task, or be a metric such as `Loss/test`.
 
     If several tasks have the name, an objective or a single task's output is preferred to other metrics.
     Unranked metrics count only if no result has the name.
     """
-    keys = {key for page in pages for key, value in (page.outputs or {}).items() if _is_number(value)}
+    keys = {key for page in pages for key, value in (page.outputs or {}).items() if is_number(value)}
     keys |= {objective.key for page in pages if (objective := find_objective(page.labels))}
-    columns = set(map(_column_of, keys))
-    unranked = {_column_of(key) for page in pages for key in page.unranked_metrics}
-    if _column_of(name) in columns | unranked or not pages:
-        return _column_of(name)
+    columns = set(map(column_of, keys))
+    unranked = {column_of(key) for page in pages for key in page.unranked_metrics}
+    if column_of(name) in columns | unranked or not pages:
+        return column_of(name)
     output = output_name(name)
     if not any(key.partition(".")[2] == output for key in columns):
         columns |= unranked
     matches = sorted(key for key in columns if key.partition(".")[2] == output)
     preferred = [key for key in matches if key in keys]
     if len(preferred) == 1 and len(matches) > 1:
-        others = formatting.truncated_list([key for key in matches if key not in keys], NAMES_SHOWN)
-        terminal.say(terminal.cell(f"sorted by {preferred[0]}; the runs also have {others}"))
+        others = some([key for key in matches if key not in keys], NAMES_SHOWN)
+        say(f"sorted by {preferred[0]}; the runs also have {others}")
         return preferred[0]
     if len(matches) == 1:
         return matches[0]
     if matches:
-        hint = f"choose one of {formatting.truncated_list(matches, NAMES_SHOWN)}"
+        hint = f"choose one of {some(matches, NAMES_SHOWN)}"
         raise Refusal(f"several tasks have the output {name!r}", field="sort", hint=hint)
     hint = "to list runs by the GPUs that they hold, use --gpus" if output in ("gpu", "gpus") else OUTPUT_HINT
     if columns:
-        hint = f"the runs have {formatting.truncated_list(sorted(columns), NAMES_SHOWN)}; {hint}"
+        hint = f"the runs have {some(sorted(columns), NAMES_SHOWN)}; {hint}"
     raise Refusal(f"cannot sort by {name!r}: no run has such a number", code="not_found", field="sort", hint=hint)
 
 
-def is_highest_best(pages: Sequence[WorkflowPage], column: str) -> bool:
+def is_highest_best(pages: Sequence[WorkflowPage], column: str, say: Say, how_to_choose: str) -> bool:
     """Return whether the first run that ranks by `column` maximizes it, and warn if other runs disagree."""
     objectives = [find_objective(page.labels) for page in pages]
     choices = [objective.is_maximized for objective in objectives if objective and objective.key == column]
     if len(set(choices)) > 1:
         first = "highest" if choices[0] else "lowest"
-        terminal.say(
-            terminal.cell(
-                f"warning: some runs minimize {column} and others maximize it; the {first} value comes first, as in "
-                "the newest; choose with --asc or --desc"
-            )
+        say(
+            f"warning: some runs minimize {column} and others maximize it; the {first} value comes first, as in the "
+            f"newest; {how_to_choose}"
         )
     return bool(choices) and choices[0]
 
@@ -167,50 +167,50 @@ def sort_runs(pages: Sequence[WorkflowPage], column: str, is_descending: bool) -
 
     def key(page: WorkflowPage) -> tuple[int, float]:
         value = value_of(page, column, is_descending)
-        if _is_number(value):
+        if is_number(value):
             return 0, sign * value
         value = unranked_value(page, column, is_descending)
-        if _is_number(value):
+        if is_number(value):
             return 1, sign * value
         return 2, 0
 
     return sorted(pages, key=key)
 
 
-def note_unsorted(pages: Sequence[WorkflowPage], column: str) -> None:
+def note_unsorted(pages: Sequence[WorkflowPage], column: str, say: Say) -> None:
     """Name the successful runs that lack the number, but have an objective or the name of a run that has it."""
-    numbered = {page.id: page.name for page in pages if _is_number(value_of(page, column))}
+    numbered = {page.id: page.name for page in pages if is_number(value_of(page, column))}
     names = set(numbered.values())
     others = [page for page in pages if page.state == "succeeded" and page.id not in numbered]
     others = [page for page in others if unranked_value(page, column) is None]  # The table shows a NaN.
     unsorted = [page.handle for page in others if page.name in names or find_objective(page.labels)]
     if unsorted:
-        listed = formatting.truncated_list(unsorted, 3)
-        terminal.say(terminal.cell(f"listed last for lack of a number in {column}: {listed}; {OUTPUT_HINT}"))
+        listed = some(unsorted)
+        say(f"listed last for lack of a number in {column}: {listed}; {OUTPUT_HINT}")
 
 
-def note_better_unranked(pages: Sequence[WorkflowPage], column: str, is_descending: bool) -> None:
+def note_better_unranked(pages: Sequence[WorkflowPage], column: str, is_descending: bool, say: Say) -> None:
     """Name the runs with an incomplete score that beats the first of the sorted `pages`, best first."""
-    if not pages or not _is_number(first := value_of(pages[0], column, is_descending)):
+    if not pages or not is_number(first := value_of(pages[0], column, is_descending)):
         return
     sign = -1 if is_descending else 1
     better = []
     for page in pages:
         value = unranked_value(page, column, is_descending)
         is_one_seed = bool(mean_mark(page, column, is_descending))  # Its sweep counts with a mean.
-        if _is_number(value) and sign * value < sign * first and not is_one_seed:
+        if is_number(value) and sign * value < sign * first and not is_one_seed:
             better.append((sign * value, f"{page.handle} ({value:.6g})"))
     if better:
-        listed = formatting.truncated_list([text for _, text in sorted(better)], 3)
-        terminal.say(terminal.cell(f"a job or trial that has not succeeded beats the first row in {column}: {listed}"))
+        listed = some(text for _, text in sorted(better))
+        say(f"a job or trial that has not succeeded beats the first row in {column}: {listed}")
 
 
-def note_assumed_order(pages: Sequence[WorkflowPage], column: str) -> None:
+def note_assumed_order(pages: Sequence[WorkflowPage], column: str, say: Say, how_to_reverse: str) -> None:
     """Say that the lowest value comes first, if no run's objective tells which end is better."""
     ranked = {objective.key for page in pages if (objective := find_objective(page.labels))}
     if len(pages) > 1 and column not in ranked:
-        terminal.say(terminal.cell(f"the lowest {column} comes first; if higher is better, add --desc"))
+        say(f"the lowest {column} comes first; if higher is better, {how_to_reverse}")
 
 
-def _is_number(value: object) -> bool:
+def is_number(value: object) -> bool:
     return type(value) in (int, float)
