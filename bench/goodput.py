@@ -105,7 +105,7 @@ class Simulation:
         self.world.on(ev.AttemptStopping, self.stopped)
         self.world.on(ev.AttemptEnded, self.stopped)
 
-    def behave(self, request: Launch, duration_ms: int | None) -> Behaviour:
+    def behave(self, launch: Launch, duration_ms: int | None) -> Behaviour:
         return Behaviour(duration_ms or 1 << 50, ignores_term=True)
 
     def submit_job(self) -> None:

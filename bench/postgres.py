@@ -117,8 +117,8 @@ class Bench:
         batches: list[Batch] = []
         durable_at_s: list[float] = []
 
-        async def record(dependencies: Dependencies) -> Dependencies:
-            return msgspec.structs.replace(dependencies, store=Recorder(dependencies.store, batches, durable_at_s))
+        async def record(deps: Dependencies) -> Dependencies:
+            return msgspec.structs.replace(deps, store=Recorder(deps.store, batches, durable_at_s))
 
         async with bootstrap.running(msgspec.structs.replace(configured, daemon=daemon), record) as running:
             await running.daemon.entered.wait()

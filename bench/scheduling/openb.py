@@ -154,10 +154,10 @@ def simulate(
     return PackingResult(means, statistics.fmean(fragments) if fragments else 0.0, seconds)
 
 
-def fragment_share(space: ClusterCapacity) -> float:
+def fragment_share(capacity: ClusterCapacity) -> float:
     """Return the percentage of idle GPU capacity that is fragmented."""
-    scorer = fit_index_of(space).scorer
-    gradient = scorer if isinstance(scorer, Gradient) else Gradient(space, fit_index_of(space).arrays)
+    scorer = fit_index_of(capacity).scorer
+    gradient = scorer if isinstance(scorer, Gradient) else Gradient(capacity, fit_index_of(capacity).arrays)
     lost, idle = gradient.fragment_millis()
     return 100 * lost / idle
 

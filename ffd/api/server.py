@@ -111,7 +111,7 @@ class ApiServer:
         self._remote_auth = remote_auth
         self._allowed_hosts = frozenset(allowed_hosts)
         gate = Authenticator(auth, tokens, engine.identify)
-        self._serving = ServerContext(
+        self._server_context = ServerContext(
             engine, gate, limits or ApiLimits(), stop, capabilities, trusted_proxies, exec_own_tasks=exec_own_tasks,
             issuers=issuers, web=web, public_url=public_url,
         )  # fmt: skip
@@ -143,38 +143,38 @@ class ApiServer:
             raise
 
     def _create_grpc_server(self, bound: BoundSocket) -> GrpcServer:
-        serving = self._serving
+        server = self._server_context
         services = (
-            Workflows(serving),
-            Tasks(serving),
-            Logs(serving),
-            Cluster(serving),
-            Roles(serving),
-            Schedules(serving),
-            Users(serving),
-            Live(serving, self._live),
-            Login(serving, self._issuers),
-            Export(serving),
-            Stacks(serving),
-            Retention(serving),
-            Exec(serving),
-            Metrics(serving),
-            Diffs(serving),
-            Notices(serving),
-            Secrets(serving),
-            Storage(serving),
-            Health(serving, SERVICES),
+            Workflows(server),
+            Tasks(server),
+            Logs(server),
+            Cluster(server),
+            Roles(server),
+            Schedules(server),
+            Users(server),
+            Live(server, self._live),
+            Login(server, self._issuers),
+            Export(server),
+            Stacks(server),
+            Retention(server),
+            Exec(server),
+            Metrics(server),
+            Diffs(server),
+            Notices(server),
+            Secrets(server),
+            Storage(server),
+            Health(server, SERVICES),
         )
-        return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound), serving.connections)
+        return GrpcServer(services, bound, server.limits, lambda: self._create_http_server(bound), server.connections)
 
     def _create_http_server(self, bound: BoundSocket) -> HttpServer:
         from ffd.api.http.server import HttpServer  # imported lazily: it adds a third of the daemon's imports
 
-        return HttpServer(self._serving, bound, self._allowed_hosts)
+        return HttpServer(self._server_context, bound, self._allowed_hosts)
 
     @property
     def schedules(self) -> schedules.Schedules:
-        return self._serving.schedules
+        return self._server_context.schedules
 
     @property
     def addresses(self) -> list[str]:
@@ -192,8 +192,8 @@ class ApiServer:
         This method is idempotent and shielded from cancellation.
         """
         with anyio.CancelScope(shield=True):
-            await self._serving.traffic.stop(grace_ms)
-            await self._serving.refusals.aclose()
+            await self._server_context.traffic.stop(grace_ms)
+            await self._server_context.refusals.aclose()
             servers, self._servers = self._servers, []
             for server in servers:
                 await server.aclose()

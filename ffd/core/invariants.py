@@ -20,7 +20,7 @@ from ffd.core.quota.admission import spent_budget
 from ffd.core.quota.teams import team_of
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenant, TenantTree
 from ffd.core.resources import amounts_on
-from ffd.core.role_request import ask_of, by_rank, split
+from ffd.core.role_request import by_rank, split, task_request
 from ffd.core.scheduler.cycle import plan
 from ffd.core.scheduler.review import has_unreviewed_changes
 from ffd.core.spec import WHOLE_MILLIS, Task
@@ -70,7 +70,7 @@ def _check_capacity(state: State) -> Iterator[str]:
     recomputed.replace(state.nodes)
     allocated: Counter[tuple[str, str, int]] = Counter()  # allocated thousandths of each GPU and MIG slice
     for attempt, running, live in state.active_attempts():
-        requests = by_rank(ask_of(live.spec_of(attempt.task, attempt.item)), len(running.places))
+        requests = by_rank(task_request(live.spec_of(attempt.task, attempt.item)), len(running.places))
         for place, request in zip(running.places, requests, strict=True):
             recomputed.allocate((place,), request)
             allocated.update({(place.node, "GPU", gpu): place.gpu_millis for gpu in place.gpus})
@@ -140,7 +140,7 @@ def _check_tenants(state: State) -> Iterator[str]:
     for live in state.workflows.values():
         recomputed.charge(recomputed.tenant(live.tenant.path), ONE_WORKFLOW)
     for attempt, running, live in state.active_attempts():
-        request = ask_of(live.spec_of(attempt.task, attempt.item))
+        request = task_request(live.spec_of(attempt.task, attempt.item))
         recomputed.charge(recomputed.tenant(live.tenant.path), amounts_on(request, len(running.places), running.models))
     recomputed.declare({path: node.row for path, node in state.tenancy.nodes.items()})
     for path, node in state.tenancy.nodes.items():
@@ -337,7 +337,7 @@ def _check_attempt(task: Task, item: Item, attempt: Attempt, label: str) -> Iter
     min_size = task.gang.min_replicas or task.gang.replicas
     if not min_size <= size <= task.gang.replicas:
         yield f"S8 {label} has placements for {size} of {task.gang.replicas} replicas"
-    for request, places in split(ask_of(task), attempt.places):
+    for request, places in split(task_request(task), attempt.places):
         if any((len(place.gpus), len(place.mig)) != (request.gpu_count, request.mig_count) for place in places):
             yield (
                 f"S8 {label} requests {request.gpu_count} GPUs and {request.mig_count} MIG slices per replica, "
@@ -416,7 +416,7 @@ def _check_queue(state: State) -> Iterator[str]:
         for name, task in live.tasks.items():
             for number, item in enumerate(task.items):
                 if item.state == "ready" and live.holds_slot(name, number) and _may_be_queued(live, name):
-                    if state.awaits_budget_outside_queue(live, task.vertex_of(number).ask):
+                    if state.awaits_budget_outside_queue(live, task.vertex_of(number).request):
                         continue
                     count = queued[live.row.id, live.dag.vertices[name].order, number]
                     deferred = state.deferred_work.get(live.row.id)
@@ -440,12 +440,12 @@ def _check_budgets(state: State) -> Iterator[str]:
     if not state.tenancy.with_budgets:
         return
     queue = state.ready_queue
-    kept = [(hold.live.tenant, hold.ask) for hold in queue.recovery_holds.values()]
+    kept = [(hold.live.tenant, hold.request) for hold in queue.recovery_holds.values()]
     for reservation in (*state.reservations.values(), *(hold.reservation for hold in queue.holds.values())):
         if (live := state.workflows.get(reservation.entry[ENTRY_WORKFLOW])) is not None:
-            kept.append((live.tenant, reservation.ask))
-    for tenant, ask in kept:
-        if (spent := spent_budget(tenant, ask)) is not None:
+            kept.append((live.tenant, reservation.request))
+    for tenant, request in kept:
+        if (spent := spent_budget(tenant, request)) is not None:
             yield f"S31 resources are kept for a gang of {tenant.label}, although {spent.text()}"
 
 
@@ -469,9 +469,9 @@ def _check_recovery_holds(state: State) -> Iterator[str]:
         for hold in holds.values():
             if hold.until_at_ms <= state.now_ms:
                 yield f"L9 the recovery hold of {hold.attempt.label()} has expired"
-            if error := state.capacity.placement_error(hold.places, hold.ask):
+            if error := state.capacity.placement_error(hold.places, hold.request):
                 yield f"L9 the recovery hold of {hold.attempt.label()} is not intact: {error}"
-            state.capacity.allocate(hold.places, hold.ask)
+            state.capacity.allocate(hold.places, hold.request)
 
 
 def _is_any_stopping(state: State) -> bool:

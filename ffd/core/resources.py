@@ -42,46 +42,46 @@ def add_amounts(books: dict[str, int], amounts: Amounts, sign: int) -> None:
             books.pop(resource, None)
 
 
-def amounts(ask: Resources, replicas: int) -> dict[str, int]:
-    """Return the total resources of a gang of `replicas` replicas with the request `ask` (see `role_request`).
+def amounts(request: Resources, replicas: int) -> dict[str, int]:
+    """Return the total resources of a gang of `replicas` replicas with this `request` (see `role_request`).
 
     The result has no `gpus/<model>` totals for whole or shared GPUs. Use `amounts_on` to include them.
     """
-    if type(ask) is RoleRequest:
+    if type(request) is RoleRequest:
         sums: dict[str, int] = {}
-        for request, count in ask.parts:
-            add_amounts(sums, amounts(request, count), 1)
+        for part, count in request.parts:
+            add_amounts(sums, amounts(part, count), 1)
         return sums
     totals = {"pods": replicas}
-    if ask.gpu_count:
-        totals["gpus"] = replicas * ask.gpu_count * ask.gpu_millis
-    elif ask.mig_count:
-        totals["gpus"] = replicas * ask.mig_count * slice_millis(ask.mig_profile)
-        totals[f"{MODEL_PREFIX}{ask.mig_profile}"] = replicas * ask.mig_count * GPU_MILLIS
-    if ask.cpu_millis:
-        totals["cpus"] = replicas * ask.cpu_millis
-    if ask.memory_bytes or ask.shm_bytes:
-        totals["memory"] = replicas * ask.held_memory_bytes
-    if ask.disk_bytes:
-        totals["storage"] = replicas * ask.disk_bytes
+    if request.gpu_count:
+        totals["gpus"] = replicas * request.gpu_count * request.gpu_millis
+    elif request.mig_count:
+        totals["gpus"] = replicas * request.mig_count * slice_millis(request.mig_profile)
+        totals[f"{MODEL_PREFIX}{request.mig_profile}"] = replicas * request.mig_count * GPU_MILLIS
+    if request.cpu_millis:
+        totals["cpus"] = replicas * request.cpu_millis
+    if request.memory_bytes or request.shm_bytes:
+        totals["memory"] = replicas * request.held_memory_bytes
+    if request.disk_bytes:
+        totals["storage"] = replicas * request.disk_bytes
     return totals
 
 
-def amounts_on(ask: Resources, replicas: int, models: tuple[str, ...]) -> dict[str, int]:
+def amounts_on(request: Resources, replicas: int, models: tuple[str, ...]) -> dict[str, int]:
     """Return the total resources of a gang, including a `gpus/<model>` total for each GPU model that it uses.
 
     `models` lists the GPU model of each replica. It has a single entry if all replicas with GPUs use the same model,
     and it is empty if the gang has no GPUs.
     """
-    totals = amounts(ask, replicas)
-    if type(ask) is RoleRequest:
-        for request, model in zip(
-            by_rank(ask, replicas), models * replicas if len(models) == 1 else models, strict=False
+    totals = amounts(request, replicas)
+    if type(request) is RoleRequest:
+        for part, model in zip(
+            by_rank(request, replicas), models * replicas if len(models) == 1 else models, strict=False
         ):
-            if model and request.gpu_count:
-                add_amounts(totals, {f"{MODEL_PREFIX}{model}": request.held_gpu_millis}, 1)
+            if model and part.gpu_count:
+                add_amounts(totals, {f"{MODEL_PREFIX}{model}": part.held_gpu_millis}, 1)
         return totals
-    millis_per_entry = ask.gpu_count * ask.gpu_millis * (replicas if len(models) == 1 else 1)
+    millis_per_entry = request.gpu_count * request.gpu_millis * (replicas if len(models) == 1 else 1)
     for model in models if millis_per_entry else ():
         if model:
             add_amounts(totals, {f"{MODEL_PREFIX}{model}": millis_per_entry}, 1)

@@ -1,6 +1,6 @@
 """The resource request of a gang whose roles have unequal resources.
 
-The scheduler describes what a gang holds as a pair: its `places`, by rank, and its request, `ask`. Normally `ask` is
+The scheduler describes what a gang holds as a pair: its `places`, by rank, and its `request`. Normally `request` is
 the request of each replica. If the roles are unequal, it is a `RoleRequest`, which lists the request of every rank:
 
     trainer   2 x 8 GPUs    ranks 0 and 1
@@ -42,7 +42,7 @@ class RoleRequest(Resources, frozen=True, omit_defaults=True, gc=False, cache_ha
 class ReplicaGroup(NamedTuple):
     """The replicas of a gang that have the same request, even if they belong to several gang roles."""
 
-    ask: Resources
+    request: Resources
     ranks: tuple[int, ...]
 
 
@@ -62,13 +62,13 @@ class ModelLimits(tuple[str, ...]):
         return limits
 
 
-def ask_of(task: Task) -> Resources:
+def task_request(task: Task) -> Resources:
     """Return the request that the scheduler uses for a task's gang."""
     return _of_roles(task.gang) if task.gang.roles else task.resources
 
 
-def gang_ask(resources: Resources, gang: Gang) -> Resources:
-    """Return the result of `ask_of` for a task with these fields."""
+def gang_request(resources: Resources, gang: Gang) -> Resources:
+    """Return the result of `task_request` for a task with these fields."""
     return _of_roles(gang) if gang.roles else resources
 
 
@@ -89,71 +89,71 @@ def _size_of(request: Resources) -> tuple[int, ...]:
     return request.held_gpu_millis, request.mig_count, request.cpu_millis, request.held_memory_bytes, request.disk_bytes
 
 
-def parts_of(ask: Resources, replicas: int) -> Parts:
+def parts_of(request: Resources, replicas: int) -> Parts:
     """Return the parts of any gang. One with equal replicas has a single part."""
-    return ask.parts if type(ask) is RoleRequest else ((ask, replicas),)
+    return request.parts if type(request) is RoleRequest else ((request, replicas),)
 
 
-def by_rank(ask: Resources, replicas: int) -> list[Resources]:
+def by_rank(request: Resources, replicas: int) -> list[Resources]:
     """List the request of each replica."""
-    return [request for request, count in parts_of(ask, replicas) for _ in range(count)]
+    return [request for request, count in parts_of(request, replicas) for _ in range(count)]
 
 
-def resources_of_rank(ask: Resources, rank: int) -> Resources:
+def resources_of_rank(request: Resources, rank: int) -> Resources:
     """Return the request of one replica."""
-    for request, count in parts_of(ask, rank + 1):
+    for part, count in parts_of(request, rank + 1):
         if rank < count:
-            return request
+            return part
         rank -= count
     raise IndexError(rank)
 
 
 @lru_cache(INTERN_CACHE_SIZE)
-def groups_of(ask: Resources, replicas: int) -> tuple[ReplicaGroup, ...]:
+def groups_of(request: Resources, replicas: int) -> tuple[ReplicaGroup, ...]:
     """Group a gang's replicas by request, largest request first."""
     ranks: dict[Resources, list[int]] = {}
-    for rank, request in enumerate(by_rank(ask, replicas)):
-        ranks.setdefault(request, []).append(rank)
-    return tuple(ReplicaGroup(request, tuple(ranks[request])) for request in sorted(ranks, key=_size_of, reverse=True))
+    for rank, part in enumerate(by_rank(request, replicas)):
+        ranks.setdefault(part, []).append(rank)
+    return tuple(ReplicaGroup(part, tuple(ranks[part])) for part in sorted(ranks, key=_size_of, reverse=True))
 
 
-def split(ask: Resources, places: Sequence[Place]) -> list[tuple[Resources, tuple[Place, ...]]]:
+def split(request: Resources, places: Sequence[Place]) -> list[tuple[Resources, tuple[Place, ...]]]:
     """Return each distinct request of a placed gang with the places of its replicas, largest request first."""
-    if type(ask) is not RoleRequest:
-        return [(ask, tuple(places))]
-    return [(group.ask, tuple([places[rank] for rank in group.ranks])) for group in groups_of(ask, len(places))]
+    if type(request) is not RoleRequest:
+        return [(request, tuple(places))]
+    return [(group.request, tuple([places[rank] for rank in group.ranks])) for group in groups_of(request, len(places))]
 
 
-def on_nodes(ask: Resources, places: Sequence[Place], nodes: Container[str]) -> tuple[tuple[Place, ...], Resources]:
+def on_nodes(request: Resources, places: Sequence[Place], nodes: Container[str]) -> tuple[tuple[Place, ...], Resources]:
     """Return the places and the request of those replicas that are on `nodes`."""
     selected = tuple([place for place in places if place.node in nodes])
-    if type(ask) is not RoleRequest or len(selected) == len(places):
-        return selected, ask
-    pairs = zip(by_rank(ask, len(places)), places, strict=True)
+    if type(request) is not RoleRequest or len(selected) == len(places):
+        return selected, request
+    pairs = zip(by_rank(request, len(places)), places, strict=True)
     return selected, joined(request for request, place in pairs if place.node in nodes)
 
 
-def by_node(ask: Resources, places: Sequence[Place]) -> dict[str, tuple[tuple[Place, ...], Resources]]:
+def by_node(request: Resources, places: Sequence[Place]) -> dict[str, tuple[tuple[Place, ...], Resources]]:
     """Return the places and the request of the replicas on each node."""
     ranks: dict[str, list[int]] = {}
     for rank, place in enumerate(places):
         ranks.setdefault(place.node, []).append(rank)
-    requests = by_rank(ask, len(places)) if type(ask) is RoleRequest else None
+    requests = by_rank(request, len(places)) if type(request) is RoleRequest else None
     return {
-        node: (tuple([places[rank] for rank in own]), joined([requests[rank] for rank in own]) if requests else ask)
+        node: (tuple([places[rank] for rank in own]), joined([requests[rank] for rank in own]) if requests else request)
         for node, own in ranks.items()
     }
 
 
-def compact_models(models: tuple[str, ...], ask: Resources) -> tuple[str, ...]:
+def compact_models(models: tuple[str, ...], request: Resources) -> tuple[str, ...]:
     """Shorten `models`, the GPU model of each replica's node, to one entry if all replicas with GPUs use one model.
 
     For example, ("h100", "h100") becomes ("h100",). If the models differ, keep one entry per replica. In that case,
-    a replica gets "" if its role needs no GPUs. `ask` is the gang's resource request.
+    a replica gets "" if its role needs no GPUs. `request` is the gang's resource request.
     """
     used = models
-    if type(ask) is RoleRequest:
-        requests = by_rank(ask, len(models))
+    if type(request) is RoleRequest:
+        requests = by_rank(request, len(models))
         used = tuple([model for rank, model in enumerate(models) if requests[rank].gpu_count])
         models = tuple([model if requests[rank].gpu_count else "" for rank, model in enumerate(models)])
     is_one_model = used.count(used[0]) == len(used)

@@ -74,14 +74,14 @@ from ffd.core.state.apply import State
 Stage = Callable[[StepContext, Any], None]
 
 
-def _item_admitted(work: StepContext, event: ev.ItemAdmitted) -> None:
-    budget_items.item_admitted(work, event.attempt)
-    launch.begin(work, event)
+def _item_admitted(context: StepContext, event: ev.ItemAdmitted) -> None:
+    budget_items.item_admitted(context, event.attempt)
+    launch.begin(context, event)
 
 
-def _workflow_ended(work: StepContext, event: ev.WorkflowEnded) -> None:
-    awaited_runs.workflow_ended(work, event)
-    completion.forget(work, event)
+def _workflow_ended(context: StepContext, event: ev.WorkflowEnded) -> None:
+    awaited_runs.workflow_ended(context, event)
+    completion.forget(context, event)
 
 
 HANDLE: dict[type, Stage] = {
@@ -218,46 +218,46 @@ def step(
 
     `IllegalTransition` or `KeyError` indicates a bug in ffd. After either exception, discard `state` and reload it.
     """
-    work = StepContext(state, now_ms)
+    context = StepContext(state, now_ms)
     state.keeps_rows = keeps_rows
     state.ready_queue.has_input_backlog = _has_backlog
     _advance_clock(state, now_ms)
 
-    _handle_inputs(work, inputs)
-    _continue_deferred_work(work)
+    _handle_inputs(context, inputs)
+    _continue_deferred_work(context)
     if state.tenancy.with_budgets:
-        budgets.count_if_due(work)
-        _dispatch_events(work)
+        budgets.count_if_due(context)
+        _dispatch_events(context)
 
     if _on_scheduling is not None:
         _on_scheduling()
     if state.health.resting or state.streaks.is_outage:
-        review_streaks(work)
-    _update_recovery_holds(work)
+        review_streaks(context)
+    _update_recovery_holds(context)
     review_if_due(state)  # the periodic check for pending gangs that starve or could preempt
     is_scheduling_done = True
     if _may_schedule:
-        is_scheduling_done = _schedule(work)
+        is_scheduling_done = _schedule(context)
     if state.streaks.probes and _may_schedule:
         # A probe is a gang that may skip the queue to test hardware after early errors (see `scheduler.probes`).
         state.streaks.probes = []  # That permission ends with the first step that runs the scheduler.
-    _set_schedule_timer(work)
+    _set_schedule_timer(context)
     if _on_scheduling is not None:
         _on_scheduling()
 
     # Start the queue timers of the items that `max_parallel` has let into the queue during this step.
     if state.slot_grants:
-        queue_timeouts.mark_queued_items(work)
-        _dispatch_events(work)
+        queue_timeouts.mark_queued_items(context)
+        _dispatch_events(context)
 
     # Ask for another step if work remains, and collect the changes.
     if not is_scheduling_done or state.deferred_work or state.deferred_frees:
-        work.effect(effects.Again())
-    if work.preemptions:
-        preemption_notices.add_to_answers(work)
-    note_usage(work)
+        context.effect(effects.Again())
+    if context.preemptions:
+        preemption_notices.add_to_answers(context)
+    note_usage(context)
     rows, listings = state.take_rows() if keeps_rows else state.drop_rows()
-    return Decision(work.events, work.effects, work.answers, rows, listings)
+    return Decision(context.events, context.effects, context.answers, rows, listings)
 
 
 def _advance_clock(state: State, now_ms: int) -> None:
@@ -276,52 +276,52 @@ def _advance_clock(state: State, now_ms: int) -> None:
         state.ready_queue.mark_dirty()
 
 
-def _handle_inputs(work: StepContext, inputs: Sequence[commands.AnyCommand | reports.AnyReport]) -> None:
+def _handle_inputs(context: StepContext, inputs: Sequence[commands.AnyCommand | reports.AnyReport]) -> None:
     """Handle each input, and all the events that follow from it, before the next input."""
     for index, message in enumerate(inputs):
-        work.input_index = index
-        work.meter = Meter()  # Each input gets its own budget for evaluating expressions.
-        HANDLE[type(message)](work, message)
-        _dispatch_events(work)
-    work.input_index = -1  # The rest of the step belongs to no input.
+        context.input_index = index
+        context.meter = Meter()  # Each input gets its own budget for evaluating expressions.
+        HANDLE[type(message)](context, message)
+        _dispatch_events(context)
+    context.input_index = -1  # The rest of the step belongs to no input.
 
 
-def _continue_deferred_work(work: StepContext) -> None:
-    """Continue the work that large workflows have postponed. `work.budget` limits the tasks and items per step.
+def _continue_deferred_work(context: StepContext) -> None:
+    """Continue the work that large workflows have postponed. `context.budget` limits the tasks and items per step.
 
     One pass is normally enough. But a cache hit can end a task at once, and the next task may then need a cache lookup
     too. Further passes follow such a chain within this step.
     """
-    state = work.state
+    state = context.state
     while state.deferred_work or state.deferred_frees:
-        completion.resume_deferred_work(work)
-        _dispatch_events(work)
-        if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
+        completion.resume_deferred_work(context)
+        _dispatch_events(context)
+        if context.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
             break
 
 
-def _dispatch_events(work: StepContext) -> None:
+def _dispatch_events(context: StepContext) -> None:
     """Dispatch events to their handlers until no unprocessed events remain.
 
     Each event can produce effects (actions for the daemon) and further events. Its effects are emitted first, so an
     attempt's `Launch` effect always comes before a `Stop` that a later event causes.
     """
-    events = work.events
+    events = context.events
     effect = EFFECT.get
     react = REACT.get
-    while work.done_count < len(events):
-        event = events[work.done_count]
-        work.done_count += 1
+    while context.done_count < len(events):
+        event = events[context.done_count]
+        context.done_count += 1
         kind = type(event)
         handler = effect(kind)
         if handler is not None:
-            handler(work, event)
+            handler(context, event)
         handler = react(kind)
         if handler is not None:
-            handler(work, event)
+            handler(context, event)
 
 
-def _schedule(work: StepContext) -> bool:
+def _schedule(context: StepContext) -> bool:
     """Run the scheduler. Return False if it reached its work limit before examining all pending tasks.
 
     One scheduling cycle is normally enough. Another cycle is needed if a task fails as soon as it is scheduled, because
@@ -330,7 +330,7 @@ def _schedule(work: StepContext) -> bool:
     A False result makes the caller request that step at once. Setting `queue.is_dirty` is weaker: it asks for another
     cycle, but does not cause a step.
     """
-    state = work.state
+    state = context.state
     queue = state.ready_queue
     work_count = 0
     while state.wants_cycle():
@@ -338,8 +338,8 @@ def _schedule(work: StepContext) -> bool:
             return False
 
         cycle = _start_cycle(state)
-        all_valid = _apply_valid_proposals(work, cycle)
-        _finish_cycle(work, cycle)
+        all_valid = _apply_valid_proposals(context, cycle)
+        _finish_cycle(context, cycle)
         if cycle.needed_rests:
             continue  # A gang needs resting hardware. Those rests have just ended, so it goes first in the next cycle.
         if not cycle.is_done:
@@ -364,31 +364,31 @@ def _start_cycle(state: State) -> Cycle:
     return Cycle(state, state.now_ms)
 
 
-def _apply_valid_proposals(work: StepContext, cycle: Cycle) -> bool:
+def _apply_valid_proposals(context: StepContext, cycle: Cycle) -> bool:
     """Verify and carry out each decision (proposal) of a cycle. Return whether all of them were valid.
 
     An invalid proposal indicates a bug in the scheduler, and is discarded.
     """
     all_valid = True
     while (proposal := cycle.next()) is not None:
-        if verify(work.state, proposal):
-            _apply_proposal(work, proposal)
+        if verify(context.state, proposal):
+            _apply_proposal(context, proposal)
             if proposal.changes_holds:  # The gang may use nodes of recovery holds, so plan those holds again.
-                update_after(work, proposal)
+                update_after(context, proposal)
         else:
             cycle.refuse(proposal)
             all_valid = False
     return all_valid
 
 
-def _finish_cycle(work: StepContext, cycle: Cycle) -> None:
+def _finish_cycle(context: StepContext, cycle: Cycle) -> None:
     """Process the events that a cycle caused, and record in the queue what is left for the next cycle."""
-    state = work.state
+    state = context.state
     queue = state.ready_queue
     if cycle.needed_rests:
-        end_rests(work, cycle.needed_rests, "a task needs the hardware")
-    _dispatch_events(work)
-    _update_recovery_holds(work)
+        end_rests(context, cycle.needed_rests, "a task needs the hardware")
+    _dispatch_events(context)
+    _update_recovery_holds(context)
     queue.drop_empty()
 
     if cycle.needs_rerun or _has_unneeded_reservation(state):
@@ -406,40 +406,40 @@ def _has_unneeded_reservation(state: State) -> bool:
     return any(not shape.kinds_count for shape in state.reservations)
 
 
-def _update_recovery_holds(work: StepContext) -> None:
+def _update_recovery_holds(context: StepContext) -> None:
     """End or replan the recovery holds, if there are any."""
-    if work.state.recovering or work.state.ready_queue.recovery_holds:
-        review_recoveries(work)
+    if context.state.recovering or context.state.ready_queue.recovery_holds:
+        review_recoveries(context)
 
 
-def _set_schedule_timer(work: StepContext) -> None:
+def _set_schedule_timer(context: StepContext) -> None:
     """Make sure that a step runs when the scheduler next has to decide about a preemption, a hold or a budget.
 
     The scheduler has a single timer. Set it if it is unset (`NEVER`), or if it would fire too late. An overdue
     timer is replaced too, because after a jump of the wall clock it may not fire for hours.
     """
-    queue = work.state.ready_queue
-    at_ms = next_check_ms(work.state)
-    if work.state.tenancy.with_budgets and (count_at_ms := budgets.next_count_ms(work)) is not None:
+    queue = context.state.ready_queue
+    at_ms = next_check_ms(context.state)
+    if context.state.tenancy.with_budgets and (count_at_ms := budgets.next_count_ms(context)) is not None:
         at_ms = count_at_ms if at_ms is None else min(at_ms, count_at_ms)
     if at_ms is None:
         return
-    is_overdue = queue.timer_at_ms < work.state.now_ms
+    is_overdue = queue.timer_at_ms < context.state.now_ms
     if queue.timer_at_ms == NEVER or is_overdue or at_ms < queue.timer_at_ms:
         queue.timer_at_ms = at_ms
-        work.effect(effects.SetTimer(SCHEDULE_TIMER, at_ms))
+        context.effect(effects.SetTimer(SCHEDULE_TIMER, at_ms))
 
 
-def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
+def _apply_proposal(context: StepContext, proposal: Proposal) -> None:
     """Carry out a scheduling decision: either preempt its victims, or admit its attempt.
 
     Only a decision to preempt has a `reservation`. The attempt is then admitted later, once the victims have ended.
     """
-    state = work.state
+    state = context.state
     if state.streaks.probes or state.streaks.is_outage:
-        take_turn(work, proposal)  # This uses up the run's probe. If starts are paced, its user must now wait.
+        take_turn(context, proposal)  # This uses up the run's probe. If starts are paced, its user must now wait.
     if proposal.reservation is not None:
-        _preempt_victims(work, proposal, proposal.reservation)
+        _preempt_victims(context, proposal, proposal.reservation)
         return
 
     if not proposal.keeps_reservation:
@@ -448,8 +448,8 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     places = proposal.places
     is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
     # The longer a multi-node gang has waited, the more it will cost to preempt.
-    waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
-    queued_ms = queue_timeouts.queued_ms(work, attempt)  # how much of `timeout.queue` is used up
+    waited_ms = queue_timeouts.waited_ms(context, attempt) if is_multi_node else 0
+    queued_ms = queue_timeouts.queued_ms(context, attempt)  # how much of `timeout.queue` is used up
     recovery = state.workflows[attempt.workflow].tasks[attempt.task].items[attempt.item].recovery
     guest_terms = proposal.guest_terms
     if guest_terms is None and recovery is not None:  # A guest that restarts on its nodes is still a guest.
@@ -458,15 +458,15 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     # After a restore from a backup, skip the numbers that lost attempts may have used.
     if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
         attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
-    work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms, guest_terms))
+    context.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms, guest_terms))
 
 
-def _preempt_victims(work: StepContext, proposal: Proposal, reservation: Reservation) -> None:
+def _preempt_victims(context: StepContext, proposal: Proposal, reservation: Reservation) -> None:
     """Stop a proposal's victims, and register the `reservation` that keeps their resources for its attempt."""
-    state = work.state
+    state = context.state
     register_preemption(state, reservation)
     state.ready_queue.has_preempted[item_key(proposal.attempt)] = True
-    preemption_notices.announce(work, proposal.attempt, proposal.victims)
+    preemption_notices.announce(context, proposal.attempt, proposal.victims)
     for victim, rule in zip(proposal.victims, reservation.rules, strict=True):
         cause = record_preemption(state, proposal.attempt, victim, rule)
-        work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))
+        context.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))

@@ -71,9 +71,9 @@ class Daemon:
         stopping: Set when shutdown is requested.
     """
 
-    def __init__(self, parts: Dependencies, make_api: MakeApi | None = None) -> None:
+    def __init__(self, deps: Dependencies, make_api: MakeApi | None = None) -> None:
         self.metrics = Metrics()
-        self.engine = DaemonEngine(parts, self.metrics)
+        self.engine = DaemonEngine(deps, self.metrics)
         self.engine.retention_holds.append(self._hold_for_export)
         self.settled = asyncio.Event()
         self.entered = asyncio.Event()
@@ -84,13 +84,13 @@ class Daemon:
         self._task_address = ""
         self._term_runner: TermRunner | None = None  # None on a standby
         self._has_tried_to_lead = False
-        self._deps = parts
+        self._deps = deps
         self._make_api = make_api
         self.shipper: LogShipper | None = None
-        if parts.settings.plugins.keys() & {"cold_logs", "archive"}:
+        if deps.settings.plugins.keys() & {"cold_logs", "archive"}:
             from ffd.daemon.jobs.long_term import make_shipper
 
-            self.shipper = make_shipper(parts, self.engine, self.metrics)
+            self.shipper = make_shipper(deps, self.engine, self.metrics)
         self.stopping = asyncio.Event()
 
     def stop(self) -> None:
@@ -174,19 +174,19 @@ class Daemon:
         )
 
     def _tasks(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
-        parts = self._deps
-        lag = LagSampler(parts.clock, parts.settings.telemetry.loop_lag_ms, parts.log)
+        deps = self._deps
+        lag = LagSampler(deps.clock, deps.settings.telemetry.loop_lag_ms, deps.log)
         self.metrics.register_lag(lag)
         addresses = "\n".join(dict.fromkeys((self.engine.address, *self.addresses)))
-        leader = LeaderElection(parts, addresses, self._new_term, self._on_standby, lag.paused_ms)
-        audit = partial(sweep_audit_log, parts, self.engine)
-        claims = claim_cleanup.ClaimCleanup(parts, self.engine)
+        leader = LeaderElection(deps, addresses, self._new_term, self._on_standby, lag.paused_ms)
+        audit = partial(sweep_audit_log, deps, self.engine)
+        claims = claim_cleanup.ClaimCleanup(deps, self.engine)
         return [
             ("leader", leader.run),
             ("audit", audit),
-            ("retention", Retention(parts, self.engine, self.shipper).run),
+            ("retention", Retention(deps, self.engine, self.shipper).run),
             *([("log shipper", self.shipper.run)] if self.shipper else []),
-            *([("claims", claims.run)] if claim_cleanup.is_enabled(parts.settings) else []),
+            *([("claims", claims.run)] if claim_cleanup.is_enabled(deps.settings) else []),
             ("run count", self.engine.disk_warnings.run),
             ("lag", lag.run),
         ]

@@ -85,7 +85,7 @@ class BlobCollector:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         state: State,
         commits: Commits,
         records: Records,
@@ -93,8 +93,8 @@ class BlobCollector:
         eviction: CacheEviction | None = None,
         cleanup: Cleanup | None = None,
     ) -> None:
-        self._cleanup = cleanup or Cleanup(parts)
-        self._deps = parts
+        self._cleanup = cleanup or Cleanup(deps)
+        self._deps = deps
         self._state = state
         self._commits = commits
         self._records = records

@@ -21,9 +21,9 @@ class BlobSpace:
         problem: A description of the latest upload that did not fit, or "" if there is no problem.
     """
 
-    def __init__(self, parts: Dependencies) -> None:
+    def __init__(self, deps: Dependencies) -> None:
         self.problem = ""
-        self._deps = parts
+        self._deps = deps
         self._needed_bytes = 0
         self._refused_at_ms = 0
         self._is_full = asyncio.Event()

@@ -64,20 +64,20 @@ class LeaderElection:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         address: str,
         new_term: TermFactory,
         stands_by: Callable[[LeaseInfo | str], None],
         paused_ms: PauseMeter | None = None,
     ) -> None:
         self._paused_ms = paused_ms
-        self._deps = parts
+        self._deps = deps
         self._new_term = new_term
         self._on_standby = stands_by
-        self._ttl_ms = parts.settings.daemon.lease_ttl_ms
-        self._requests = LeaseRequests(parts.store, parts.clock, parts.owner, address, self._ttl_ms)
+        self._ttl_ms = deps.settings.daemon.lease_ttl_ms
+        self._requests = LeaseRequests(deps.store, deps.clock, deps.owner, address, self._ttl_ms)
         window_ms = max(MIN_EFFECT_WINDOW_MS, self._ttl_ms // WINDOWS_PER_TTL)
-        if window_ms < self._ttl_ms and optional.promise_effect_window(parts.store, window_ms):
+        if window_ms < self._ttl_ms and optional.promise_effect_window(deps.store, window_ms):
             self._effect_window_ms = window_ms
             self._renewal_ms, self._poll_ms = (
                 window_ms / RENEWALS_PER_WINDOW,
@@ -86,7 +86,7 @@ class LeaderElection:
         else:
             self._effect_window_ms = self._ttl_ms
             self._renewal_ms, self._poll_ms = self._ttl_ms / 3, min(self._ttl_ms / 4, STANDBY_MS)
-        self._backoff = Backoff(parts.entropy, 200.0, 5_000.0)
+        self._backoff = Backoff(deps.entropy, 200.0, 5_000.0)
         self._poison = Poison()
         self._failures = 0
 

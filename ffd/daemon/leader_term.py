@@ -38,7 +38,7 @@ class TermRunner:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         lease_guard: LeaseGuard,
         poison: Poison,
         metrics: Metrics,
@@ -50,7 +50,7 @@ class TermRunner:
         self.failure: Exception | None = None
         self.is_startup = True  # whether an error from the runtime may stop the daemon
         self.is_first = True  # whether this is the daemon's first attempt to lead
-        self._deps = parts
+        self._deps = deps
         self._lease_guard = lease_guard
         self._poison = poison
         self._metrics = metrics
@@ -79,17 +79,17 @@ class TermRunner:
     async def _recover(self) -> None:
         from ffd.core.scheduler.demand import demand as current_demand  # see slow_imports
 
-        parts = self._deps
-        started_at_ms = parts.clock.wall_ms()
-        state, head = await recovery.load(parts, self._lease_guard.lease, self.is_first)
-        self._runtime = runtime = parts.make_runtime()
-        restores = Restores(parts, runtime)
-        inputs = await recovery.initial_inputs(parts, state, head, runtime, restores, self.is_startup)
+        deps = self._deps
+        started_at_ms = deps.clock.wall_ms()
+        state, head = await recovery.load(deps, self._lease_guard.lease, self.is_first)
+        self._runtime = runtime = deps.make_runtime()
+        restores = Restores(deps, runtime)
+        inputs = await recovery.initial_inputs(deps, state, head, runtime, restores, self.is_startup)
         if batch_system := optional.batch_system_of(runtime):
             batch_system.attach(self._address, partial(current_demand, state), partial(nodes_of_resting_hosts, state))
             inputs.insert(0, Entry(batch_system.batch_pools(), None))
         found = Recovery(state, head.number, runtime, restores, inputs, started_at_ms)
-        term = RunningTerm(parts, found, self._lease_guard, self._poison, self._metrics, self._address)
+        term = RunningTerm(deps, found, self._lease_guard, self._poison, self._metrics, self._address)
         await term.load_records()
         self.term = term
         self._metrics.leader_terms.inc()

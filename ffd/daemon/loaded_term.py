@@ -65,56 +65,54 @@ class LoadedTerm:
     """
 
     def __init__(
-        self, parts: Dependencies, state: State, number: int, metrics: Metrics, runtime: Runtime | None = None
+        self, deps: Dependencies, state: State, number: int, metrics: Metrics, runtime: Runtime | None = None
     ) -> None:
-        store = parts.store
-        limits = parts.settings.limits
-        self._deps = parts
+        store = deps.store
+        limits = deps.settings.limits
+        self._deps = deps
         self._metrics = metrics
         self._runtime = runtime
         self.epoch = 0
-        self.started_at_ms = parts.clock.wall_ms()
+        self.started_at_ms = deps.clock.wall_ms()
         self.lineage = Lineage("")
         self.export: Relay | None = None  # None unless event sinks are configured
         self.shipping_problem = ""  # set by the log shipper, which outlives the term
         self.commit_listeners: list[Callable[[Batch], None]] = []  # called with each durable commit
         self.ephemeral = Ephemeral(limits.barriers_count, limits.metrics_count)
-        self.cleanup = Cleanup(parts)
-        self.log_directory = LogDirectory(parts)
+        self.cleanup = Cleanup(deps)
+        self.log_directory = LogDirectory(deps)
         self.state = state
-        self.inbox = Inbox(limits.inbox_count, parts.failpoints)
-        self.inbox.batcher = GangBatches(state, parts.clock, self.inbox.poke)
+        self.inbox = Inbox(limits.inbox_count, deps.failpoints)
+        self.inbox.batcher = GangBatches(state, deps.clock, self.inbox.poke)
         self.commits = Commits(number)
         self.records = StoredRecords(store, self.inbox)
         self.run_numbers = RunNumbers(state, self.commits, self.inbox, self.records)
-        self._secrets = LaunchSecrets(parts, self.records, state, self.inbox)
-        self.submitter_envs = SubmitterEnvs(parts, state)
+        self._secrets = LaunchSecrets(deps, self.records, state, self.inbox)
+        self.submitter_envs = SubmitterEnvs(deps, state)
         self.history: WorkflowHistory = store  # joined with the archive if there is one
         self.archive: Archive | None = None
-        if (archive := parts.settings.plugins.get("archive")) and archive.enabled:
-            self.archive = Archive(store, self.records, parts.blobs, lambda name: self.names.projects_of(name))
+        if (archive := deps.settings.plugins.get("archive")) and archive.enabled:
+            self.archive = Archive(store, self.records, deps.blobs, lambda name: self.names.projects_of(name))
             self.history = History(store, self.archive)
         self.names = RefResolver(state, self.history, self.records, self.run_numbers)
         self.reads = Reads(state, self.commits, self.history, limits)
         self.runs = Runs(self.reads, store, self.history, self.ephemeral)
-        self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
+        self.blobs = StoredProjectBlobs(deps, self.records, self.check_lease)
         self.reservations = UploadReservations(self.blobs, lambda attempt: state.current(attempt) is not None)
-        eviction = CacheEviction(parts, self.records, self.inbox)
-        self.blob_collector = BlobCollector(
-            parts, state, self.commits, self.records, self.blobs, eviction, self.cleanup
-        )
-        self.use_recorder = UseRecorder(parts, state, self.ephemeral.use)
+        eviction = CacheEviction(deps, self.records, self.inbox)
+        self.blob_collector = BlobCollector(deps, state, self.commits, self.records, self.blobs, eviction, self.cleanup)
+        self.use_recorder = UseRecorder(deps, state, self.ephemeral.use)
         self.runtime_calls = RuntimeCalls(runtime, self.use_recorder, self.check_lease)
-        self.trends = Trends(state, self._entry_count, parts.clock, parts.past_trends)
-        self.idle_gpus = IdleGpus(parts, state, self.ephemeral)
-        self.speed = SpeedMonitor(parts, state, self.ephemeral, self.inbox, self.reads.histories)
-        self.attention = AttentionMonitor(parts, state, self.ephemeral, self.inbox)
+        self.trends = Trends(state, self._entry_count, deps.clock, deps.past_trends)
+        self.idle_gpus = IdleGpus(deps, state, self.ephemeral)
+        self.speed = SpeedMonitor(deps, state, self.ephemeral, self.inbox, self.reads.histories)
+        self.attention = AttentionMonitor(deps, state, self.ephemeral, self.inbox)
         self.attention.check_speed = self.speed.check_soon
-        self.measured_ledger = MeasuredLedger(parts, state, self.records)
+        self.measured_ledger = MeasuredLedger(deps, state, self.records)
         self.cluster_ledger = ClusterLedger(state, self.records)
         self.ephemeral.use.listeners += [self.idle_gpus.observe, self.measured_ledger.observe]
         self.ephemeral.use.end_listeners.append(self.idle_gpus.end)
-        self.publisher = Publisher(self.history, self.names, number, limits.watch_backlog_count, parts.clock, metrics)
+        self.publisher = Publisher(self.history, self.names, number, limits.watch_backlog_count, deps.clock, metrics)
 
     @cached_property
     def checks(self) -> RunChecks:

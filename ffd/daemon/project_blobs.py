@@ -90,10 +90,10 @@ class QuotaRefusal(msgspec.Struct, frozen=True, array_like=True):
 class StoredProjectBlobs:
     """The implementation of `api.engine.ProjectBlobs` for one leader term."""
 
-    def __init__(self, parts: Dependencies, records: Records, check_lease: Callable[[], None]) -> None:
-        self.space = BlobSpace(parts)
-        self._deps = parts
-        self._store = parts.blobs
+    def __init__(self, deps: Dependencies, records: Records, check_lease: Callable[[], None]) -> None:
+        self.space = BlobSpace(deps)
+        self._deps = deps
+        self._store = deps.blobs
         self._records = records
         self._check_lease = check_lease
         self._in_use: Counter[BlobId] = Counter()

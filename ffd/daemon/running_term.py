@@ -69,7 +69,7 @@ class RunningTerm(LoadedTerm):
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         found: Recovery,
         lease_guard: LeaseGuard,
         poison: Poison,
@@ -82,7 +82,7 @@ class RunningTerm(LoadedTerm):
         from ffd.daemon.write_path.controller import Controller
 
         state = found.state
-        super().__init__(parts, state, found.number, metrics, found.runtime)
+        super().__init__(deps, state, found.number, metrics, found.runtime)
         self.epoch = lease_guard.epoch
         self.started_at_ms = found.started_at_ms
         self.restores = found.restores
@@ -93,11 +93,11 @@ class RunningTerm(LoadedTerm):
         self._initial_commit = found.restores.first_commit - 1
         if self.archive is not None:
             self.archive.database = self.lineage.id
-        series_count = parts.settings.telemetry.task_series_count
+        series_count = deps.settings.telemetry.task_series_count
         self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count, self.started_at_ms)
-        self.gpu_sampler = GpuSampler(parts, state, self.commits, self.cluster_ledger)
+        self.gpu_sampler = GpuSampler(deps, state, self.commits, self.cluster_ledger)
         self.executor = executor = Executor(
-            parts,
+            deps,
             found.runtime,
             state=state,
             inbox=self.inbox,
@@ -119,12 +119,12 @@ class RunningTerm(LoadedTerm):
         self.attention.is_unheard = executor.activity.is_unheard
         self.successes_changed = asyncio.Event()  # set when a schedule has a success to handle, or the term ends
         self.controller = Controller(
-            parts, self.epoch, state, self.commits, self.inbox, metrics, self._dispatch, executor.refresh_demand
+            deps, self.epoch, state, self.commits, self.inbox, metrics, self._dispatch, executor.refresh_demand
         )
 
     async def load_records(self) -> None:
         """Read what the components have saved outside the state, before they start to run."""
-        parts = self._deps
+        deps = self._deps
         number = self.commits.durable
         self.submitter_envs.recover()
         self.checks.records.recover()
@@ -132,14 +132,14 @@ class RunningTerm(LoadedTerm):
         alive_at = await self.records.get(ALIVE_RECORD)
         self._recovery_inputs[:0] = self.controller.clock_watch.first_inputs(alive_at)
         changes = await self.cleanup.adopt_policy(self.records, is_new_database=not number)
-        changes = {**changes, **await first_log_records(parts, self.records, self._runtime, self.state.next_workflow)}
+        changes = {**changes, **await first_log_records(deps, self.records, self._runtime, self.state.next_workflow)}
         if changes:
             self._recovery_inputs.append(Entry(RecordsQueued(), None, lambda answer: changes))
-        if parts.sink_types:
+        if deps.sink_types:
             from ffd.daemon.export.relay import Relay
 
             self.export = Relay(
-                parts,
+                deps,
                 self.records,
                 self.names,
                 number,

@@ -48,19 +48,19 @@ class Estimates:
         self.bases: Counter[str] = Counter()
         self.unknown: dict[str, None] = {}  # the first few tasks that got the default duration (an ordered set)
 
-    def behave(self, order: Launch, now_ms: int) -> Behaviour:
-        """Estimate how long the attempt in the launch request `order` runs, and how it ends.
+    def behave(self, launch: Launch, now_ms: int) -> Behaviour:
+        """Estimate how long the attempt in `launch` runs, and how it ends.
 
         The duration counts from the attempt's start, which may be before `now_ms`. The attempt succeeds unless the
         task's environment variables configure a failure.
         """
-        current = self.state.current(order.attempt)
+        current = self.state.current(launch.attempt)
         assert current is not None
         live, _, _, attempt = current
-        task = live.dag.tasks[order.attempt.task]
-        order = _with_environment(order, live, task)
-        configured = gang_behavior(order)
-        if is_configured(order):
+        task = live.dag.tasks[launch.attempt.task]
+        launch = _with_environment(launch, live, task)
+        configured = gang_behavior(launch)
+        if is_configured(launch):
             self.bases[FROM_ENVIRONMENT] += 1
             return configured
         length_ms = self._duration_ms(live, task)
@@ -97,14 +97,14 @@ class Estimates:
         return notes
 
 
-def _with_environment(request: Launch, live: LiveWorkflow, task: Task) -> Launch:
+def _with_environment(launch: Launch, live: LiveWorkflow, task: Task) -> Launch:
     """Fill in the environment of a launch request for an attempt that was already running in the snapshot.
 
     Such requests omit the environment, but the simulator needs variables such as `VIRTUAL_DURATION`.
     """
-    if not request.report_only:
-        return request
-    context = ExprContext(live, task, request.attempt.item)
+    if not launch.report_only:
+        return launch
+    context = ExprContext(live, task, launch.attempt.item)
 
     def render(text: Text) -> str:
         try:
@@ -118,6 +118,6 @@ def _with_environment(request: Launch, live: LiveWorkflow, task: Task) -> Launch
         replace(
             role, env=map_values(task.role_programs[role.name].env, render), staging=staging if role.is_lead else None
         )
-        for role in request.roles
+        for role in launch.roles
     )
-    return replace(request, env=env, staging=staging, roles=roles)
+    return replace(launch, env=env, staging=staging, roles=roles)

@@ -135,10 +135,10 @@ def start(scenario: Scenario) -> Run:
     estimates = Estimates(state, scenario.assumed_ms)
     guesses = OutputGuesses(state)
 
-    def behave(request: Launch, tag: Any) -> Behaviour:
+    def behave(launch: Launch, tag: Any) -> Behaviour:
         if tag is not None:
-            return workload.behave(request, tag)
-        return guesses.complete(request.attempt, estimates.behave(request, world.now_ms))
+            return workload.behave(launch, tag)
+        return guesses.complete(launch.attempt, estimates.behave(launch, world.now_ms))
 
     failures = scenario.node_failures
     world = World(

@@ -38,11 +38,11 @@ class Durations(msgspec.Struct, gc=False):
     lengths_ms: array[int]
     exit_codes: Mapping[str, int] = {}
 
-    def behaviour(self, order: Launch) -> Behaviour:
-        attempt = order.attempt
+    def behaviour(self, launch: Launch) -> Behaviour:
+        attempt = launch.attempt
         slot = self.slots.get(attempt.task)
         if slot is None:
-            behavior = gang_behavior(order)
+            behavior = gang_behavior(launch)
             return replace(behavior, exit_code=self.exit_codes.get(attempt.task, behavior.exit_code))
         start, count = slot
         length_ms = self.lengths_ms[start + min(attempt.item, count - 1)]
@@ -63,8 +63,8 @@ class Failures(msgspec.Struct, frozen=True, gc=False):
     rate: float
     seed: int = 0
 
-    def inject(self, order: Launch, behaviour: Behaviour) -> Behaviour:
-        name = f"{self.seed}/{order.attempt.label()}"
+    def inject(self, launch: Launch, behaviour: Behaviour) -> Behaviour:
+        name = f"{self.seed}/{launch.attempt.label()}"
         digest = hashlib.blake2b(name.encode(), digest_size=8).digest()
         if int.from_bytes(digest[:4], "big") >= self.rate * _HASH_RANGE:
             return behaviour
@@ -144,18 +144,18 @@ class Workload:
             length_ms = lengths[row]
             yield from_ms + at_ms[row], submits[indexes[row]], tags.get(row) if length_ms < 0 else length_ms
 
-    def behave(self, order: Launch, tag: Any) -> Behaviour:
-        """Return how long the attempt in the launch request `order` runs and how it ends, with injected failures.
+    def behave(self, launch: Launch, tag: Any) -> Behaviour:
+        """Return how long the attempt in `launch` runs and how it ends, with injected failures.
 
         `tag` holds the task durations that were passed to `add` for the attempt's workflow.
         """
         if type(tag) is int:
             behavior = Behaviour(tag)
         elif tag is None:
-            behavior = gang_behavior(order)
+            behavior = gang_behavior(launch)
         else:
-            behavior = tag if type(tag) is Behaviour else tag.behaviour(order)
-        return behavior if self.failures is None else self.failures.inject(order, behavior)
+            behavior = tag if type(tag) is Behaviour else tag.behaviour(launch)
+        return behavior if self.failures is None else self.failures.inject(launch, behavior)
 
 
 def declare_durations(spec: Spec, length_ms: Callable[[Task], int | None]) -> Spec:

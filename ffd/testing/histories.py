@@ -453,15 +453,15 @@ def document(random: Random, number: int) -> dict[str, Any]:
 def behaviour_of(seed: int) -> Callable[[Launch, int], Behaviour]:
     """Return a function that derives each replica's duration and exit code from its name and the seed."""
 
-    def behave(request: Launch, rank: int) -> Behaviour:
-        random = Random(f"{seed}-{request.attempt.label()}-{rank}")
+    def behave(launch: Launch, rank: int) -> Behaviour:
+        random = Random(f"{seed}-{launch.attempt.label()}-{rank}")
         duration_ms, exit_code = random.choice((0, 50, 800, 3_000, 9_000)), random.choice((0, 0, 0, 0, 0, 0, 1, 3))
-        past_lead, request = rank - request.lead_rank, request.for_rank(rank)
-        if request.role is not None and request.role.is_service and random.random() < 0.8:
+        past_lead, launch = rank - launch.lead_rank, launch.for_rank(rank)
+        if launch.role is not None and launch.role.is_service and random.random() < 0.8:
             duration_ms = 3_600_000  # The service lasts until it is stopped.
-        has_metrics = request.staging is not None and bool(request.staging.metrics)
+        has_metrics = launch.staging is not None and bool(launch.staging.metrics)
         last_values = (
-            ((metric_output_key("loss"), str(request.attempt.attempt + past_lead / 10)),) if has_metrics else ()
+            ((metric_output_key("loss"), str(launch.attempt.attempt + past_lead / 10)),) if has_metrics else ()
         )
         return Behaviour(duration_ms, exit_code, last_values)
 

@@ -19,7 +19,7 @@ from ffd.core.effects import Launch, Stop
 from ffd.core.limits import Limits
 from ffd.core.model import INFRASTRUCTURE_CAUSES, REQUEUED_CAUSES, AttemptId, Rows
 from ffd.core.resources import amounts_on
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.spec import Need, Spec, Task
 from ffd.core.state.apply import State
 from ffd.core.workflow.copies.computed_copies import run_dag
@@ -437,7 +437,7 @@ class Ledger:
         The tenant and all its ancestors must be enabled (invariant S17) and within their quotas (invariant S6).
         """
         replayed, label = self.replayed, e.attempt.label()
-        request = ask_of(replayed.workflows[e.attempt.workflow].spec_of(e.attempt.task, e.attempt.item))
+        request = task_request(replayed.workflows[e.attempt.workflow].spec_of(e.attempt.task, e.attempt.item))
         allocation = amounts_on(request, len(e.places), replayed.models_of(e.places, request))
         for node in replayed.workflows[e.attempt.workflow].tenant.chain():
             if not node.row.enabled:

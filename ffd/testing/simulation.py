@@ -123,19 +123,19 @@ class World:
         if ended.outcome == "succeeded" and ended.outputs != {"loss": ended.attempt.attempt}:
             self.faults.append(f"{ended.attempt.label()} took the outputs {ended.outputs} from its metrics")
 
-    def _started(self, request: Launch, rank: int) -> None:
+    def _started(self, launch: Launch, rank: int) -> None:
         """Check the invariants for a replica that is starting.
 
         The replica must start only once, and its attempt must already be in the store (invariant S4). No other attempt
         of the same task instance may be running (invariant S3).
         """
-        key, attempt = (request.attempt, rank), request.attempt
+        key, attempt = (launch.attempt, rank), launch.attempt
         if key in self._starts:
             self.faults.append(f"S4 {attempt.label()} rank {rank} was started twice")
         if attempt not in self._admitted:
             self.faults.append(f"S4 {attempt.label()} was started but never committed")
         self._starts.add(key)
-        if request.staging is not None and request.staging.metrics:
+        if launch.staging is not None and launch.staging.metrics:
             self._with_metrics.add(attempt)
         for other in self.cluster.living():
             same_item = (other.attempt.workflow, other.attempt.task, other.attempt.item) == (

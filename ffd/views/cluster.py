@@ -50,7 +50,7 @@ from ffd.core.quota.admission import allowed_models, check_gang
 from ffd.core.quota.tenant_rules import project_of
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import GPU_MILLIS, amounts_on
-from ffd.core.role_request import ask_of, on_nodes, parts_of
+from ffd.core.role_request import on_nodes, parts_of, task_request
 from ffd.core.scheduler.backfill import Reservation, is_usable_by
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.fit.fit_index import fit_index_of
@@ -438,9 +438,9 @@ def drain_page(
         for victim in evicted:
             places = victim.running.places
             remaining = {place.node for place in places} - closed  # membership tests only
-            ask = state.resources_of(victim.attempt, victim.live)
-            trial.release(*on_nodes(ask, places, remaining))
-            state.tenancy.discharge(victim.live.tenant, amounts_on(ask, len(places), victim.running.models))
+            request = state.resources_of(victim.attempt, victim.live)
+            trial.release(*on_nodes(request, places, remaining))
+            state.tenancy.discharge(victim.live.tenant, amounts_on(request, len(places), victim.running.models))
         restarts = _new_placements(state, trial, evicted)
     stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, restarts))
     return DrainPage(
@@ -470,32 +470,32 @@ def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[_
     unplaceable: set[tuple[Resources, Gang, int]] = set()  # membership tests only
     for victim in evicted:
         task = victim.live.spec_of(victim.attempt.task, victim.attempt.item)
-        tenant, ask, gang = victim.live.tenant, ask_of(task), task.gang
+        tenant, request, gang = victim.live.tenant, task_request(task), task.gang
         size = gang.replicas
-        while 0 < gang.min_replicas < size and _tenant_block(state, tenant, ask, size):
+        while 0 < gang.min_replicas < size and _tenant_block(state, tenant, request, size):
             size -= 1  # An elastic gang shrinks to its quota.
-        blocked_by = _tenant_block(state, tenant, ask, size)
+        blocked_by = _tenant_block(state, tenant, request, size)
 
         places = None
-        if not blocked_by and (ask, gang, size) not in unplaceable:
-            models = allowed_models(state.tenancy, tenant, ask, size)
-            places = find_places(state.capacity, ask, gang, size, models=models)
+        if not blocked_by and (request, gang, size) not in unplaceable:
+            models = allowed_models(state.tenancy, tenant, request, size)
+            places = find_places(state.capacity, request, gang, size, models=models)
             if places is not None:
-                trial.allocate(places, ask)
-                state.tenancy.charge(tenant, amounts_on(ask, size, state.models_of(places, ask)))
-            elif models is not None and find_places(state.capacity, ask, gang, size) is not None:
+                trial.allocate(places, request)
+                state.tenancy.charge(tenant, amounts_on(request, size, state.models_of(places, request)))
+            elif models is not None and find_places(state.capacity, request, gang, size) is not None:
                 blocked_by = "quota"  # The free GPUs are of a model for which it has no quota.
             else:
-                unplaceable.add((ask, gang, size))
+                unplaceable.add((request, gang, size))
         restarts.append(_Restart(tuple(dict.fromkeys(place.node for place in places or ())), blocked_by))
     return restarts
 
 
-def _tenant_block(state: State, tenant: Tenant, ask: Resources, size: int) -> str:
+def _tenant_block(state: State, tenant: Tenant, request: Resources, size: int) -> str:
     """Return what keeps a tenant from starting a gang on any nodes, as in `StopPage.blocked_by`."""
     if not tenant.is_open:
         return "disabled"
-    block = check_gang(state.tenancy, tenant, ask, size)
+    block = check_gang(state.tenancy, tenant, request, size)
     if block is None:
         return ""
     return "quota" if block.budget is None else "budget"
@@ -514,7 +514,9 @@ def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, 
         item=attempt.item,
         attempt=attempt.attempt,
         replica_count=len(running.places),
-        gpu_millis=sum(ask.held_gpu_millis * count for ask, count in parts_of(ask_of(task), len(running.places))),
+        gpu_millis=sum(
+            request.held_gpu_millis * count for request, count in parts_of(task_request(task), len(running.places))
+        ),
         lost_ms=max(now_ms - began_at_ms, 0) if running.running_at_ms else 0,
         has_checkpoint=running.saved_at_ms > 0,
         grace_ms=default_ms if grace_ms is None else grace_ms,

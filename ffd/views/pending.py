@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from ffd.core.overview_pages import PendingGroup
 from ffd.core.queue.groups import Lane, Shape, item_key
 from ffd.core.resources import GPU_MILLIS, amounts
-from ffd.core.role_request import ask_of, parts_of
+from ffd.core.role_request import parts_of, task_request
 from ffd.core.scheduler.pending_item import subject_of
 from ffd.core.scheduler.queue_order import head_of
 from ffd.core.state.apply import State
@@ -113,7 +113,7 @@ def _group(cause: WaitCause, live: LiveWorkflow, name: str, item: int, count: in
         kind=cause.kind,
         is_stuck=cause.is_stuck,
         task_count=count,
-        gpu_millis=count * amounts(ask_of(task), task.gang.replicas).get("gpus", 0),
+        gpu_millis=count * amounts(task_request(task), task.gang.replicas).get("gpus", 0),
         example=f"{live.row.id}{suffix}",
         example_label=f"{live.handle}{suffix}",
         is_estimate=is_estimate,
@@ -137,7 +137,7 @@ def _queued(state: State, is_visible: Callable[[str], bool]) -> Iterator[Sequenc
         for lane in rest:
             shape = lane.kind.shape
             count += lane.count
-            millis += lane.count * amounts(shape.ask, shape.gang.replicas).get("gpus", 0)
+            millis += lane.count * amounts(shape.request, shape.gang.replicas).get("gpus", 0)
         yield [PendingGroup(cause=UNCHECKED, kind="other", task_count=count, gpu_millis=millis, is_estimate=True)]
 
 
@@ -198,8 +198,11 @@ def _cause(state: State, live: LiveWorkflow, name: str, item: int, shape: Shape,
         return WaitCause("rest", WAITS_FOR_REST)
     if results.reason != "space":
         return CAUSES.get(results.reason, WaitCause("other", UNCHECKED))
-    parts = parts_of(shape.ask, shape.sizes()[-1])
-    if sum(ask.held_gpu_millis * count for ask, count in parts if ask.gpu_millis == GPU_MILLIS) > free_millis:
+    parts = parts_of(shape.request, shape.sizes()[-1])
+    if (
+        sum(request.held_gpu_millis * count for request, count in parts if request.gpu_millis == GPU_MILLIS)
+        > free_millis
+    ):
         return WaitCause("capacity", "not enough free GPUs")
     if state.capacity.is_one_machine():
         return WaitCause("placement", "this machine does not have enough free resources")
@@ -235,7 +238,7 @@ def _not_queued(state: State, is_visible: Callable[[str], bool]) -> Iterator[Pen
                     is_large = is_held and task.left > MAX_COUNTED_ENTRIES
                     yield _group(CAUSES[reason], live, name, -1, count, is_estimate or is_large)
             elif task_state == "open" and (spent := live.tenant.spent_budget) and not live.is_aborted(name):
-                is_outside = state.awaits_budget_outside_queue(live, task.vertex.ask)
+                is_outside = state.awaits_budget_outside_queue(live, task.vertex.request)
                 if is_outside and (count := _ready_count(task)):
                     is_large = task.left > MAX_COUNTED_ENTRIES
                     yield _group(WaitCause("budget", spent.text()), live, name, -1, count, is_estimate or is_large)

@@ -224,7 +224,7 @@ def _needed_millis(state: State, plan: Reservation) -> dict[str, int]:
     needed: dict[str, int] = {}
     for placement in plan.alternatives:
         missing: dict[str, int] = {}
-        _add_millis(missing, placement.places, placement.ask, 1)
+        _add_millis(missing, placement.places, placement.request, 1)
         for attempt in filter(state.is_live, placement.counts_on):
             _add_millis(missing, *allocation_of(state, attempt), -1)
         for name, millis in missing.items():
@@ -233,9 +233,9 @@ def _needed_millis(state: State, plan: Reservation) -> dict[str, int]:
     return needed
 
 
-def _add_millis(by_node: dict[str, int], places: Sequence[Place], ask: Resources, sign: int) -> None:
-    for request, equal_places in split(ask, places) if places else ():
-        millis = sign * amounts(request, 1).get("gpus", 0)
+def _add_millis(by_node: dict[str, int], places: Sequence[Place], request: Resources, sign: int) -> None:
+    for part, equal_places in split(request, places) if places else ():
+        millis = sign * amounts(part, 1).get("gpus", 0)
         for place in equal_places:
             by_node[place.node] = by_node.get(place.node, 0) + millis
 
@@ -271,6 +271,6 @@ def _has_other_work(state: State, claim: Claim) -> bool:
             is_own = shape.owner == claim.plan.key
         else:
             is_own = claim.lane is not None and shape is claim.lane.kind.shape
-        if not is_own and check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1]) is None:
+        if not is_own and check_gang(state.tenancy, live.tenant, shape.request, shape.sizes()[-1]) is None:
             return True
     return False

@@ -89,7 +89,7 @@ async def test_a_teams_tasks_lock_out_neither_other_tasks_nor_its_people(tmp_pat
         assert sample in cluster.shared.daemon.engine.metrics()
         for wire in cluster.wires[:3]:
             await wire.close()
-        while len(cluster.server._serving.connections._admitted) > 2:
+        while len(cluster.server._server_context.connections._admitted) > 2:
             await owner.status()
         await rejected.heartbeat(10)
 
@@ -158,7 +158,7 @@ async def test_the_wrapper_waits_on_one_tls_connection(
         for name, value in task.items():
             monkeypatch.setenv(f"FFD_{name}", value)
         monkeypatch.setattr(daemon_link, "WAIT_S", 1)
-        connections, seen, report_phase = cluster.server._serving.connections._admitted, [], engine.report_phase
+        connections, seen, report_phase = cluster.server._server_context.connections._admitted, [], engine.report_phase
 
         async def note_connection(*arguments: Any) -> Any:
             seen.append(list(connections))
@@ -195,7 +195,10 @@ async def test_tls_connections_share_a_read_buffer_without_mixing_their_data(
         texts = [f'{{"x":"{str(number) * 40_000}"}}' for number in range(len(wires))]
         await asyncio.gather(*(wire.save_checkpoint(text, 10) for wire, text in zip(wires, texts, strict=True)))
         assert [await wire.checkpoint(0, 10) for wire in wires] == texts
-        assert len({id(each._ssl_protocol._ssl_buffer) for each in cluster.server._serving.connections._admitted}) == 1
+        assert (
+            len({id(each._ssl_protocol._ssl_buffer) for each in cluster.server._server_context.connections._admitted})
+            == 1
+        )
 
 
 def test_a_listener_accepts_a_burst_in_several_iterations_of_the_event_loop() -> None:

@@ -168,13 +168,13 @@ def test_drain_preview_is_read_only_and_matches_the_drain() -> None:
     world.run(6_000)
     names = tuple(dict.fromkeys(place.node for place in world.of(ev.ItemAdmitted)[0].places))
     before = (
-        [space.snapshot() for space in world.state.capacity.order],
+        [capacity.snapshot() for capacity in world.state.capacity.order],
         dict(world.state.capacity.closed),
         world.state.capacity.version,
     )
     page = drain_page(world.state, names, {}, None, world.now_ms)
     assert (
-        [space.snapshot() for space in world.state.capacity.order],
+        [capacity.snapshot() for capacity in world.state.capacity.order],
         world.state.capacity.closed,
         world.state.capacity.version,
     ) == before

@@ -15,7 +15,7 @@ from ffd.core.commands import SetQuota
 from ffd.core.events import ItemAdmitted
 from ffd.core.model import Node, Place, Use
 from ffd.core.reports import InventoryReported
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.spec import Gang, Resources, Task
 from ffd.testing.builders import attempt, gpus, spec, submit, task
@@ -64,35 +64,35 @@ def random_nodes(rng: random.Random) -> tuple[Node, ...]:
     )
 
 
-def room(node: Node, ask: Resources, used: Use = Use()) -> int:  # noqa: B008
-    if ask.gpu_count and int(node.labels["row"]) not in ACCEPTED[ask.gpu_types]:
+def room(node: Node, request: Resources, used: Use = Use()) -> int:  # noqa: B008
+    if request.gpu_count and int(node.labels["row"]) not in ACCEPTED[request.gpu_types]:
         return 0
-    limits = [(node.gpu_count - used.gpu_count) // ask.gpu_count if ask.gpu_count else node.slot_count]
-    if ask.rdma and node.rdma_count:
-        limits.append((node.rdma_count - used.rdma_count) // max(1, int(node.rdma_per_gpu * ask.gpu_count)))
+    limits = [(node.gpu_count - used.gpu_count) // request.gpu_count if request.gpu_count else node.slot_count]
+    if request.rdma and node.rdma_count:
+        limits.append((node.rdma_count - used.rdma_count) // max(1, int(node.rdma_per_gpu * request.gpu_count)))
     return max(0, min(limits))
 
 
-def equal_groups(nodes: Sequence[Node], ask: Resources, size: int) -> list[list[Node]]:
+def equal_groups(nodes: Sequence[Node], request: Resources, size: int) -> list[list[Node]]:
     """Return the sets of nodes with equal, known GPUs that could hold the gang."""
     groups = [
         [
             node
             for node in nodes
-            if HARDWARE[int(node.labels["row"])][0] == name and (not ask.rdma or node.rdma_network in ("", network))
+            if HARDWARE[int(node.labels["row"])][0] == name and (not request.rdma or node.rdma_network in ("", network))
         ]
         for name in ("a40", "a80", "pcie", "h100")
         for network in "ab"
     ]
-    return [group for group in groups if ask.gpu_count and sum(room(node, ask) for node in group) >= size]
+    return [group for group in groups if request.gpu_count and sum(room(node, request) for node in group) >= size]
 
 
-def check_placement(nodes: Sequence[Node], ask: Resources, places: Sequence[Place], min_size: int = 0) -> None:
+def check_placement(nodes: Sequence[Node], request: Resources, places: Sequence[Place], min_size: int = 0) -> None:
     counts = Counter(place.node for place in places)
     used = [node for node in nodes if node.name in counts]
-    assert all(counts[node.name] <= room(node, ask, node.others) for node in used)
-    assert not ask.rdma or len({node.rdma_network for node in used} - {""}) < 2
-    groups = equal_groups(nodes, ask, min_size or len(places))
+    assert all(counts[node.name] <= room(node, request, node.others) for node in used)
+    assert not request.rdma or len({node.rdma_network for node in used} - {""}) < 2
+    groups = equal_groups(nodes, request, min_size or len(places))
     assert len(used) == 1 or not groups or any(all(node in group for node in used) for group in groups)
 
 
@@ -109,16 +109,16 @@ def test_a_gang_gets_equal_gpus_on_one_network_whenever_they_are_free() -> None:
             for node in random_nodes(rng)
         )
         capacity.replace(nodes)
-        for ask, size in (random_request(rng) for _ in range(6)):
+        for request, size in (random_request(rng) for _ in range(6)):
             min_size = rng.choice([0, rng.randint(1, size)])
-            places = find_places(capacity, ask, Gang(replicas=size, min_replicas=min_size), size)
+            places = find_places(capacity, request, Gang(replicas=size, min_replicas=min_size), size)
             if places is not None:
-                check_placement(nodes, ask, places, min_size)
-                assert not capacity.placement_error(places, ask), seed
-            groups = equal_groups(nodes, ask, size)
-            assert places or not any(sum(room(node, ask, node.others) for node in each) >= size for each in groups), (
-                seed
-            )
+                check_placement(nodes, request, places, min_size)
+                assert not capacity.placement_error(places, request), seed
+            groups = equal_groups(nodes, request, size)
+            assert places or not any(
+                sum(room(node, request, node.others) for node in each) >= size for each in groups
+            ), seed
 
 
 @pytest.mark.full
@@ -198,7 +198,7 @@ def test_gang_roles_mix_gpus_only_as_far_as_they_must() -> None:
         capacity.replace(
             tuple(each if each in free else replace(each, others=Use(gpu_count=4)) for each in nodes.values())
         )
-        places = find_places(capacity, ask_of(rl), rl.gang, rl.gang.replicas)
+        places = find_places(capacity, task_request(rl), rl.gang, rl.gang.replicas)
         least = least_mixing(rl.gang, list(nodes.values()))
         if places is not None:
             assert mixing(rl.gang, [nodes[place.node] for place in places]) == least, seed

@@ -72,7 +72,7 @@ def test_reservation_avoids_nodes_that_expire_too_soon() -> None:
     world.send(submit(spec(timed_task("one", 1))), submit(spec(timed_task("three", 3))))
     assert admitted(world) == {"one": ["n1"], "three": ["n2"]}
     world.send(submit(spec(timed_task("four", 3.5))), submit(spec(task("small", resources=gpus(1)))))
-    (reservation,) = [entry for entry in world.state.reservations.values() if entry.ask.gpu_count == 8]
+    (reservation,) = [entry for entry in world.state.reservations.values() if entry.request.gpu_count == 8]
     assert [place.node for place in reservation.places] == ["n2"]
 
 
@@ -93,7 +93,7 @@ def test_postponed_reservation_avoids_nodes_that_expire_too_soon() -> None:
     world.send(submit(spec(timed_task("next", 6))), submit(spec(task("small", resources=gpus(1)))))
     world.run(2 * HOUR_MS)
     world.send(submit(spec(task("wakes_the_scheduler"))))
-    (reservation,) = [entry for entry in world.state.reservations.values() if entry.ask.gpu_count == 8]
+    (reservation,) = [entry for entry in world.state.reservations.values() if entry.request.gpu_count == 8]
     assert {place.node for each in reservation.alternatives for place in each.places} == {"n1", "n2"}
 
 

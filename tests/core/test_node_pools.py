@@ -40,7 +40,7 @@ def why(world: Cluster, item: int = -1) -> str:
 
 
 @pytest.mark.parametrize(
-    ("ask", "gang", "expected"),
+    ("resources", "gang", "expected"),
     [
         (gpus(8), Gang(4), [("h100", 4, 1)]),
         (gpus(8), Gang(9), []),
@@ -55,9 +55,9 @@ def why(world: Cluster, item: int = -1) -> str:
         (Resources(cpu_millis=1_000), Gang(1), []),
     ],
 )
-def test_a_pool_grows_from_zero_for_gangs_that_fit(ask: Resources, gang: Gang, expected: list[Any]) -> None:
+def test_a_pool_grows_from_zero_for_gangs_that_fit(resources: Resources, gang: Gang, expected: list[Any]) -> None:
     world = cluster(pool(zone="a"))
-    (answer,) = world.send(submit(spec(task("a", resources=ask, gang=gang))))
+    (answer,) = world.send(submit(spec(task("a", resources=resources, gang=gang))))
     assert requested(world) == expected
     assert ("will never run here" in why(world)) == bool(answer.warnings) == (not expected)
 

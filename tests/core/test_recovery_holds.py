@@ -598,7 +598,7 @@ def test_a_recovering_gang_is_not_advised_to_submit_again():
 
 
 @pytest.mark.parametrize(
-    "ask",
+    "resources",
     [
         Resources(gpu_count=2, cpu_millis=500, memory_bytes=7),
         Resources(gpu_count=1, gpu_millis=250),
@@ -607,13 +607,13 @@ def test_a_recovering_gang_is_not_advised_to_submit_again():
     ],
 )
 @pytest.mark.parametrize("count", [1, 3, 4])
-def test_setting_replicas_aside_by_node_equals_allocating_each(ask, count):
+def test_setting_replicas_aside_by_node_equals_allocating_each(resources, count):
     node = Node("n", "H100", 8, cpu_millis=8_000, memory_bytes=100, disk_bytes=100, mig={"1g.10gb": 7})
     singly, together = NodeCapacity(node, 0), NodeCapacity(node, 0)
-    places = list(assign(singly, ask, count))
+    places = list(assign(singly, resources, count))
     for place in places:
-        singly.allocate(place, ask)
-    together._allocate_all(places, ask)
+        singly.allocate(place, resources)
+    together._allocate_all(places, resources)
     assert together.snapshot() == singly.snapshot() != NodeCapacity(node, 0).snapshot()
 
 

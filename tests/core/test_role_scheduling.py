@@ -146,8 +146,8 @@ def test_backfill_may_use_what_the_roles_leave_free_on_reserved_nodes() -> None:
 def test_gang_reclaims_only_what_its_roles_need_and_is_preempted_as_a_whole() -> None:
     cluster = cluster_of()
     limit(cluster, "a", None, H100=8, MI300X=2)
-    for ask, count in ((gpus(4, "H100"), 4), (gpus(1, "MI300X"), 8)):
-        run(cluster, task("t", resources=ask, foreach=tuple(range(count))), project="b")
+    for request, count in ((gpus(4, "H100"), 4), (gpus(1, "MI300X"), 8)):
+        run(cluster, task("t", resources=request, foreach=tuple(range(count))), project="b")
     run(cluster, roles_task((1, gpus(8, "H100")), (2, gpus(1, "MI300X")), (1, CPUS)), project="a")
     assert [event.attempt.workflow for event in cluster.of(ev.AttemptStopping)] == [1, 1, 2, 2] and 3 in running(
         cluster
@@ -221,7 +221,10 @@ def requested(cluster: Cluster) -> list[tuple[str, int, int, int]]:
     found = []
     for each in demand(cluster.state):
         roles = [(role.replicas, role.resources) for role in each.gang.roles] or [(each.gang.replicas, each.resources)]
-        totals = (sum(n * ask.gpu_count for n, ask in roles), sum(n * ask.cpu_millis for n, ask in roles) // 1_000)
+        totals = (
+            sum(n * request.gpu_count for n, request in roles),
+            sum(n * request.cpu_millis for n, request in roles) // 1_000,
+        )
         found.append((each.pool, each.gang_count, *totals))
     return sorted(found)
 

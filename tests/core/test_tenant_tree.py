@@ -222,10 +222,10 @@ def test_quota_is_checked_per_gpu_model() -> None:
 
 
 def test_amounts_include_placed_gpu_models() -> None:
-    ask = Resources(gpu_count=2, cpu_millis=500, memory_bytes=3, disk_bytes=4)
-    assert amounts(ask, 2) == {"pods": 2, "gpus": 4_000, "cpus": 1_000, "memory": 6, "storage": 8}
-    assert amounts_on(ask, 2, ("H100",)) == amounts(ask, 2) | {"gpus/H100": 4_000}
-    assert amounts_on(ask, 2, ("H100", "A100")) == amounts(ask, 2) | {"gpus/H100": 2_000, "gpus/A100": 2_000}
+    request = Resources(gpu_count=2, cpu_millis=500, memory_bytes=3, disk_bytes=4)
+    assert amounts(request, 2) == {"pods": 2, "gpus": 4_000, "cpus": 1_000, "memory": 6, "storage": 8}
+    assert amounts_on(request, 2, ("H100",)) == amounts(request, 2) | {"gpus/H100": 4_000}
+    assert amounts_on(request, 2, ("H100", "A100")) == amounts(request, 2) | {"gpus/H100": 2_000, "gpus/A100": 2_000}
     assert amounts_on(Resources(), 3, ()) == {"pods": 3}
 
 

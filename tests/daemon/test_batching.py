@@ -47,16 +47,16 @@ async def test_controller_takes_large_batches_although_every_step_schedules_for_
     schedule, handle, cpu_ms, sizes = _step._schedule, _step.HANDLE[RecordsQueued], [0.0], [0]
     backlogs = []
 
-    def slow_schedule(work):
+    def slow_schedule(context):
         cpu_ms[0] += 50
         sizes.append(0)
-        backlogs.append(work.state.ready_queue.has_input_backlog)
-        return schedule(work)
+        backlogs.append(context.state.ready_queue.has_input_backlog)
+        return schedule(context)
 
-    def timed_handle(work, report):
+    def timed_handle(context, report):
         cpu_ms[0] += 0.1
         sizes[-1] += 1
-        handle(work, report)
+        handle(context, report)
 
     async with World().daemon() as daemon:
         await anyio.sleep(1)

@@ -63,9 +63,9 @@ class Site(World):
             async def launch(self, order: Launch, credentials: Credentials) -> None:
                 asyncio.get_running_loop().call_later(launch_s, self._start, order)
 
-            def _start(self, order: Launch) -> None:
-                for rank in range(len(order.places)):
-                    self.cluster.start(order, rank)
+            def _start(self, launch: Launch) -> None:
+                for rank in range(len(launch.places)):
+                    self.cluster.start(launch, rank)
 
             async def add_log_note(self, attempt: AttemptId, rank: int, text: bytes) -> None:
                 notes.append((attempt, rank, text))

@@ -30,8 +30,8 @@ BUDGET_GPU_MS = 12 * MINUTE
 DURATIONS_MS = {"train": 60 * MINUTE, "short": 20 * SECOND}
 
 
-def behave(order, rank):
-    return Behaviour(DURATIONS_MS[order.attempt.task], ignores_term=True)
+def behave(launch, rank):
+    return Behaviour(DURATIONS_MS[launch.attempt.task], ignores_term=True)
 
 
 class BudgetWorld(World):

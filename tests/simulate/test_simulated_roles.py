@@ -42,7 +42,7 @@ def cluster() -> InventoryReported:
 def test_a_gang_holds_the_gpus_of_all_roles_until_it_ends(rollout: str, state: str, hours: float) -> None:
     ends, gangs = [], []
     estimates = Estimates(State(UNBOUNDED))
-    world = World(estimates.state, lambda order, _: estimates.behave(order, world.now_ms), check_every_count=1)
+    world = World(estimates.state, lambda launch, _: estimates.behave(launch, world.now_ms), check_every_count=1)
     world.on(ev.WorkflowEnded, lambda at_ms, event: ends.append((at_ms / HOUR_MS, event.state)))
     Recorder(world, lambda gang, *_: gangs.append(gang.amount))
     document = from_yaml(RL.replace("ROLLOUT", rollout))

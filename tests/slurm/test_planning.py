@@ -37,8 +37,8 @@ NODES = commands.parse_nodes(SINFO)
 POOL = pools_of(SlurmSettings(), NODES)[0]
 
 
-def waiting(ask, replicas=1, count=1, topology="any", **fields):
-    return _BatchWaiting(ask, Gang(replicas, topology=topology), count, node_kind=POOL.kind, **fields)
+def waiting(request, replicas=1, count=1, topology="any", **fields):
+    return _BatchWaiting(request, Gang(replicas, topology=topology), count, node_kind=POOL.kind, **fields)
 
 
 def submitted(demand, held=(), max_jobs_count=10):
@@ -82,7 +82,7 @@ def limited_pool(text, *sbatch):
 
 
 @pytest.mark.parametrize(
-    ("text", "ask", "size"),
+    ("text", "resources", "size"),
     [
         ("PartitionName=gpu MaxCPUsPerNode=UNLIMITED MaxMemPerNode=UNLIMITED", gpus(4), (14, 28_000)),
         ("PartitionName=gpu MaxCPUsPerNode=8", gpus(4), (4, 28_000)),
@@ -94,9 +94,9 @@ def limited_pool(text, *sbatch):
         ("PartitionName=old MaxMemPerCPU=1000", gpus(8), (28, 56_000)),
     ],
 )
-def test_a_job_stays_within_the_sites_limits_on_cpus_and_memory(text, ask, size):
+def test_a_job_stays_within_the_sites_limits_on_cpus_and_memory(text, resources, size):
     pool = limited_pool(text)
-    node = plan([replace(waiting(ask), node_kind=pool.kind)], {pool.kind: pool}, [], 10).next_job.node
+    node = plan([replace(waiting(resources), node_kind=pool.kind)], {pool.kind: pool}, [], 10).next_job.node
     assert (node.slot_count, node.memory_bytes >> 20) == size
 
 

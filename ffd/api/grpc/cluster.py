@@ -28,8 +28,8 @@ STOP_AUDIT_WAIT_S = 1.0
 
 
 class Logs(logs_grpc.LogsBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("read_log")
     async def Read(self, access: Access, request: logs_pb2.ReadLogRequest) -> LogChunk:
@@ -64,8 +64,8 @@ class Logs(logs_grpc.LogsBase):
 
 
 class Cluster(cluster_grpc.ClusterBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
         self._snapshots = asyncio.Lock()
 
     @unary("nodes")
@@ -168,7 +168,7 @@ class Cluster(cluster_grpc.ClusterBase):
 
     @unary("whoami")
     async def WhoAmI(self, access: Access, request: pb.WhoAmIRequest) -> Caller:
-        return await self.serving.members.caller(access)
+        return await self.server.members.caller(access)
 
     @unary("status")
     async def Status(self, access: Access, request: pb.StatusRequest) -> DaemonPage:
@@ -200,7 +200,7 @@ class Cluster(cluster_grpc.ClusterBase):
         # A standby, or a leader whose store is failing, cannot write the audit entry but must still stop.
         with suppress(FfdError), anyio.move_on_after(STOP_AUDIT_WAIT_S):
             await access.write({})
-        self.serving.stop()
+        self.server.stop()
         return pb.StopReply()
 
 
@@ -210,8 +210,8 @@ class Health(health_grpc.HealthBase):
     It reports SERVING while the daemon accepts commands, both for the whole server (`""`) and for each ffd service.
     """
 
-    def __init__(self, serving: ServerContext, services: tuple[str, ...]) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext, services: tuple[str, ...]) -> None:
+        self.server = server
         self._services = ("", *services)
 
     @unary("health")
@@ -219,7 +219,7 @@ class Health(health_grpc.HealthBase):
         if request.service not in self._services:
             raise Refusal("unknown service name in the health check", code="not_found", field="service")
         states = health_pb2.HealthCheckResponse
-        return states(status=states.NOT_SERVING if await self.serving.not_ready() else states.SERVING)
+        return states(status=states.NOT_SERVING if await self.server.not_ready() else states.SERVING)
 
     @unary("health")
     async def Watch(self, access: Access, request: health_pb2.HealthCheckRequest) -> health_pb2.HealthCheckResponse:

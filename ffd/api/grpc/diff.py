@@ -12,9 +12,9 @@ from ffd.protocol.diff_shapes import RunDiff
 
 
 class Diffs(diff_grpc.DiffsBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("diff")
     async def Compare(self, access: Access, request: pb.DiffRequest) -> RunDiff:
-        return await diff.compare(access, self.serving.diffs, request.ref, request.other, request.project)
+        return await diff.compare(access, self.server.diffs, request.ref, request.other, request.project)

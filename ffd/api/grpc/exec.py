@@ -34,8 +34,8 @@ TERM = re.compile(r"[\w.+-]{1,64}", re.ASCII)
 
 
 class Exec(exec_grpc.ExecBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @bidirectional("exec")
     async def Run(
@@ -88,7 +88,7 @@ class Exec(exec_grpc.ExecBase):
                 await send(response)
 
         async def run_rank(rank: int) -> None:
-            with self.serving.traffic.stream(access.team) if rank != ranks[0] else nullcontext():
+            with self.server.traffic.stream(access.team) if rank != ranks[0] else nullcontext():
                 try:
                     await run(rank, respond)
                 except FfdError as error:
@@ -160,7 +160,7 @@ class Exec(exec_grpc.ExecBase):
     @unary("renew_session", with_authorization=True)
     async def Renew(self, access: Access, call: tuple[str, pb.RenewRequest]) -> pb.RenewResponse:
         authorization, request = call
-        self.serving.exec_sessions.renew(access, authorization, request.session)
+        self.server.exec_sessions.renew(access, authorization, request.session)
         return pb.RenewResponse()
 
 

@@ -13,8 +13,8 @@ from ffd.proto.ffd.v1 import export_pb2 as pb
 
 
 class Export(export_grpc.ExportBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("sinks")
     async def Sinks(self, access: Access, request: pb.SinksRequest) -> pb.SinksReply:

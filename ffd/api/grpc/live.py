@@ -18,8 +18,8 @@ class Live(live_grpc.LiveBase):
     computed only once.
     """
 
-    def __init__(self, serving: ServerContext, pages: LivePages) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext, pages: LivePages) -> None:
+        self.server = server
         self._pages = pages
 
     @streaming("live")

@@ -14,8 +14,8 @@ from ffd.proto.ffd.v1 import login_grpc, login_pb2
 class Login(login_grpc.LoginBase):
     """The gRPC service that lists the identity providers. `issuers` are the `[[oidc.issuers]]` settings."""
 
-    def __init__(self, serving: ServerContext, issuers: Sequence[Any]) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext, issuers: Sequence[Any]) -> None:
+        self.server = server
         fields = login_pb2.Provider.DESCRIPTOR.fields_by_name
         self._providers = login_pb2.ProviderList(
             providers=[{name: getattr(issuer, name) for name in fields} for issuer in issuers if issuer.client_id]

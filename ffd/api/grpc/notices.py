@@ -11,9 +11,9 @@ from ffd.protocol.notice_shapes import NoticePage
 
 
 class Notices(notices_grpc.NoticesBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("notify")
     async def Notify(self, access: Access, request: pb.NotifyRequest) -> NoticePage:
-        return await self.serving.notices.notify(access, request.ref, request.project, request.mine, request.on or None)
+        return await self.server.notices.notify(access, request.ref, request.project, request.mine, request.on or None)

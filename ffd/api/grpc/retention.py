@@ -13,8 +13,8 @@ from ffd.protocol.removal_shapes import FileRemoval, Removal
 
 
 class Retention(retention_grpc.RetentionBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("set_ttl")
     async def SetTtl(self, access: Access, request: pb.SetTtlRequest) -> Done:

@@ -13,20 +13,20 @@ from ffd.protocol.role_shapes import AuditPage, RoleChange, RoleList, Verdict
 
 
 class Roles(roles_grpc.RolesBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("grant_role")
     async def Grant(self, access: Access, request: pb.RoleRequest) -> RoleChange:
-        return await self.serving.members.grant(access, request.subject, request.role, request.project)
+        return await self.server.members.grant(access, request.subject, request.role, request.project)
 
     @unary("revoke_role")
     async def Revoke(self, access: Access, request: pb.RoleRequest) -> RoleChange:
-        return await self.serving.members.revoke(access, request.subject, request.role, request.project)
+        return await self.server.members.revoke(access, request.subject, request.role, request.project)
 
     @unary("roles")
     async def List(self, access: Access, request: pb.ListRolesRequest) -> RoleList:
-        return await self.serving.members.page(access, request.project, request.subject, request.skip)
+        return await self.server.members.page(access, request.project, request.subject, request.skip)
 
     @unary("can")
     async def Can(self, access: Access, request: pb.CanRequest) -> Verdict:

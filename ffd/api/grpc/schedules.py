@@ -13,8 +13,8 @@ from ffd.protocol.schedule_shapes import DEFAULT_CATCH_UP_MS, ScheduleList, Sche
 
 
 class Schedules(schedules_grpc.SchedulesBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("set_schedule")
     async def Set(self, access: Access, request: pb.SetScheduleRequest) -> SchedulePage:
@@ -22,32 +22,32 @@ class Schedules(schedules_grpc.SchedulesBase):
         catch_up_ms = given.catch_up_ms if given.HasField("catch_up_ms") else DEFAULT_CATCH_UP_MS
         timetable = Timetable(given.cron, given.timezone or "UTC", given.overlap, catch_up_ms, given.on)
         submission = decode_submission(request.submission, request.submission.source)
-        return await self.serving.schedules.set(access, request.name, timetable, submission, force=request.force)
+        return await self.server.schedules.set(access, request.name, timetable, submission, force=request.force)
 
     @unary("schedules")
     async def List(self, access: Access, request: pb.ListSchedulesRequest) -> ScheduleList:
-        return await self.serving.schedules.page(access, request.project, request.after)
+        return await self.server.schedules.page(access, request.project, request.after)
 
     @unary("get_schedule")
     async def Get(self, access: Access, request: pb.ScheduleRequest) -> SchedulePage:
-        return await self.serving.schedules.get(access, request.name, request.project, source=request.source)
+        return await self.server.schedules.get(access, request.name, request.project, source=request.source)
 
     @unary("pause_schedule")
     async def Pause(self, access: Access, request: pb.ScheduleRequest) -> SchedulePage:
-        return await self.serving.schedules.pause(access, request.name, request.project)
+        return await self.server.schedules.pause(access, request.name, request.project)
 
     @unary("resume_schedule")
     async def Resume(self, access: Access, request: pb.ScheduleRequest) -> SchedulePage:
-        return await self.serving.schedules.resume(access, request.name, request.project)
+        return await self.server.schedules.resume(access, request.name, request.project)
 
     @unary("run_schedule")
     async def Run(self, access: Access, request: pb.ScheduleRequest) -> workflows_pb2.SubmitReply:
         params, params_text = decode_object(request.params_json, "params"), dict(request.params_text)
-        result = await self.serving.schedules.run(
+        result = await self.server.schedules.run(
             access, request.name, request.project, request.key, request.at, params=params, params_text=params_text
         )
         return submit_reply(result)
 
     @unary("remove_schedule")
     async def Remove(self, access: Access, request: pb.ScheduleRequest) -> SchedulePage:
-        return await self.serving.schedules.remove(access, request.name, request.project, force=request.force)
+        return await self.server.schedules.remove(access, request.name, request.project, force=request.force)

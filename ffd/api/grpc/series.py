@@ -12,8 +12,8 @@ from ffd.protocol.series_shapes import SeriesPage, SeriesQuery
 
 
 class Metrics(series_grpc.MetricsBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("series")
     async def ReadSeries(self, access: Access, request: pb.ReadSeriesRequest) -> SeriesPage:

@@ -83,14 +83,12 @@ def unary(
     def decorate(method: Callable[[Any, Access, Any], Awaitable[Any]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
-            serving: ServerContext = self.serving
-            with _errors_as_status(stream, serving) as forwarding, serving.traffic.call():
+            server: ServerContext = self.server
+            with _errors_as_status(stream, server) as forwarding, server.traffic.call():
                 authorization = _authorization(stream)
-                access = await serving.access(verb, authorization, _transport(stream), forwarding=forwarding)
-                with serving.traffic.waiting() if waits else _time_limit(stream, serving.limits):
-                    request = (
-                        _requests(stream, serving.limits) if many else await _single_request(stream, serving.limits)
-                    )
+                access = await server.access(verb, authorization, _transport(stream), forwarding=forwarding)
+                with server.traffic.waiting() if waits else _time_limit(stream, server.limits):
+                    request = _requests(stream, server.limits) if many else await _single_request(stream, server.limits)
                     await access.recheck()
                     _notes.collect()
                     reply = await method(self, access, (authorization, request) if with_authorization else request)
@@ -115,16 +113,16 @@ def streaming(verb: str) -> Callable[[Callable[[Any, Access, Any, Send], Awaitab
     def decorate(method: Callable[[Any, Access, Any, Send], Awaitable[None]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
-            serving: ServerContext = self.serving
-            with _errors_as_status(stream, serving) as forwarding, serving.traffic.call():
+            server: ServerContext = self.server
+            with _errors_as_status(stream, server) as forwarding, server.traffic.call():
                 authorization = _authorization(stream)
-                access = await serving.access(verb, authorization, _transport(stream), forwarding=forwarding)
-                with _time_limit(stream, serving.limits, ignores_deadline=True):
-                    request = await _single_request(stream, serving.limits)
+                access = await server.access(verb, authorization, _transport(stream), forwarding=forwarding)
+                with _time_limit(stream, server.limits, ignores_deadline=True):
+                    request = await _single_request(stream, server.limits)
                 await access.recheck()
                 async with (
-                    serving.stream(access, verb, authorization, _transport(stream)),
-                    _responding(stream, serving.limits) as send,
+                    server.stream(access, verb, authorization, _transport(stream)),
+                    _responding(stream, server.limits) as send,
                 ):
                     await method(self, access, request, lambda reply: send(_message(reply)))
 
@@ -141,22 +139,22 @@ def bidirectional(
     def decorate(method: Callable[[Any, ExecSession, Any, AsyncIterator[Any], Send], Awaitable[None]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
-            serving: ServerContext = self.serving
-            with _errors_as_status(stream, serving) as forwarding, serving.traffic.call():
+            server: ServerContext = self.server
+            with _errors_as_status(stream, server) as forwarding, server.traffic.call():
                 authorization, transport = _authorization(stream), _transport(stream)
-                access = await serving.access(verb, authorization, transport, forwarding=forwarding)
+                access = await server.access(verb, authorization, transport, forwarding=forwarding)
                 session = ExecSession(access, authorization, transport)
-                with _time_limit(stream, serving.limits, ignores_deadline=True):
-                    first = await _single_request(stream, serving.limits)
+                with _time_limit(stream, server.limits, ignores_deadline=True):
+                    first = await _single_request(stream, server.limits)
                 await session.access.recheck()
                 tcp.keep_alive(transport.get_extra_info("socket") if transport else None, tcp.SESSION_CLIENT)
-                async with serving.exec_stream(session):
+                async with server.exec_stream(session):
                     with (
-                        serving.exec_sessions.register(session, first.session),
-                        _expecting_heartbeats(stream, serving.limits, forwarding),
+                        server.exec_sessions.register(session, first.session),
+                        _expecting_heartbeats(stream, server.limits, forwarding),
                     ):
-                        async with _responding(stream, serving.limits) as send:
-                            await method(self, session, first, _requests(stream, serving.limits), send)
+                        async with _responding(stream, server.limits) as send:
+                            await method(self, session, first, _requests(stream, server.limits), send)
 
         return handler
 
@@ -194,9 +192,9 @@ def _message(reply: Any) -> Any:
 
 
 @contextmanager
-def _errors_as_status(stream: Stream, serving: ServerContext) -> Iterator[Forwarding]:
+def _errors_as_status(stream: Stream, server: ServerContext) -> Iterator[Forwarding]:
     """Yield how the call arrived, and convert the block's `FfdError` to a status for that kind of client."""
-    forwarding = serving.proxies.inspect(_transport(stream), stream.metadata)
+    forwarding = server.proxies.inspect(_transport(stream), stream.metadata)
     try:
         yield forwarding
     except FfdError as error:

@@ -13,8 +13,8 @@ from ffd.proto.ffd.v1 import stacks_pb2 as pb
 
 
 class Stacks(stacks_grpc.StacksBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("stack")
     async def Get(self, access: Access, request: pb.StacksRequest) -> pb.StackReport:

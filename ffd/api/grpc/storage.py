@@ -13,8 +13,8 @@ from ffd.protocol.shapes import CacheDropped, StoragePage
 
 
 class Storage(storage_grpc.StorageBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("storage")
     async def Get(self, access: Access, request: pb.StorageRequest) -> StoragePage:

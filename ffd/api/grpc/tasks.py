@@ -19,8 +19,8 @@ from ffd.protocol.work_queue import ValueRequest
 
 
 class Tasks(tasks_grpc.TasksBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("inputs")
     async def GetInputs(self, access: Access, request: pb.GetInputsRequest) -> TaskInputs:

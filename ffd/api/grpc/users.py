@@ -11,17 +11,17 @@ from ffd.protocol.role_shapes import UserPage
 
 
 class Users(users_grpc.UsersBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     @unary("get_user")
     async def Get(self, access: Access, request: pb.UserRequest) -> UserPage:
-        return await self.serving.users.get(access, request.name)
+        return await self.server.users.get(access, request.name)
 
     @unary("block_user")
     async def Block(self, access: Access, request: pb.BlockUserRequest) -> UserPage:
-        return await self.serving.users.block(access, request.name, request.force)
+        return await self.server.users.block(access, request.name, request.force)
 
     @unary("unblock_user")
     async def Unblock(self, access: Access, request: pb.UserRequest) -> UserPage:
-        return await self.serving.users.unblock(access, request.name)
+        return await self.server.users.unblock(access, request.name)

@@ -27,20 +27,20 @@ from ffd.protocol.shapes import EventBatch, RunSource, Submission, SubmitResult,
 
 
 class Workflows(workflows_grpc.WorkflowsBase):
-    def __init__(self, serving: ServerContext) -> None:
-        self.serving = serving
+    def __init__(self, server: ServerContext) -> None:
+        self.server = server
 
     # ------------------------------------------------------------------------------------------------------ submit
 
     @unary("submit")
     async def Submit(self, access: Access, request: pb.SubmitRequest) -> pb.SubmitReply:
         access = with_submitter_env(access, request.submitter_env)
-        return submit_reply(await self.serving.submitter.submit(access, decode_submission(request, request.source)))
+        return submit_reply(await self.server.submitter.submit(access, decode_submission(request, request.source)))
 
     @unary("submit", many=True)
     async def SubmitStream(self, access: Access, parts: AsyncIterator[pb.SubmitPart]) -> pb.SubmitReply:
         header: pb.SubmitRequest | None = None
-        source, limit = bytearray(), self.serving.limits.document_bytes
+        source, limit = bytearray(), self.server.limits.document_bytes
         async with closing(parts):
             async for part in parts:
                 if (part.WhichOneof("part") == "header") != (header is None):
@@ -55,12 +55,12 @@ class Workflows(workflows_grpc.WorkflowsBase):
         if header is None or header.source:
             raise Refusal("the stream must start with a header whose `source` is empty", field="part")
         access = with_submitter_env(access, header.submitter_env)
-        return submit_reply(await self.serving.submitter.submit(access, decode_submission(header, bytes(source))))
+        return submit_reply(await self.server.submitter.submit(access, decode_submission(header, bytes(source))))
 
     @unary("submit")
     async def SubmitBatch(self, access: Access, request: pb.SubmitBatchRequest) -> pb.SubmitBatchReply:
         entries = [_submission_or_error(entry) for entry in request.entries]
-        results = await self.serving.submitter.submit_all(access, entries)
+        results = await self.server.submitter.submit_all(access, entries)
         return pb.SubmitBatchReply(entries=[_batch_entry(result) for result in results])
 
     @unary("submit")
@@ -71,7 +71,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
         origin = Origin(request.ref, request.project, request.task, item) if request.ref else None
         submission = decode_submission(request.submission, request.submission.source)
         access = with_submitter_env(access, request.submission.submitter_env)
-        submitter = self.serving.submitter
+        submitter = self.server.submitter
         result, shared = await submit_shell(submitter, access, submission, request.idle, origin, request.is_trial)
         reply = submit_reply(result)
         if request.is_trial:
@@ -210,8 +210,8 @@ class Workflows(workflows_grpc.WorkflowsBase):
             return None
         submission = decode_submission(request.document, request.document.source)
         if submission.code and not submission.source and isinstance(request, pb.RetryWithRequest):
-            return await self.serving.submitter.code_update(access, submission, request.ref, request.project)
-        return await self.serving.submitter.compile_update(access, submission, request.ref, request.project)
+            return await self.server.submitter.code_update(access, submission, request.ref, request.project)
+        return await self.server.submitter.compile_update(access, submission, request.ref, request.project)
 
     @unary("approve")
     async def Approve(self, access: Access, request: pb.ApproveRequest) -> Done:

@@ -39,7 +39,7 @@ async def list_files(call: Call) -> ArtifactListing:
 
 async def read_file(call: Call, request: web.Request, response: web.StreamResponse) -> None:
     files, offset = await _files(call), check_non_negative(call.query.offset, "offset")
-    async with transfer_slot(call.serving.downloads, call.access.team):
+    async with transfer_slot(call.server.downloads, call.access.team):
         data = await anyio.to_thread.run_sync(files.read, call.query.path, offset)
         response.content_type, response.content_length = BINARY_TYPE, len(data)
         if request.method == "GET":

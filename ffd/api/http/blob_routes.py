@@ -59,7 +59,7 @@ async def download(call: Call, request: web.Request, response: web.StreamRespons
     response.content_type, response.content_length = BINARY_TYPE, size
     if request.method == "HEAD":
         return
-    async with transfer_slot(call.serving.downloads, team_of(project)):
+    async with transfer_slot(call.server.downloads, team_of(project)):
         try:
             await _send(request, response, blobs.stream(project, digest, size), size)
         except BaseException as error:
@@ -88,7 +88,7 @@ async def upload(call: Call, request: web.Request, response: web.StreamResponse)
     has_length = upgrade or request.content_length is not None
     if not has_length or request.headers.get("Content-Encoding", "identity") != "identity":
         raise Refusal("a blob must be sent uncompressed, with a Content-Length header", field="body")
-    async with transfer_slot(call.serving.uploads, team_of(project)):
+    async with transfer_slot(call.server.uploads, team_of(project)):
         if upgrade:
             await _receive_upgraded(request, int(upgrade[1]), partial(blobs.write, project, digest))
         else:

@@ -9,7 +9,7 @@ from ffd.protocol.diff_shapes import RunDiff
 
 
 async def read_diff(call: Call) -> RunDiff:
-    return await diff.compare(call.access, call.serving.diffs, call.path["id"], call.path["other"], call.query.project)
+    return await diff.compare(call.access, call.server.diffs, call.path["id"], call.path["other"], call.query.project)
 
 
 DIFF_ROUTE = Route(

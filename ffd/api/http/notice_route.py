@@ -25,7 +25,7 @@ class NotifyBody(Body):
 
 async def notify(call: Call) -> NoticePage:
     body = call.body
-    return await call.serving.notices.notify(call.access, body.ref, body.project, body.mine, body.on)
+    return await call.server.notices.notify(call.access, body.ref, body.project, body.mine, body.on)
 
 
 NOTICE_ROUTE = Route(

@@ -39,7 +39,7 @@ class LoginProviders(msgspec.Struct):
 
 
 async def login_providers(call: Call) -> LoginProviders:
-    return LoginProviders([msgspec.convert(each, LoginProvider, from_attributes=True) for each in call.serving.issuers])
+    return LoginProviders([msgspec.convert(each, LoginProvider, from_attributes=True) for each in call.server.issuers])
 
 
 OVERVIEW_ROUTES = (

@@ -34,15 +34,15 @@ class ReadAudit(Scope):
 
 
 async def grant(call: Call) -> RoleChange:
-    return await call.serving.members.grant(call.access, call.body.subject, call.body.role, call.body.project)
+    return await call.server.members.grant(call.access, call.body.subject, call.body.role, call.body.project)
 
 
 async def revoke(call: Call) -> RoleChange:
-    return await call.serving.members.revoke(call.access, call.body.subject, call.body.role, call.body.project)
+    return await call.server.members.revoke(call.access, call.body.subject, call.body.role, call.body.project)
 
 
 async def list_roles(call: Call) -> RoleList:
-    return await call.serving.members.page(call.access, call.query.project, call.query.subject, call.query.skip)
+    return await call.server.members.page(call.access, call.query.project, call.query.subject, call.query.skip)
 
 
 async def check(call: Call) -> Verdict:

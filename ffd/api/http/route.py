@@ -28,7 +28,7 @@ class Call(NamedTuple):
     """
 
     access: Access
-    serving: ServerContext
+    server: ServerContext
     path: dict[str, str]
     query: Any
     body: Any
@@ -41,7 +41,7 @@ class Call(NamedTuple):
     async def shared(self, question: Hashable, compute: Callable[[], Awaitable[T]]) -> T:
         """Call `compute`, unless the request has `Prefer: shared` and `SharedAnswers` has a recent answer."""
         if self.is_preferred:
-            return await self.serving.shared_answers.get(self.access, question, compute)
+            return await self.server.shared_answers.get(self.access, question, compute)
         return await compute()
 
     def truncate(self, pages: list[P], size: int) -> tuple[list[P], bool]:

@@ -62,7 +62,7 @@ TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"  # the Prometheus text fo
 
 async def submit(call: Call) -> Reply:
     submission, variables = _submission(call)
-    result = await call.serving.submitter.submit(with_submitter_env(call.access, variables), submission)
+    result = await call.server.submitter.submit(with_submitter_env(call.access, variables), submission)
     if not result.handle:
         return Reply(200, result)
     return Reply(200 if result.duplicate else 201, result, {"Location": f"{PREFIX}/workflows/{result.handle}"})
@@ -229,8 +229,8 @@ async def _compile_update(call: Call) -> Change | None:
         code_commit=body.code_commit,
     )
     if not body.source:
-        return await call.serving.submitter.code_update(call.access, submission, call.path["id"], call.query.project)
-    return await call.serving.submitter.compile_update(call.access, submission, call.path["id"], call.query.project)
+        return await call.server.submitter.code_update(call.access, submission, call.path["id"], call.query.project)
+    return await call.server.submitter.compile_update(call.access, submission, call.path["id"], call.query.project)
 
 
 async def approve(call: Call) -> Done:
@@ -377,7 +377,7 @@ def _text(data: bytes) -> str:
 
 
 async def whoami(call: Call) -> Caller:
-    return await call.serving.members.caller(call.access)
+    return await call.server.members.caller(call.access)
 
 
 async def status(call: Call) -> DaemonPage:
@@ -397,13 +397,13 @@ async def health(call: Call) -> schemas.Health:
 
 
 async def ready(call: Call) -> schemas.Health:
-    status = await call.serving.engine.status()
+    status = await call.server.engine.status()
     if call.query.standby and status.role == "leader":
         reason = ""  # A degraded leader stays in its Service, so that users can ask it what is wrong.
     elif call.query.standby and status.role == "standby":
         reason = status.degraded
     else:
-        reason = await call.serving.not_ready()
+        reason = await call.server.not_ready()
     if reason:
         raise Unavailable(f"not ready: {reason}")
     return schemas.Health("ready")

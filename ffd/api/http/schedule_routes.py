@@ -97,15 +97,15 @@ async def set_schedule(call: Call) -> SchedulePage:
     }
     timetable = Timetable(body.cron, body.timezone, body.overlap, body.catch_up_ms, body.on)
     submission = Submission(**options)
-    return await call.serving.schedules.set(call.access, call.path["id"], timetable, submission, force=body.force)
+    return await call.server.schedules.set(call.access, call.path["id"], timetable, submission, force=body.force)
 
 
 async def list_schedules(call: Call) -> ScheduleList:
-    return await call.serving.schedules.page(call.access, call.query.project, call.query.after)
+    return await call.server.schedules.page(call.access, call.query.project, call.query.after)
 
 
 async def get(call: Call) -> ScheduleReply:
-    page = await call.serving.schedules.get(call.access, call.path["id"], call.query.project, source=call.query.source)
+    page = await call.server.schedules.get(call.access, call.path["id"], call.query.project, source=call.query.source)
     fields = asdict(page)
     fields["source"] = None if page.source is None else _with_text_files(page.source)
     return ScheduleReply(**fields)
@@ -119,17 +119,17 @@ def _with_text_files(stored: ScheduleSource) -> ScheduleFiles:
 
 
 async def pause(call: Call) -> SchedulePage:
-    return await call.serving.schedules.pause(call.access, call.path["id"], call.query.project)
+    return await call.server.schedules.pause(call.access, call.path["id"], call.query.project)
 
 
 async def resume(call: Call) -> SchedulePage:
-    return await call.serving.schedules.resume(call.access, call.path["id"], call.query.project)
+    return await call.server.schedules.resume(call.access, call.path["id"], call.query.project)
 
 
 async def run(call: Call) -> SubmitResult:
     name, query, body = call.path["id"], call.query, _run_body(call.body)
     given = body or RunScheduleBody()
-    result = await call.serving.schedules.run(
+    result = await call.server.schedules.run(
         call.access, name, query.project, call.key, query.at, params=given.params, params_text=given.params_text
     )
     return result if body else replace(result, warnings=(*result.warnings, IGNORED_BODY_WARNING))
@@ -158,7 +158,7 @@ def _run_body(data: bytes | None) -> RunScheduleBody | None:
 
 
 async def remove(call: Call) -> SchedulePage:
-    return await call.serving.schedules.remove(call.access, call.path["id"], call.query.project, force=call.query.force)
+    return await call.server.schedules.remove(call.access, call.path["id"], call.query.project, force=call.query.force)
 
 
 S = f"{PREFIX}/schedules"

@@ -50,24 +50,24 @@ def _name(call: Call) -> str:
 
 async def set_secret(call: Call) -> SecretPage:
     query = call.query
-    return await call.serving.secrets.set(
+    return await call.server.secrets.set(
         call.access, query.project, _name(call), call.body.value, mine=query.mine, force=query.force
     )
 
 
 async def list_secrets(call: Call) -> SecretList:
-    return await call.serving.secrets.page(call.access, call.query.project, call.query.after, mine=call.query.mine)
+    return await call.server.secrets.page(call.access, call.query.project, call.query.after, mine=call.query.mine)
 
 
 async def remove(call: Call) -> SecretPage:
     query = call.query
-    return await call.serving.secrets.remove(
+    return await call.server.secrets.remove(
         call.access, query.project, _name(call), mine=query.mine, user=query.user, force=query.force
     )
 
 
 async def rotate(call: Call) -> KeyRotation:
-    return await call.serving.secrets.rotate(call.access)
+    return await call.server.secrets.rotate(call.access)
 
 
 S = f"{PREFIX}/secrets"

@@ -68,22 +68,22 @@ class HttpServer:
     `allowed_hosts` lists the names accepted in the Host header, in addition to IP addresses and localhost.
     """
 
-    def __init__(self, serving: ServerContext, bound: BoundSocket, allowed_hosts: frozenset[str]) -> None:
+    def __init__(self, server: ServerContext, bound: BoundSocket, allowed_hosts: frozenset[str]) -> None:
         self.bound = bound
-        self._serving = serving
+        self._server_context = server
         self._allowed_hosts = frozenset(name.lower().strip("[]") for name in allowed_hosts) | {"localhost"}
-        public = split_address(serving.public_url)
+        public = split_address(server.public_url)
         self._public_origin = f"{public.scheme}://{public.authority}".lower() if public else None
         self._server: asyncio.AbstractServer | None = None
-        app = web.Application(middlewares=[self._guard], client_max_size=serving.limits.document_bytes)
+        app = web.Application(middlewares=[self._guard], client_max_size=server.limits.document_bytes)
         app.on_response_prepare.append(_add_notes)
         for route in ROUTES:
             handler = self._handler(route)
             app.router.add_route(route.method, route.path, handler)
             if route.method == "GET" and (route.handler or route.transfer) is not None:
                 app.router.add_route("HEAD", route.path, handler)
-        if serving.web:
-            Site(serving.issuers).add_routes(app.router)
+        if server.web:
+            Site(server.issuers).add_routes(app.router)
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
         self._connections: WeakSet[_Connection] = WeakSet()  # aiohttp registers them too late to limit a burst
 
@@ -91,7 +91,7 @@ class HttpServer:
         """Start accepting connections in the background."""
         await self.open()
         loop = asyncio.get_running_loop()
-        self._serving.connections.watch(self.bound)
+        self._server_context.connections.watch(self.bound)
         self._server = await loop.create_server(
             partial(_NewConnection, self._protocol), sock=self.bound.socket, ssl=self.bound.context, backlog=BACKLOG
         )
@@ -106,7 +106,7 @@ class HttpServer:
     def connection(self) -> asyncio.Protocol:
         """Create the asyncio protocol for a new connection."""
         assert self._runner.server is not None
-        return _Connection(self._runner.server, self._connections, self._serving.connections.release)
+        return _Connection(self._runner.server, self._connections, self._server_context.connections.release)
 
     @property
     def connections_count(self) -> int:
@@ -120,8 +120,8 @@ class HttpServer:
         self.bound.close()
 
     def _protocol(self, transport: asyncio.BaseTransport) -> asyncio.Protocol:
-        limit = self._serving.limits.connections_count
-        if not self._serving.connections.accept(self.bound, self.connections_count + 1, transport):
+        limit = self._server_context.limits.connections_count
+        if not self._server_context.connections.accept(self.bound, self.connections_count + 1, transport):
             return _RejectedConnection(
                 limit_exceeded(
                     "connections_count", "the number of open connections has reached", limit, "close idle connections"
@@ -139,17 +139,17 @@ class HttpServer:
             response.enable_compression(web.ContentCoding.gzip)
         if "Upgrade" in request.headers and self._forwarding(request).is_forwarded:
             response.force_close()  # After an upgrade, the proxy would pass on further requests without its headers.
-        if request.path == USE_ROUTE.path and self._serving.connections.is_half_full(request.transport):
+        if request.path == USE_ROUTE.path and self._server_context.connections.is_half_full(request.transport):
             response.force_close()  # Keeping it saves a TLS handshake per sample, but must not crowd out other calls.
         return response
 
     async def _respond(self, request: web.Request, handler: Next) -> web.StreamResponse:
         try:
-            if not (self._serving.web and is_site_path(request.path)):  # Any site may link to the pages.
+            if not (self._server_context.web and is_site_path(request.path)):  # Any site may link to the pages.
                 self._check_host(request)
                 self._check_origin(request)
             single_authorization(request.headers.getall("Authorization", ()))
-            with self._serving.traffic.call():
+            with self._server_context.traffic.call():
                 return await handler(request)
         except FfdError as error:
             scheme = self.bound.address.scheme
@@ -160,7 +160,7 @@ class HttpServer:
             return _http_error_response(request, error)
 
     def _forwarding(self, request: web.Request) -> Forwarding:
-        return self._serving.proxies.inspect(request.transport, request.headers)
+        return self._server_context.proxies.inspect(request.transport, request.headers)
 
     def _check_host(self, request: web.Request) -> None:
         """Reject a request whose Host header is not allowed.
@@ -210,7 +210,9 @@ class HttpServer:
     def _handler(self, route: Route) -> Next:
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
-                with anyio.fail_after(self._serving.limits.request_ms / 1000):  # includes reading the request body
+                with anyio.fail_after(
+                    self._server_context.limits.request_ms / 1000
+                ):  # includes reading the request body
                     call = await self._call(request, route)
                     if route.handler is not None and not route.waits and not _wants_stream(request, route):
                         return _response(await route.handler(call))
@@ -218,12 +220,12 @@ class HttpServer:
                 raise Unavailable("the request took longer than limits.request_ms") from None
             if route.transfer is not None:
                 response = web.StreamResponse(headers=HEADERS)
-                with self._serving.traffic.waiting():
+                with self._server_context.traffic.waiting():
                     await route.transfer(call, request, response)
                 return response
             if route.waits:
                 assert route.handler is not None
-                with self._serving.traffic.waiting():
+                with self._server_context.traffic.waiting():
                     return _response(await route.handler(call))
             return await _stream(request, route, call)
 
@@ -231,15 +233,15 @@ class HttpServer:
 
     async def _call(self, request: web.Request, route: Route) -> Call:
         authorization, task_token = _header(request, "Authorization"), _header(request, "FFD-Task-Token")
-        access = await self._serving.access(
+        access = await self._server_context.access(
             route.verb, authorization, request.transport, task_token, forwarding=self._forwarding(request)
         )
         return Call(
             access=access,
-            serving=self._serving,
+            server=self._server_context,
             path=dict(request.match_info),
             query=_query(request, route.query),
-            body=await _body(request, route, self._serving.limits),
+            body=await _body(request, route, self._server_context.limits),
             content_type=request.content_type,
             key=_header(request, "Idempotency-Key"),
             last_event_id=_header(request, "Last-Event-ID"),
@@ -518,10 +520,10 @@ async def _stream(request: web.Request, route: Route, call: Call) -> web.StreamR
         try:
             authorization = _header(request, "Authorization")
             async with (
-                call.serving.stream(call.access, route.verb, authorization, request.transport),
+                call.server.stream(call.access, route.verb, authorization, request.transport),
                 anyio.create_task_group() as group,
             ):
-                group.start_soon(events.send_keepalives, call.serving.limits.heartbeat_ms / 1000)
+                group.start_soon(events.send_keepalives, call.server.limits.heartbeat_ms / 1000)
                 await route.stream(call, events)
                 group.cancel_scope.cancel()
             await events.send(END, "end", {})

@@ -21,15 +21,15 @@ class UnblockUserBody(Body):
 
 
 async def get(call: Call) -> UserPage:
-    return await call.serving.users.get(call.access, call.query.name)
+    return await call.server.users.get(call.access, call.query.name)
 
 
 async def block(call: Call) -> UserPage:
-    return await call.serving.users.block(call.access, call.body.name, call.body.force)
+    return await call.server.users.block(call.access, call.body.name, call.body.force)
 
 
 async def unblock(call: Call) -> UserPage:
-    return await call.serving.users.unblock(call.access, call.body.name)
+    return await call.server.users.unblock(call.access, call.body.name)
 
 
 U = f"{PREFIX}/user"

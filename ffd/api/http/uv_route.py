@@ -30,7 +30,7 @@ async def provide_uv(call: Call) -> UvBlob:
     project, blobs = await call.access.engine.project_of(call.access.attempt), call.access.engine.project_blobs()
     path, size, digest = await anyio.to_thread.run_sync(_locate)
     if not await _has(blobs, project, digest):
-        async with call.serving.uploads.slot(team_of(project)):
+        async with call.server.uploads.slot(team_of(project)):
             if not await _has(blobs, project, digest):  # another task may have stored it during the wait
                 await blobs.write(project, digest, size, _pieces(path))
     return UvBlob(digest)

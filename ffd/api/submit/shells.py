@@ -157,26 +157,26 @@ def fields_of(task: Task, given: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _resources_of(ask: Resources) -> dict[str, Any]:
+def _resources_of(request: Resources) -> dict[str, Any]:
     """Write a request as in a workflow file, without what the runtime added for a sidecar."""
-    cpu_millis = ask.cpu_millis - ask.sidecar_cpu_millis
+    cpu_millis = request.cpu_millis - request.sidecar_cpu_millis
     sizes = {
-        "gpu_memory": ask.gpu_memory_bytes,
-        "memory": ask.memory_bytes - ask.sidecar_memory_bytes,
-        "shm": ask.shm_bytes,
-        "disk": ask.disk_bytes - ask.sidecar_disk_bytes,
+        "gpu_memory": request.gpu_memory_bytes,
+        "memory": request.memory_bytes - request.sidecar_memory_bytes,
+        "shm": request.shm_bytes,
+        "disk": request.disk_bytes - request.sidecar_disk_bytes,
     }
     fields = {
-        "gpus": ask.gpu_count if ask.gpu_millis == WHOLE_MILLIS else ask.held_gpu_millis / WHOLE_MILLIS,
-        "gpu_type": list(ask.gpu_types),
-        "mig": ask.mig_count and {"profile": ask.mig_profile, "count": ask.mig_count},
+        "gpus": request.gpu_count if request.gpu_millis == WHOLE_MILLIS else request.held_gpu_millis / WHOLE_MILLIS,
+        "gpu_type": list(request.gpu_types),
+        "mig": request.mig_count and {"profile": request.mig_profile, "count": request.mig_count},
         "cpus": cpu_millis and f"{cpu_millis}m",
         **{name: size and f"{size // 1000}.{size % 1000:03d}K" for name, size in sizes.items()},
-        "rdma": ask.rdma,
-        "labels": dict(ask.node_labels),
-        "tolerate": list(ask.tolerate),
+        "rdma": request.rdma,
+        "labels": dict(request.node_labels),
+        "tolerate": list(request.tolerate),
     }
-    return {name: value for name, value in fields.items() if value or (name == "gpus" and ask.is_cpu_only)}
+    return {name: value for name, value in fields.items() if value or (name == "gpus" and request.is_cpu_only)}
 
 
 async def _keep_blobs(access: Access, project: str, source: ShellSource) -> None:

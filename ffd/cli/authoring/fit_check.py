@@ -14,7 +14,7 @@ import msgspec
 from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.model import Node
 from ffd.core.pages import NodePage
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.roles import map_roles
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.fit.role_feasibility import impossible_reason
@@ -58,7 +58,7 @@ def _fits(task: Task, capacity: ClusterCapacity) -> bool:
     """
     task = map_roles(task, _without_unknowns)
     replicas = task.gang.min_replicas or task.gang.replicas
-    return find_places(capacity, ask_of(task), task.gang, replicas) is not None
+    return find_places(capacity, task_request(task), task.gang, replicas) is not None
 
 
 def _without_unknowns(task: Task) -> Task:

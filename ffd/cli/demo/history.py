@@ -41,9 +41,9 @@ OWNER, LEASE_MS = "the past of the demo", 60_000
 
 
 class RunningAttempt(msgspec.Struct, frozen=True):
-    """A running attempt with its launch request (`order`), simulated behavior and start time."""
+    """A running attempt with its launch request (`launch`), simulated behavior and start time."""
 
-    order: Launch
+    launch: Launch
     behaviour: Behaviour
     began_at_ms: int
 

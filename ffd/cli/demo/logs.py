@@ -44,10 +44,10 @@ class Logs:
         self._on_remove = drop  # Called with the ID of each workflow that retention deletes.
         self._logs: dict[int, dict[AttemptId, AttemptLog]] = {}
 
-    def began(self, order: Launch, behaviour: Behaviour, at_ms: int) -> None:
-        log = AttemptLog(at_ms, len(order.places), order.resources.gpu_count > 1, behaviour.tail.encode())
-        log.gpu_count = len(order.places[0].gpus)
-        self._logs.setdefault(order.attempt.workflow, {})[order.attempt] = log
+    def began(self, launch: Launch, behaviour: Behaviour, at_ms: int) -> None:
+        log = AttemptLog(at_ms, len(launch.places), launch.resources.gpu_count > 1, behaviour.tail.encode())
+        log.gpu_count = len(launch.places[0].gpus)
+        self._logs.setdefault(launch.attempt.workflow, {})[launch.attempt] = log
 
     def ended(self, attempt: AttemptId, at_ms: int) -> None:
         log = self.find(attempt)

@@ -87,26 +87,26 @@ class Demo:
             telemetry=Telemetry(log_level="error"),
         )
 
-    async def prepare(self, parts: Dependencies) -> Dependencies:
+    async def prepare(self, deps: Dependencies) -> Dependencies:
         """Simulate and store a day of history, and return the daemon dependencies to use for the demo.
 
-        The result is a copy of `parts` with a simulated runtime, log store and past trends.
+        The result is a copy of `deps` with a simulated runtime, log store and past trends.
         """
         self._begin_ms = self._clock.wall_ms()
-        history = History(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)
+        history = History(self.work, self.nodes, deps.settings, self.logs, self._begin_ms)
         attempts = history.run()
-        await history.store(parts.store)
-        behaviors = {attempt.order.attempt: attempt.remaining_behavior(self._begin_ms) for attempt in attempts}
+        await history.store(deps.store)
+        behaviors = {attempt.launch.attempt: attempt.remaining_behavior(self._begin_ms) for attempt in attempts}
         self.cluster.behave = lambda launch, rank: behaviors[launch.attempt]
         for attempt in attempts:
-            for rank in range(len(attempt.order.places)):
-                self.cluster.start(attempt.order, rank)
+            for rank in range(len(attempt.launch.places)):
+                self.cluster.start(attempt.launch, rank)
         self.cluster.behave = self._behave
-        parts = replace(parts, series=self._series)
+        deps = replace(deps, series=self._series)
         start_ms = START_MS / self._speed
         trends = past_trends(history.state, self._speed, self._seed)
         make_runtime = partial(MeasuredRuntime, self.cluster, start_ms, self.logs)
-        return replace(parts, logs=self.logs, make_runtime=make_runtime, past_trends=trends)
+        return replace(deps, logs=self.logs, make_runtime=make_runtime, past_trends=trends)
 
     def _behave(self, launch: Launch, rank: int) -> Behaviour:
         behavior = self.work.behave(launch, rank)

@@ -147,31 +147,31 @@ class Work:
 
     # ---------------------------------------------------------------------------------------------------- task behavior
 
-    def behave(self, order: Launch, rank: int) -> Behaviour:
-        """Tell `VirtualCluster` how long the replica `rank` of the launch request `order` runs, and how it ends."""
-        behavior = self.behave_as(order, self.tags.get(order.attempt.workflow))
+    def behave(self, launch: Launch, rank: int) -> Behaviour:
+        """Tell `VirtualCluster` how long the replica `rank` of `launch` runs, and how it ends."""
+        behavior = self.behave_as(launch, self.tags.get(launch.attempt.workflow))
         if rank and behavior.exit_code:  # Only rank 0 fails. The other ranks keep running until they are stopped.
             return replace(NOOP, duration_ms=2 * behavior.duration_ms)
         return behavior
 
-    def behave_as(self, order: Launch, tag: int | Durations | None) -> Behaviour:
-        """Decide how long the attempt in the launch request `order` runs, and how it ends.
+    def behave_as(self, launch: Launch, tag: int | Durations | None) -> Behaviour:
+        """Decide how long the attempt in `launch` runs, and how it ends.
 
         The result describes the attempt as a whole, not one replica. `tag` holds the workflow's task durations (see
         `Submission`), or is None if they are unknown.
         """
         if tag is None:
-            behavior = self._workload.behave(order, None)
+            behavior = self._workload.behave(launch, None)
             return Behaviour(DEFAULT_DURATION_MS / self.speed) if behavior is NOOP else behavior
-        behavior = self._workload.behave(order, tag)
-        if self._random_fraction(order.places[0].node) < FAULTY_NODE_FRACTION:
+        behavior = self._workload.behave(launch, tag)
+        if self._random_fraction(launch.places[0].node) < FAULTY_NODE_FRACTION:
             behavior, failure = (
                 replace(behavior, duration_ms=min(FAULTY_NODE_RUN_MS, behavior.duration_ms), exit_code=1),
                 FAULTY_NODE_FAILURE,
             )
         elif behavior.exit_code:
-            failures = GPU_FAULTS if order.resources.gpu_count else FAULTS
-            failure = failures[int(self._random_fraction(order.attempt.label()) * len(failures))]
+            failures = GPU_FAULTS if launch.resources.gpu_count else FAULTS
+            failure = failures[int(self._random_fraction(launch.attempt.label()) * len(failures))]
         else:
             return Behaviour(behavior.duration_ms / self.speed)
         return replace(behavior, duration_ms=behavior.duration_ms / self.speed, **failure._asdict())

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from ffd.core.cluster.capacity import ClusterCapacity, mismatch_reason
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.model import Node, _BatchPool
-from ffd.core.role_request import RoleRequest, ask_of, groups_of
+from ffd.core.role_request import RoleRequest, groups_of, task_request
 from ffd.core.spec import _SBATCH_RESOURCES, WHOLE_MILLIS, Gang, Resources, Task
 from ffd.core.text import counted, duration_text, some
 
@@ -55,59 +55,65 @@ def usable_ms(time_ms: int) -> int:
     return time_ms - overhead_ms(time_ms)
 
 
-def gpu_share(ask: Resources) -> Fraction:
+def gpu_share(request: Resources) -> Fraction:
     """Return the GPUs that a replica makes unavailable to equal ones. A request for 0.4 GPUs takes half of one."""
-    return Fraction(ask.gpu_count, WHOLE_MILLIS // ask.gpu_millis)
+    return Fraction(request.gpu_count, WHOLE_MILLIS // request.gpu_millis)
 
 
-def replicas_per_node(node: Node, ask: Resources) -> int:
+def replicas_per_node(node: Node, request: Resources) -> int:
     """Return how many equal replicas fit on an empty node."""
-    return 0 if mismatch_reason(node, ask) else _room(node, [], ask)
+    return 0 if mismatch_reason(node, request) else _room(node, [], request)
 
 
-def _room(node: Node, placed: list[Resources], ask: Resources) -> int:
+def _room(node: Node, placed: list[Resources], request: Resources) -> int:
     count = node.slot_count - len(placed)
-    if ask.gpu_count:
-        count = min(count, (node.gpu_count - sum(map(gpu_share, placed), Fraction(0))) // gpu_share(ask))
-    if ask.cpu_millis:
-        count = min(count, (node.cpu_millis - sum(each.cpu_millis for each in placed)) // ask.cpu_millis)
-    if ask.held_memory_bytes:
+    if request.gpu_count:
+        count = min(count, (node.gpu_count - sum(map(gpu_share, placed), Fraction(0))) // gpu_share(request))
+    if request.cpu_millis:
+        count = min(count, (node.cpu_millis - sum(each.cpu_millis for each in placed)) // request.cpu_millis)
+    if request.held_memory_bytes:
         free_bytes = node.memory_bytes - sum(each.held_memory_bytes for each in placed)
-        count = min(count, free_bytes // ask.held_memory_bytes)
+        count = min(count, free_bytes // request.held_memory_bytes)
     return count
 
 
-def pack(node: Node, ask: Resources, gang: Gang) -> list[list[Resources]]:
+def pack(node: Node, request: Resources, gang: Gang) -> list[list[Resources]]:
     """Distribute a gang over copies of `node`, largest replicas first. Return [] if it cannot be done."""
     bins: list[list[Resources]] = []
-    for request, ranks in groups_of(ask, gang.replicas):
-        per_node, left = replicas_per_node(node, request), len(ranks)
+    for part, ranks in groups_of(request, gang.replicas):
+        per_node, left = replicas_per_node(node, part), len(ranks)
         if not per_node:
             return []
         for placed in bins:
-            count = min(left, _room(node, placed, request))
-            placed.extend([request] * count)
+            count = min(left, _room(node, placed, part))
+            placed.extend([part] * count)
             left -= count
         nodes_count = -(-left // per_node)
-        bins += [[request] * ((left + index) // nodes_count) for index in range(nodes_count)]
+        bins += [[part] * ((left + index) // nodes_count) for index in range(nodes_count)]
     return [] if gang.topology == SAME_NODE and len(bins) > 1 else bins
 
 
-def is_divisible(ask: Resources, gang: Gang) -> bool:
+def is_divisible(request: Resources, gang: Gang) -> bool:
     """Return whether a gang's replicas can be split across several batch jobs."""
-    return type(ask) is not RoleRequest and gang.topology != SAME_NODE
+    return type(request) is not RoleRequest and gang.topology != SAME_NODE
 
 
-def max_gpus_count(pool: _BatchPool, ask: Resources, gang: Gang) -> int:
+def max_gpus_count(pool: _BatchPool, request: Resources, gang: Gang) -> int:
     """Return the most GPUs that a job for this gang alone has on one node."""
-    if type(ask) is RoleRequest:
-        shares = [sum(map(gpu_share, placed), Fraction(0)) for placed in pack(pool.node, ask, gang)]
+    if type(request) is RoleRequest:
+        shares = [sum(map(gpu_share, placed), Fraction(0)) for placed in pack(pool.node, request, gang)]
     else:
-        shares = [gpu_share(ask) * min(gang.replicas, replicas_per_node(pool.node, ask))] if ask.gpu_count else []
+        shares = (
+            [gpu_share(request) * min(gang.replicas, replicas_per_node(pool.node, request))]
+            if request.gpu_count
+            else []
+        )
     return max([pool.min_gpus_count, *[math.ceil(share) for share in shares]])
 
 
-def batch_fit(capacity: ClusterCapacity, ask: Resources, gang: Gang, task: Task, duration_ms: int) -> BatchFit | None:
+def batch_fit(
+    capacity: ClusterCapacity, request: Resources, gang: Gang, task: Task, duration_ms: int
+) -> BatchFit | None:
     """Return the first pool that is large and long enough for the task, or None.
 
     If only the estimate `duration_ms` exceeds all time limits, return the pool with the longest one.
@@ -115,9 +121,9 @@ def batch_fit(capacity: ClusterCapacity, ask: Resources, gang: Gang, task: Task,
     if task.kind == "sbatch":
         return BatchFit(SBATCH_POOL, gang)
     last = capacity.batch_pools[-1]
-    if last.name == LOGIN_POOL and task.resolves_python and replicas_per_node(last.node, ask):
+    if last.name == LOGIN_POOL and task.resolves_python and replicas_per_node(last.node, request):
         return BatchFit(last, gang)
-    fits = [fit for fit in _large_enough(capacity, ask, gang) if _is_long_enough(capacity, fit.pool, task)]
+    fits = [fit for fit in _large_enough(capacity, request, gang) if _is_long_enough(capacity, fit.pool, task)]
     for fit in fits:
         if task.checkpoint or duration_ms <= usable_ms(fit.pool.max_time_ms):
             return fit
@@ -138,21 +144,21 @@ def needed_ms(capacity: ClusterCapacity, pool: _BatchPool, task: Task, duration_
 
 def has_spare_node(capacity: ClusterCapacity, task: Task) -> bool:
     """Return whether the task's pool has more nodes than its gang needs, so that one of them can be replaced."""
-    ask = ask_of(task)
-    fit = batch_fit(capacity, ask, task.gang, task, 0) if capacity.batch_pools else None
-    return fit is not None and len(pack(fit.pool.node, ask, fit.gang)) < fit.pool.max_nodes_count
+    request = task_request(task)
+    fit = batch_fit(capacity, request, task.gang, task, 0) if capacity.batch_pools else None
+    return fit is not None and len(pack(fit.pool.node, request, fit.gang)) < fit.pool.max_nodes_count
 
 
 def no_pool_reason(capacity: ClusterCapacity, task: Task) -> str:
     """Explain why no pool can ever run the task, or return ""."""
     if task.kind == "sbatch":
         return ""
-    ask = ask_of(task)
-    fits = _large_enough(capacity, ask, task.gang)
+    request = task_request(task)
+    fits = _large_enough(capacity, request, task.gang)
     if not fits:
         pools: dict[str, list[str]] = {}
         for pool in _compute_pools(capacity):
-            pools.setdefault(_size_problem(capacity, pool, ask, task.gang), []).append(pool.name)
+            pools.setdefault(_size_problem(capacity, pool, request, task.gang), []).append(pool.name)
         reasons = [f"{some(list(dict.fromkeys(names)))}: {problem}" for problem, names in pools.items()]
         return f"it fits no pool ({'; '.join(reasons[:MAX_REASONS_COUNT])})"
     if any(_is_long_enough(capacity, fit.pool, task) for fit in fits):
@@ -180,17 +186,17 @@ def _is_long_enough(capacity: ClusterCapacity, pool: _BatchPool, task: Task) -> 
     return task.timeouts.run_ms <= pool.max_time_ms
 
 
-def _large_enough(capacity: ClusterCapacity, ask: Resources, gang: Gang) -> list[BatchFit]:
+def _large_enough(capacity: ClusterCapacity, request: Resources, gang: Gang) -> list[BatchFit]:
     """List the pools that can hold a gang. An elastic gang gets the largest size that any pool holds."""
-    key = "batch", ask, gang
+    key = "batch", request, gang
     if key not in capacity.layout_cache:
         fits: list[BatchFit] = []
         least = gang.min_replicas or gang.replicas
-        most = max([replicas_per_node(pool.node, ask) * pool.max_nodes_count for pool in capacity.batch_pools])
+        most = max([replicas_per_node(pool.node, request) * pool.max_nodes_count for pool in capacity.batch_pools])
         for size in range(max(least, min(gang.replicas, most)), least - 1, -1):
             for pool in _compute_pools(capacity) if not fits else ():
                 simple = _simplified(capacity, pool, gang, size)
-                if 0 < len(pack(pool.node, ask, simple)) <= pool.max_nodes_count:
+                if 0 < len(pack(pool.node, request, simple)) <= pool.max_nodes_count:
                     fits.append(BatchFit(pool, simple))
         # A task without GPUs prefers a pool's nodes without GPUs, but the order of the pools comes first.
         names = [fit.pool.name for fit in fits]
@@ -215,16 +221,16 @@ def _lacks_memory_first(node: Node, request: Resources) -> bool:
     return mismatch_reason(larger, request) != mismatch_reason(node, request)
 
 
-def _size_problem(capacity: ClusterCapacity, pool: _BatchPool, ask: Resources, gang: Gang) -> str:
+def _size_problem(capacity: ClusterCapacity, pool: _BatchPool, request: Resources, gang: Gang) -> str:
     simple = _simplified(capacity, pool, gang, gang.min_replicas or gang.replicas)
-    for request, _ in groups_of(ask, simple.replicas):
-        if reason := mismatch_reason(pool.node, request):
+    for part, _ in groups_of(request, simple.replicas):
+        if reason := mismatch_reason(pool.node, part):
             size = f"{counted(pool.node.gpu_count, 'GPU')} and {pool.node.slot_count} CPUs"
             memory = ""
-            if _lacks_memory_first(pool.node, request):
+            if _lacks_memory_first(pool.node, part):
                 memory = f" ({pool.node.memory_bytes >> 20:,} MiB)"
             return f"a node with {size} {reason}{memory}"
-    count = len(pack(pool.node, ask, simple))
+    count = len(pack(pool.node, request, simple))
     if not count and gang.topology == SAME_NODE:
         return "its replicas do not fit on one node"
     if not count:

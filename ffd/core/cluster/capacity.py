@@ -113,37 +113,37 @@ class ClusterCapacity:
 
     # ---------------------------------------------------------------------------------------------------------- Updates
 
-    def allocate(self, places: tuple[Place, ...], ask: Resources) -> None:
-        """Allocate the resources `ask` for each replica in `places`, skipping nodes that are not in the inventory."""
-        if type(ask) is RoleRequest:
-            for request, equal in split(ask, places):
-                self.allocate(equal, request)
+    def allocate(self, places: tuple[Place, ...], request: Resources) -> None:
+        """Allocate `request` for each replica in `places`, skipping nodes that are not in the inventory."""
+        if type(request) is RoleRequest:
+            for part, equal in split(request, places):
+                self.allocate(equal, part)
             return
         for place in places:
             node_capacity = self.nodes.get(place.node)
             if node_capacity is not None:
                 self._touch(node_capacity)
-                node_capacity.allocate(place, ask)
+                node_capacity.allocate(place, request)
 
-    def _allocate_by_node(self, places: dict[str, list[Place]], ask: Resources) -> None:
+    def _allocate_by_node(self, places: dict[str, list[Place]], request: Resources) -> None:
         """Allocate like `allocate`, but faster, for equal replicas that are already grouped by node."""
         for name, on_node in places.items():
             node_capacity = self.nodes.get(name)
             if node_capacity is not None:
                 self._touch(node_capacity)
-                node_capacity._allocate_all(on_node, ask)
+                node_capacity._allocate_all(on_node, request)
 
-    def release(self, places: tuple[Place, ...], ask: Resources) -> None:
-        """Release the resources `ask` for each replica in `places`, skipping nodes that are not in the inventory."""
-        if type(ask) is RoleRequest:
-            for request, equal in split(ask, places):
-                self.release(equal, request)
+    def release(self, places: tuple[Place, ...], request: Resources) -> None:
+        """Release `request` for each replica in `places`, skipping nodes that are not in the inventory."""
+        if type(request) is RoleRequest:
+            for part, equal in split(request, places):
+                self.release(equal, part)
             return
         for place in places:
             node_capacity = self.nodes.get(place.node)
             if node_capacity is not None:
                 self._touch(node_capacity)
-                node_capacity.release(place, ask)
+                node_capacity.release(place, request)
         self.version += 1
 
     def close(self, name: str, why: str) -> None:
@@ -366,26 +366,26 @@ class ClusterCapacity:
             self._emptied.replace(tuple(without_others(node_capacity.node) for node_capacity in self.order))
         return self._emptied
 
-    def placement_error(self, places: tuple[Place, ...], ask: Resources) -> str:
+    def placement_error(self, places: tuple[Place, ...], request: Resources) -> str:
         """Return the reason why a placement is not possible now, or "" if it is possible.
 
         The check is exact. It covers unschedulable nodes, taints, GPU indices and GPU fractions.
         """
-        if type(ask) is RoleRequest:
+        if type(request) is RoleRequest:
             with PlacingRoles(self), self.trial():
-                for request, equal in split(ask, places):
-                    reason = self.placement_error(equal, request)
+                for part, equal in split(request, places):
+                    reason = self.placement_error(equal, part)
                     if reason:
                         return reason
-                    self.allocate(equal, request)
+                    self.allocate(equal, part)
             return ""
         if len(places) == 1:
-            return self._error_on_node(places[0].node, list(places), ask)
+            return self._error_on_node(places[0].node, list(places), request)
         by_node: dict[str, list[Place]] = {}
         for place in places:
             by_node.setdefault(place.node, []).append(place)
         return next(
-            filter(None, (self._error_on_node(name, node_places, ask) for name, node_places in by_node.items())), ""
+            filter(None, (self._error_on_node(name, node_places, request) for name, node_places in by_node.items())), ""
         )
 
     def _error_on_node(self, name: str, places: list[Place], request: Resources) -> str:
@@ -412,8 +412,8 @@ class PlacingRoles:
     Undo all allocations before leaving the context. Otherwise, the cached numbers of replicas that fit are wrong.
     """
 
-    def __init__(self, space: ClusterCapacity) -> None:
-        self._nodes = [node for node in space.filled if not node.gpu_slots and not node.offers_filled]
+    def __init__(self, capacity: ClusterCapacity) -> None:
+        self._nodes = [node for node in capacity.filled if not node.gpu_slots and not node.offers_filled]
 
     def __enter__(self) -> None:
         for node in self._nodes:
@@ -435,9 +435,14 @@ class Trial:
 
     __slots__ = ("_capacity", "_closed", "_saved", "_versions", "allocate", "close", "open", "release")
 
-    def __init__(self, space: ClusterCapacity) -> None:
-        self._capacity = space
-        self.allocate, self.release, self.close, self.open = space.allocate, space.release, space.close, space.open
+    def __init__(self, capacity: ClusterCapacity) -> None:
+        self._capacity = capacity
+        self.allocate, self.release, self.close, self.open = (
+            capacity.allocate,
+            capacity.release,
+            capacity.close,
+            capacity.open,
+        )
 
     def __enter__(self) -> Self:
         self._saved: dict[int, tuple[Any, ...]] = {}
@@ -446,9 +451,9 @@ class Trial:
         self._capacity._trials.append(self)
         return self
 
-    def keep(self, space: NodeCapacity) -> None:
-        if space.index not in self._saved:
-            self._saved[space.index] = space.snapshot()
+    def keep(self, capacity: NodeCapacity) -> None:
+        if capacity.index not in self._saved:
+            self._saved[capacity.index] = capacity.snapshot()
 
     def keep_closed(self) -> None:
         if self._closed is None:

@@ -17,57 +17,57 @@ from ffd.core.spec import WHOLE_MILLIS, Resources
 ChooseShared = Callable[[NodeCapacity, Sequence[int], Resources], int]
 
 
-def tightest_shared(space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
+def tightest_shared(capacity: NodeCapacity, free_millis: Sequence[int], request: Resources) -> int:
     """Choose the GPU for a request that needs only part of one: the fullest GPU on which the request fits.
 
     `free_millis` holds each GPU's free capacity in thousandths. Return the GPU's index. The lowest index wins a tie.
     """
-    return min((free, index) for index, free in enumerate(free_millis) if free >= ask.gpu_millis)[1]
+    return min((free, index) for index, free in enumerate(free_millis) if free >= request.gpu_millis)[1]
 
 
 def assign(
-    space: NodeCapacity, ask: Resources, replicas: int, shared: ChooseShared = tightest_shared
+    capacity: NodeCapacity, request: Resources, replicas: int, shared: ChooseShared = tightest_shared
 ) -> Sequence[Place]:
-    """Choose GPUs or MIG slices for each replica on the node `space`. The caller must check that the replicas fit.
+    """Choose GPUs or MIG slices for each replica on the node `capacity`. The caller must check that the replicas fit.
 
     `shared` is the function that picks the GPU if a replica requests only part of one.
     """
-    name = space.node.name
-    if ask.gpu_count:
-        if ask.gpu_millis < WHOLE_MILLIS:
-            return _shared_places(space, ask, replicas, shared)
-        free, places = space.gpus, []
+    name = capacity.node.name
+    if request.gpu_count:
+        if request.gpu_millis < WHOLE_MILLIS:
+            return _shared_places(capacity, request, replicas, shared)
+        free, places = capacity.gpus, []
         for _ in range(replicas):
-            chosen = _choose_whole(space.node, free, ask.gpu_count)
+            chosen = _choose_whole(capacity.node, free, request.gpu_count)
             places.append(Place(name, chosen))
             if len(places) < replicas:
                 free = [index for index in free if index not in chosen]
         return places
-    if ask.mig_count:
-        slices = space.mig[ask.mig_profile]
-        size = ask.mig_count
+    if request.mig_count:
+        slices = capacity.mig[request.mig_profile]
+        size = request.mig_count
         return [Place(name, mig=tuple(slices[k * size : (k + 1) * size])) for k in range(replicas)]
-    return space.bare * replicas
+    return capacity.bare * replicas
 
 
-def place_on(space: NodeCapacity | None, told: Place, ask: Resources) -> Place:
+def place_on(capacity: NodeCapacity | None, told: Place, request: Resources) -> Place:
     """Determine which GPUs a replica uses when the runtime, not the scheduler, chose its node.
 
     `told` is the placement that the runtime reported. If it lists as many GPUs or MIG slices as the replica requests,
     return those. Otherwise assume that the replica uses the node's least used devices.
 
-    This succeeds even if the node is full or unknown (`space` is None), because the replica is already there.
+    This succeeds even if the node is full or unknown (`capacity` is None), because the replica is already there.
     """
     gpus, mig = told.gpus, told.mig
-    if ask.gpu_count and len(set(gpus)) != ask.gpu_count:
-        free = space.gpu_millis if space is not None else []
-        free = [*free, *[0] * (ask.gpu_count - len(free))]
-        gpus = tuple(sorted(sorted(range(len(free)), key=lambda index: -free[index])[: ask.gpu_count]))
-    if ask.mig_count and len(set(mig)) != ask.mig_count:
-        free = space.mig.get(ask.mig_profile, []) if space is not None else []
-        taken = [index for index in range(len(free) + ask.mig_count) if index not in free]
-        mig = tuple(sorted([*free, *taken][: ask.mig_count]))
-    return Place(told.node, gpus if ask.gpu_count else (), ask.gpu_millis, mig if ask.mig_count else ())
+    if request.gpu_count and len(set(gpus)) != request.gpu_count:
+        free = capacity.gpu_millis if capacity is not None else []
+        free = [*free, *[0] * (request.gpu_count - len(free))]
+        gpus = tuple(sorted(sorted(range(len(free)), key=lambda index: -free[index])[: request.gpu_count]))
+    if request.mig_count and len(set(mig)) != request.mig_count:
+        free = capacity.mig.get(request.mig_profile, []) if capacity is not None else []
+        taken = [index for index in range(len(free) + request.mig_count) if index not in free]
+        mig = tuple(sorted([*free, *taken][: request.mig_count]))
+    return Place(told.node, gpus if request.gpu_count else (), request.gpu_millis, mig if request.mig_count else ())
 
 
 def _shared_places(

@@ -156,28 +156,28 @@ class NodeCapacity:
             return self.whole_count
         return self.whole_count - self.gpu_millis.count(WHOLE_MILLIS) + usable.count(WHOLE_MILLIS)
 
-    def fit_count(self, ask: Resources) -> int:
-        """Return how many more replicas with the request `ask` fit on the node, or 0 if the node is unschedulable.
+    def fit_count(self, request: Resources) -> int:
+        """Return how many more replicas with this `request` fit on the node, or 0 if the node is unschedulable.
 
         This compares amounts only. Use `mismatch_reason` to check constraints such as labels and the GPU model.
         """
         if self.is_closed:
             return 0
         count = self.slots
-        if ask.cpu_millis:
-            count = min(count, self.cpu_millis // ask.cpu_millis)
-        if ask.memory_bytes or ask.shm_bytes:
-            count = min(count, self.memory_bytes // ask.held_memory_bytes)
-        if ask.disk_bytes:
-            count = min(count, self.disk_bytes // ask.disk_bytes)
-        if ask.gpu_count:
-            count = min(count, self._gpu_fit_count(ask))
-        if ask.mig_count:
-            count = min(count, self.free_slices_count(ask.mig_profile) // ask.mig_count)
-        if ask.rdma and self.node.rdma_count:
-            count = min(count, self.rdma_count // rdma_devices(self.node, ask))
+        if request.cpu_millis:
+            count = min(count, self.cpu_millis // request.cpu_millis)
+        if request.memory_bytes or request.shm_bytes:
+            count = min(count, self.memory_bytes // request.held_memory_bytes)
+        if request.disk_bytes:
+            count = min(count, self.disk_bytes // request.disk_bytes)
+        if request.gpu_count:
+            count = min(count, self._gpu_fit_count(request))
+        if request.mig_count:
+            count = min(count, self.free_slices_count(request.mig_profile) // request.mig_count)
+        if request.rdma and self.node.rdma_count:
+            count = min(count, self.rdma_count // rdma_devices(self.node, request))
         if self.extended:
-            for label, _ in ask.node_labels:
+            for label, _ in request.node_labels:
                 count = min(count, self._extended_fit_count(label))
         return max(count, 0)
 
@@ -195,42 +195,42 @@ class NodeCapacity:
             - self.node.others.gpu_count * replicas_per_gpu
         )
 
-    def allocate(self, place: Place, ask: Resources) -> None:
+    def allocate(self, place: Place, request: Resources) -> None:
         """Allocate resources for one replica. The GPUs and MIG slices in `place` must be free."""
-        self._adjust(ask, -1)
-        if ask.gpu_count or ask.mig_count:
+        self._adjust(request, -1)
+        if request.gpu_count or request.mig_count:
             self.gpu_slots += 1
             self.gpu_version += 1
         if place.gpus:
             self._adjust_gpus(place, -place.gpu_millis)
         if place.mig:
-            free, taken = self.mig.get(ask.mig_profile, []), place.mig
-            self.mig[ask.mig_profile] = [index for index in free if index not in taken]
-            self._adjust_lost_slices(place, ask.mig_profile, 1)
+            free, taken = self.mig.get(request.mig_profile, []), place.mig
+            self.mig[request.mig_profile] = [index for index in free if index not in taken]
+            self._adjust_lost_slices(place, request.mig_profile, 1)
 
-    def _allocate_all(self, places: list[Place], ask: Resources) -> None:
+    def _allocate_all(self, places: list[Place], request: Resources) -> None:
         """Allocate resources for several replicas. This is equivalent to calling `allocate` for each, but faster."""
         first, count = places[0], len(places)
         if count > 1:
             gpus = tuple([index for place in places for index in place.gpus])
             slices = tuple([index for place in places for index in place.mig]) if first.mig else ()
             first = Place(first.node, gpus, first.gpu_millis, slices)
-            self._adjust(ask, 1 - count)
-            self.gpu_slots += count - 1 if ask.gpu_count or ask.mig_count else 0
-        self.allocate(first, ask)
+            self._adjust(request, 1 - count)
+            self.gpu_slots += count - 1 if request.gpu_count or request.mig_count else 0
+        self.allocate(first, request)
 
-    def release(self, place: Place, ask: Resources) -> None:
+    def release(self, place: Place, request: Resources) -> None:
         """Release the resources of one replica."""
-        self._adjust(ask, 1)
-        if ask.gpu_count or ask.mig_count:
+        self._adjust(request, 1)
+        if request.gpu_count or request.mig_count:
             self.gpu_slots -= 1
             self.gpu_version += 1
         if place.gpus:
             self._adjust_gpus(place, place.gpu_millis)
         if place.mig:  # The node may have rejoined with fewer slices.
-            existing = [index for index in place.mig if index < self.node.mig.get(ask.mig_profile, 0)]
-            self.mig[ask.mig_profile] = sorted({*self.mig.get(ask.mig_profile, ()), *existing})
-            self._adjust_lost_slices(place, ask.mig_profile, -1)
+            existing = [index for index in place.mig if index < self.node.mig.get(request.mig_profile, 0)]
+            self.mig[request.mig_profile] = sorted({*self.mig.get(request.mig_profile, ()), *existing})
+            self._adjust_lost_slices(place, request.mig_profile, -1)
 
     def _adjust_lost_slices(self, place: Place, profile: str, sign: int) -> None:
         count = sum(index >= self.node.mig.get(profile, 0) for index in place.mig)
@@ -318,21 +318,21 @@ class NodeCapacity:
         self.gpu_version += 1
         self.mig = {profile: list(slices) for profile, slices in mig.items()}
 
-    def placement_error(self, places: list[Place], ask: Resources) -> str:
+    def placement_error(self, places: list[Place], request: Resources) -> str:
         """Return the reason why these replicas do not fit on the node now, or "" if they fit."""
         if self.is_closed:
             return "is not accepting new work"
-        reason = unmet_constraint(self.node, ask)
+        reason = unmet_constraint(self.node, request)
         if reason:
             return reason
-        is_short = self.fit_count(ask) < len(places)
+        is_short = self.fit_count(request) < len(places)
         if is_short:
-            reason = self._shortage_error(len(places), ask)
+            reason = self._shortage_error(len(places), request)
             if reason:
                 return reason
         for place in places:
-            if ask.gpu_count or ask.mig_count or place.gpus or place.mig:
-                reason = self._gpu_error(places, ask)
+            if request.gpu_count or request.mig_count or place.gpus or place.mig:
+                reason = self._gpu_error(places, request)
                 if reason or not is_short:
                     return reason
                 is_shared = self.node.others != NOTHING_USED or bool(self.node.filled_gpus)
@@ -373,15 +373,15 @@ class NodeCapacity:
         return ""
 
 
-def rdma_devices(node: Node, ask: Resources) -> int:
+def rdma_devices(node: Node, request: Resources) -> int:
     """Return how many of the node's RDMA devices a replica takes."""
-    return max(1, int(node.rdma_per_gpu * ask.gpu_count)) if ask.rdma and node.rdma_count else 0
+    return max(1, int(node.rdma_per_gpu * request.gpu_count)) if request.rdma and node.rdma_count else 0
 
 
-def extended_amounts(node: Node, ask: Resources) -> list[tuple[str, int]]:
+def extended_amounts(node: Node, request: Resources) -> list[tuple[str, int]]:
     """Return the names and amounts of the node's extended resources that a replica takes."""
     by_label = node.extended_by_label
-    return [entry for label, _ in ask.node_labels if label in by_label for entry in by_label[label].items()]
+    return [entry for label, _ in request.node_labels if label in by_label for entry in by_label[label].items()]
 
 
 def without_others(node: Node) -> Node:
@@ -408,56 +408,61 @@ def condition_text(node: Node, tolerate: Collection[str] = ()) -> str:
     return "; ".join([description for taint, description in node.conditions.items() if taint not in tolerate])
 
 
-def could_host(node: Node, ask: Resources) -> bool:
+def could_host(node: Node, request: Resources) -> bool:
     """Return whether the node could host one replica if it were empty.
 
     This checks the GPU model, GPU memory, RDMA, MIG profiles, labels, taints and total capacity.
     """
-    return mismatch_reason(node, ask) == ""
+    return mismatch_reason(node, request) == ""
 
 
-def unmet_constraint(node: Node, ask: Resources) -> str:
+def unmet_constraint(node: Node, request: Resources) -> str:
     """Describe the first constraint of the request that the node fails, or return "" if it meets all of them.
 
     The constraints cover labels, taints, volumes, RDMA, the GPU model and GPU memory.
     """
-    for key, value in ask.node_labels:
+    for key, value in request.node_labels:
         if node.labels.get(key) != value:
             return f"has no label {key}={value}"
     for taint in node.taints:
-        if taint not in ask.tolerate:
+        if taint not in request.tolerate:
             return f"has the taint {taint}"
-    for claim in ask.claims:
+    for claim in request.claims:
         if claim in node.unreachable_claims:
             return f"has no access to the volume of claim {claim}"
-    if ask.rdma and not node.rdma:
+    if request.rdma and not node.rdma:
         return "has no rdma"
-    if ask.gpu_types and node.gpu_type not in ask.gpu_types and ask.has_gpus and not matches_any(node, ask.gpu_types):
+    if (
+        request.gpu_types
+        and node.gpu_type not in request.gpu_types
+        and request.has_gpus
+        and not matches_any(node, request.gpu_types)
+    ):
         unnamed = "GPUs of an unknown model" if node.gpu_count or node.mig else "no GPUs"
         return f"has {node.gpu_product or node.gpu_type or unnamed}"
-    if ask.gpu_memory_bytes and node.gpu_memory_bytes < ask.gpu_memory_bytes:
+    if request.gpu_memory_bytes and node.gpu_memory_bytes < request.gpu_memory_bytes:
         if not node.gpu_memory_bytes:
             return "has GPUs whose memory is unknown" if node.gpu_count or node.mig else "has no GPUs"
         return f"has GPUs with less memory ({memory_text(node.gpu_memory_bytes)})"
     return ""
 
 
-def mismatch_reason(node: Node, ask: Resources) -> str:
+def mismatch_reason(node: Node, request: Resources) -> str:
     """Return the first reason why the node could not host a replica even when empty, or "" if it could."""
-    reason = unmet_constraint(node, ask)
+    reason = unmet_constraint(node, request)
     if reason:
         return reason
-    if ask.mig_count and node.mig.get(ask.mig_profile, 0) < ask.mig_count:
-        return f"offers too few slices {ask.mig_profile}" if node.mig else "offers no MIG profiles"
+    if request.mig_count and node.mig.get(request.mig_profile, 0) < request.mig_count:
+        return f"offers too few slices {request.mig_profile}" if node.mig else "offers no MIG profiles"
     for requested, available, resource in (
-        (ask.gpu_count, node.gpu_count, "GPUs"),
-        (ask.cpu_millis, node.cpu_millis, "cpu"),
-        (ask.held_memory_bytes, node.memory_bytes, "memory"),
-        (ask.disk_bytes, node.disk_bytes, "disk"),
+        (request.gpu_count, node.gpu_count, "GPUs"),
+        (request.cpu_millis, node.cpu_millis, "cpu"),
+        (request.held_memory_bytes, node.memory_bytes, "memory"),
+        (request.disk_bytes, node.disk_bytes, "disk"),
         (1, node.slot_count, "slots"),
     ):
         if requested > available:
             return f"has too few {resource}" if resource in ("GPUs", "slots") else f"has too little {resource}"
-    if ask.rdma and rdma_devices(node, ask) > node.rdma_count:
-        return f"has too few RDMA devices ({node.rdma_count}, and a replica takes {rdma_devices(node, ask)})"
+    if request.rdma and rdma_devices(node, request) > node.rdma_count:
+        return f"has too few RDMA devices ({node.rdma_count}, and a replica takes {rdma_devices(node, request)})"
     return ""

@@ -34,7 +34,7 @@ class PoolFit(NamedTuple):
         return Fraction(self.parts_count, self.parts_per_node)
 
 
-def pool_fits(capacity: ClusterCapacity, ask: Resources, gang: Gang, size: int) -> list[PoolFit]:
+def pool_fits(capacity: ClusterCapacity, request: Resources, gang: Gang, size: int) -> list[PoolFit]:
     """Return the gang's layout in each pool that could hold all `size` replicas, in order of preference.
 
     A task without GPUs never grows a GPU pool. Neither does a gang that must run near another task grow any pool,
@@ -44,9 +44,9 @@ def pool_fits(capacity: ClusterCapacity, ask: Resources, gang: Gang, size: int) 
     fits = []
     for pool in capacity.pools if not (gang.topology_with and gang.topology_required) else ():
         empty = NodeCapacity(pool.node)
-        if empty.has_gpus != ask.has_gpus or not could_host(pool.node, ask):
+        if empty.has_gpus != request.has_gpus or not could_host(pool.node, request):
             continue
-        per_node = empty.fit_count(ask)
+        per_node = empty.fit_count(request)
         if topology == "any" or capacity.policy.levels.get(topology, topology) in pool.node.labels:
             part_size = 1
         else:
@@ -65,7 +65,7 @@ def members(capacity: ClusterCapacity, pool: NodePool) -> list[NodeCapacity]:
     return [member for member in capacity.order if pool.selector.items() <= member.node.labels.items()]
 
 
-def room(fit: PoolFit, existing: list[NodeCapacity], ask: Resources) -> Fraction:
+def room(fit: PoolFit, existing: list[NodeCapacity], request: Resources) -> Fraction:
     """Return how many nodes the pool could offer the gang: those not yet added, and the free part of the rest.
 
     An unused node counts as a whole node, even if it is still starting and has not advertised its GPUs.
@@ -76,5 +76,5 @@ def room(fit: PoolFit, existing: list[NodeCapacity], ask: Resources) -> Fraction
         if member.slots + others.slot_count == member.node.slot_count and not (others.gpu_count or member.is_closed):
             unused_count += 1
         else:
-            parts_count += member.fit_count(ask) // fit.part_size
+            parts_count += member.fit_count(request) // fit.part_size
     return max(0, fit.pool.max_nodes_count - len(existing)) + unused_count + Fraction(parts_count, fit.parts_per_node)

@@ -21,8 +21,8 @@ RENEWED_AFTER = 0.25  # Recompute the typical shapes when the total has grown by
 DRIFT = 0.05  # Use the recomputed shapes only if their frequencies changed by more than this in total.
 
 
-def shape_of(ask: Resources) -> Shape:
-    return ask.cpu_millis, ask.gpu_count, ask.gpu_millis, ask.gpu_types
+def shape_of(request: Resources) -> Shape:
+    return request.cpu_millis, request.gpu_count, request.gpu_millis, request.gpu_types
 
 
 class Mix:
@@ -44,15 +44,15 @@ class Mix:
         self.typical: dict[Shape, float] = {}
         self.stamp = 0
 
-    def observe(self, ask: Resources, replicas: int) -> None:
+    def observe(self, request: Resources, replicas: int) -> None:
         """Add a newly scheduled gang to the request statistics, once per replica. Requests without GPUs are ignored."""
-        if not ask.gpu_count or self._is_primed:
+        if not request.gpu_count or self._is_primed:
             return
-        if type(ask) is RoleRequest:
-            for request, count in ask.parts:
-                self.observe(request, count)
+        if type(request) is RoleRequest:
+            for part, count in request.parts:
+                self.observe(part, count)
             return
-        shape, counts = shape_of(ask), self._counts
+        shape, counts = shape_of(request), self._counts
         if shape not in counts and len(counts) >= MAX_SHAPES:
             self._total -= counts.pop(min(counts, key=lambda tracked: counts[tracked]))
         counts[shape] = counts.get(shape, 0.0) + replicas

@@ -13,7 +13,7 @@ from typing import Final
 
 from ffd.core.cluster.batch_pools import BatchFit, pack
 from ffd.core.model import Node
-from ffd.core.role_request import ask_of, groups_of
+from ffd.core.role_request import groups_of, task_request
 from ffd.core.spec import Task
 
 SUBSTITUTE_LABEL: Final = "slurm-substitute-for"  # its value is the usual model
@@ -23,7 +23,7 @@ MODEL_CAUSES: Final = frozenset({"error", "oom", "timeout", "output", "gpu-error
 
 def leaves_model_open(task: Task) -> bool:
     """Return whether a task requests GPUs, but names neither their model nor their memory."""
-    requests = [request for request, _ in groups_of(ask_of(task), task.gang.replicas) if request.gpu_count]
+    requests = [request for request, _ in groups_of(task_request(task), task.gang.replicas) if request.gpu_count]
     return bool(requests) and not any(request.gpu_types or request.gpu_memory_bytes for request in requests)
 
 
@@ -34,7 +34,7 @@ def is_one_node_job(task: Task, fit: BatchFit) -> bool:
     """
     if task.gang.min_replicas:
         return False
-    return task.gang.replicas == 1 or len(pack(fit.pool.node, ask_of(task), fit.gang)) == 1
+    return task.gang.replicas == 1 or len(pack(fit.pool.node, task_request(task), fit.gang)) == 1
 
 
 def is_other_model(model: str, fit: BatchFit) -> bool:

@@ -25,24 +25,24 @@ from ffd.core.workflow.live import LiveWorkflow
 PAUSED_BY = "metrics.pause_on_nan"
 
 
-def _add_warning(work: StepContext, attempt: AttemptId, item: Item, attention: Attention) -> None:
+def _add_warning(context: StepContext, attempt: AttemptId, item: Item, attention: Attention) -> None:
     """Flag an item as needing attention, unless it already has a warning of this kind."""
     if item._attention_of(attention.kind) is None:
-        work.emit(ev.AttentionNeeded(attempt, attention))
+        context.emit(ev.AttentionNeeded(attempt, attention))
 
 
-def _clear_warning(work: StepContext, attempt: AttemptId, item: Item, kind: str) -> None:
+def _clear_warning(context: StepContext, attempt: AttemptId, item: Item, kind: str) -> None:
     """Clear the item's warning of this kind, if it has one."""
     if item._attention_of(kind) is not None:
-        work.emit(ev.AttentionCleared(attempt, kind))
+        context.emit(ev.AttentionCleared(attempt, kind))
 
 
-def attention_checked(work: StepContext, report: reports._AttentionChecked) -> None:
+def attention_checked(context: StepContext, report: reports._AttentionChecked) -> None:
     """Apply the result of the daemon's check of an attempt for one kind of problem.
 
     `report.attention` is the warning to add, or None if the problem is gone. A NaN can also pause the item.
     """
-    found = work.state.find(report.attempt)
+    found = context.state.find(report.attempt)
     if found is None:
         return
     live, _, item = found
@@ -51,11 +51,11 @@ def attention_checked(work: StepContext, report: reports._AttentionChecked) -> N
         return
 
     if report.attention is None:
-        _clear_warning(work, report.attempt, item, report.kind)
+        _clear_warning(context, report.attempt, item, report.kind)
     elif report.kind == "nan" and pauses_on_nan(live, report.attempt.task, item):
-        _pause(work, live, report.attempt, report.attention)
+        _pause(context, live, report.attempt, report.attention)
     else:
-        _add_warning(work, report.attempt, item, report.attention)
+        _add_warning(context, report.attempt, item, report.attention)
 
 
 def pauses_on_nan(live: LiveWorkflow, name: str, item: Item) -> bool:
@@ -67,38 +67,38 @@ def pauses_on_nan(live: LiveWorkflow, name: str, item: Item) -> bool:
     return live.dag.tasks[name].pause_on_nan and item.state == "running" and not is_ending
 
 
-def _pause(work: StepContext, live: LiveWorkflow, attempt: AttemptId, attention: Attention) -> None:
+def _pause(context: StepContext, live: LiveWorkflow, attempt: AttemptId, attention: Attention) -> None:
     """Stop the attempt and suspend its workflow, as `ffd restart --pause` does.
 
     Emit the warning even if the item already has it, because the owner must learn of every pause to resume the run.
     """
     task = live.dag.tasks[attempt.task]
-    work.emit(ev.AttentionNeeded(attempt, attention, is_paused=True))
+    context.emit(ev.AttentionNeeded(attempt, attention, is_paused=True))
 
-    hold_for_restart(work, attempt)  # Lets the next attempt keep the nodes.
+    hold_for_restart(context, attempt)  # Lets the next attempt keep the nodes.
     if live.row.state != "suspended":
-        work.emit(ev.WorkflowSuspended(live.row.id, by="", stops_clocks=True))
-    work.emit(ev.TaskRestarted(live.row.id, attempt.task, attempt.item, by="", is_paused=True))
+        context.emit(ev.WorkflowSuspended(live.row.id, by="", stops_clocks=True))
+    context.emit(ev.TaskRestarted(live.row.id, attempt.task, attempt.item, by="", is_paused=True))
 
     # A restart is recorded as a preemption, so the item is queued again without using up a retry.
     cause = Cause("preempted", f"restarted by {PAUSED_BY}", reason="nan")
-    work.emit(ev.AttemptStopping(attempt, cause, work._program_grace_ms(task)))
+    context.emit(ev.AttemptStopping(attempt, cause, context._program_grace_ms(task)))
 
 
-def step_seen(work: StepContext, report: reports._StepSeen) -> None:
+def step_seen(context: StepContext, report: reports._StepSeen) -> None:
     """Record an attempt's first training step, clear its `no_step` warning, and check for repeated steps."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
         return
     _, _, item, attempt = current
     if item.state == "stopping" or not is_new_first_step(item, report.step):
         return
 
-    running_for_ms = max(0, work.now_ms - (attempt.running_at_ms or work.now_ms))
+    running_for_ms = max(0, context.now_ms - (attempt.running_at_ms or context.now_ms))
     first = _updated_first_step(item.first_step, report, running_for_ms)
-    work.emit(ev.FirstStepSeen(report.attempt, first))
-    _clear_warning(work, report.attempt, item, "no_step")
-    _check_repeated_steps(work, report.attempt, item, first)
+    context.emit(ev.FirstStepSeen(report.attempt, first))
+    _clear_warning(context, report.attempt, item, "no_step")
+    _check_repeated_steps(context, report.attempt, item, first)
 
 
 def _updated_first_step(recorded: FirstStep | None, report: reports._StepSeen, running_for_ms: int) -> FirstStep:
@@ -116,7 +116,7 @@ def _updated_first_step(recorded: FirstStep | None, report: reports._StepSeen, r
     return FirstStep(attempt_number, report.step, after_ms=running_for_ms, previous=previous)
 
 
-def _check_repeated_steps(work: StepContext, attempt: AttemptId, item: Item, first: FirstStep) -> None:
+def _check_repeated_steps(context: StepContext, attempt: AttemptId, item: Item, first: FirstStep) -> None:
     """Warn if the attempt's first step shows that it repeats steps that the previous attempt saved.
 
     For example, attempt 1 starts at step 100 and saves a checkpoint. If attempt 2 also starts at step 100, it has not
@@ -127,9 +127,9 @@ def _check_repeated_steps(work: StepContext, attempt: AttemptId, item: Item, fir
         return
     is_comparable = first.step > 0
     if previous is None or previous.step != first.step:
-        _clear_warning(work, attempt, item, "repeated_steps")
+        _clear_warning(context, attempt, item, "repeated_steps")
     elif previous.is_saved and is_comparable:
-        _add_warning(work, attempt, item, repeat_warning(first.step, previous.attempt, attempt.attempt))
+        _add_warning(context, attempt, item, repeat_warning(first.step, previous.attempt, attempt.attempt))
 
 
 def is_new_first_step(item: Item, step: int) -> bool:
@@ -148,7 +148,7 @@ def is_new_first_step(item: Item, step: int) -> bool:
     return has_step_number and is_not_comparable
 
 
-def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms: int) -> None:
+def check_first_step(context: StepContext, attempt: AttemptId, item: Item, step_ms: int) -> None:
     """Warn if the attempt's first training step is overdue. A timer calls this every `step_ms` (`timeout.step`).
 
     The timeout is extended by the time that an earlier attempt took to reach its first step. If that took 8 minutes and
@@ -160,13 +160,13 @@ def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms:
     elif recorded.attempt == attempt.attempt:
         is_overdue = False  # This attempt has already reported a step.
     else:
-        running_for_ms = work.now_ms - item.since_at_ms
+        running_for_ms = context.now_ms - item.since_at_ms
         is_overdue = running_for_ms >= step_ms + recorded.after_ms
     if is_overdue:
-        _add_warning(work, attempt, item, no_step_warning(step_ms))
+        _add_warning(context, attempt, item, no_step_warning(step_ms))
 
 
-def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
+def check_ended_attempt(context: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
     """Warn if an item that is about to run again is making no progress. `cause` is why its attempt ended.
 
     * After a failure, warn if the item has been failing for too long. The daemon's periodic check can miss such a
@@ -175,24 +175,24 @@ def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptI
     """
     was_preempted = cause.kind in REQUEUED_CAUSES
     if not was_preempted:
-        warning = failure_warning(live.row, item, work.now_ms)
+        warning = failure_warning(live.row, item, context.now_ms)
         if warning is not None:
-            _add_warning(work, attempt, item, warning)
+            _add_warning(context, attempt, item, warning)
         return
 
     runtime_saw_no_save = cause.reason == "nothing-saved"
     has_sdk_checkpoint = item.checkpoint is not None
-    has_done_value = work.state.failed_attempts[attempt].value_done_at_ms > 0
+    has_done_value = context.state.failed_attempts[attempt].value_done_at_ms > 0
     if runtime_saw_no_save and not has_sdk_checkpoint and not has_done_value:
-        _add_warning(work, attempt, item, NOTHING_SAVED)
+        _add_warning(context, attempt, item, NOTHING_SAVED)
     elif NOTHING_SAVED in item.attention:
-        _clear_warning(work, attempt, item, NOTHING_SAVED.kind)
+        _clear_warning(context, attempt, item, NOTHING_SAVED.kind)
 
 
-def progress_seen(work: StepContext, event: ev.ProgressSeen) -> None:
+def progress_seen(context: StepContext, event: ev.ProgressSeen) -> None:
     """Clear the item's `no_progress` warning, because its attempt has saved a checkpoint. Check `checkpoint.each`."""
-    found = work.state.find(event.attempt)
+    found = context.state.find(event.attempt)
     assert found is not None
     live, task, item = found
-    _clear_warning(work, event.attempt, item, "no_progress")
-    check_matches(work, live, task)
+    _clear_warning(context, event.attempt, item, "no_progress")
+    check_matches(context, live, task)

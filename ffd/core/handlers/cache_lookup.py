@@ -59,7 +59,7 @@ class _Hit(NamedTuple):
     size_bytes: int
 
 
-def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
+def look_up(context: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     """Look up the next batch of ready items in the result cache, until this step's work budget is spent.
 
     The batch comes from `left`, the work that the workflow has left to do. On a cache hit, the item succeeds without
@@ -73,21 +73,21 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     submit_dir = live.row.base_dir or live.row.submit_dir
     other_dirs: dict[int, str] = {}
     for position, number in enumerate(numbers):
-        if work.budget <= 0:
+        if context.budget <= 0:
             left.cache_lookups.appendleft((name, numbers[position:]))  # A later step continues here.
             break
-        work.budget -= 1
+        context.budget -= 1
         item = task.items[number]
         if item.state != "ready":
             continue  # the item was cancelled while it waited for the lookup
 
         # An item that is about to be cancelled must not succeed, so it counts as a miss.
-        hit = None if live.is_aborted(name) else _cached_result(work, live, task, number)
+        hit = None if live.is_aborted(name) else _cached_result(context, live, task, number)
         if hit is None:
             misses.append(number)
             continue
         artifacts = file_artifacts(task.vertex.spec, hit.result.outputs, with_stored=True)
-        unkeyed = work.state.result_cache.unkeyed_inputs(hit.key)
+        unkeyed = context.state.result_cache.unkeyed_inputs(hit.key)
         if unkeyed is not None and unkeyed.reads:
             reads[number] = unkeyed.reads
             if submit_dir and unkeyed.submit_dir not in ("", submit_dir):
@@ -95,7 +95,7 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
         if artifacts or number in reads:
             live.artifact_checks[name, number] = (hit.key, hit.result)  # for `artifacts_checked`
             hits_to_verify.append((number, tuple(artifacts)))
-        elif not _reuse(work, live, task, number, hit.key, hit.result, NO_CHANGES):
+        elif not _reuse(context, live, task, number, hit.key, hit.result, NO_CHANGES):
             misses.append(number)
 
     if hits_to_verify and SPLIT_DATA_VARIABLE in declared_variables(task.vertex.spec.env):
@@ -104,16 +104,16 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
             live.artifact_checks[name, number] = WAITING_MISS
             hits_to_verify.append((number, ()))
     elif misses:
-        work.state.enter_queue(live, name, misses)
+        context.state.enter_queue(live, name, misses)
     if hits_to_verify:
         row = live.row
         check = _ReadsCheck(reads, row.project, row.code, submit_dir, other_dirs) if reads else None
-        work.effect(CheckArtifacts(row.id, row.round, name, tuple(hits_to_verify), check))
+        context.effect(CheckArtifacts(row.id, row.round, name, tuple(hits_to_verify), check))
 
 
-def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
+def artifacts_checked(context: StepContext, report: ArtifactsChecked) -> None:
     """Reuse the cached results whose artifacts are intact, and queue the other items."""
-    live = work.state.workflows.get(report.workflow)
+    live = context.state.workflows.get(report.workflow)
     name = report.task
     if live is None or live.row.round != report.round:  # The workflow has ended or was retried since the check began.
         return
@@ -129,48 +129,58 @@ def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
             misses.append(number)
         elif is_intact and not live.is_aborted(name):
             key, result = checked
-            if not _reuse(work, live, live.tasks[name], number, key, result, report.reads.get(number, NO_CHANGES)):
+            if not _reuse(context, live, live.tasks[name], number, key, result, report.reads.get(number, NO_CHANGES)):
                 misses.append(number)
         else:
             if not is_intact:
-                _record_rejection(work, live, live.tasks[name], number, checked[1], "has a changed or missing artifact")
+                _record_rejection(
+                    context, live, live.tasks[name], number, checked[1], "has a changed or missing artifact"
+                )
             misses.append(number)
     if misses:
-        work.state.enter_queue(live, name, misses)
+        context.state.enter_queue(live, name, misses)
 
 
 def _reuse(
-    work: StepContext, live: LiveWorkflow, task: LiveTask, number: int, key: str, result: Result, reads: _ChangedReads
+    context: StepContext,
+    live: LiveWorkflow,
+    task: LiveTask,
+    number: int,
+    key: str,
+    result: Result,
+    reads: _ChangedReads,
 ) -> bool:
     """Let an item succeed with the cached `result`, which was found under `key`. Return False if it must run."""
-    if reason := rerun_reason(work.state.result_cache.unkeyed_inputs(key), live, task.vertex.spec, number, reads):
-        _record_rejection(work, live, task, number, result, reason)
+    if reason := rerun_reason(context.state.result_cache.unkeyed_inputs(key), live, task.vertex.spec, number, reads):
+        _record_rejection(context, live, task, number, result, reason)
         return False
     attempt = AttemptId(live.row.id, task.vertex.spec.name, number, task.items[number].number)
-    raise_for_cached(work, live, attempt, result)
-    raise_for_item(work, live, attempt, hit_doubts(work.state.result_cache, key, result, live, task, number, reads))
-    work.emit(ev.ItemEnded(attempt, "succeeded", None, result))
+    raise_for_cached(context, live, attempt, result)
+    raise_for_item(
+        context, live, attempt, hit_doubts(context.state.result_cache, key, result, live, task, number, reads)
+    )
+    context.emit(ev.ItemEnded(attempt, "succeeded", None, result))
     return True
 
 
-def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> _Hit | None:
+def _cached_result(context: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> _Hit | None:
     """Return an item's cached result, or None if there is no usable result.
 
     A result is unusable if it has expired, if it does not fit the declared outputs, or if the task now keeps its
     artifacts elsewhere. The daemon checks later whether the artifacts are intact.
     """
     spec = task.vertex.spec
-    results = work.state.result_cache
+    results = context.state.result_cache
     if not len(results) or spec.cache is None:
         return None
-    hit = _find_current_or_legacy(work, live, task, number)
+    hit = _find_current_or_legacy(context, live, task, number)
     if hit is None:
-        _record_miss(work, live, task, number)
+        _record_miss(context, live, task, number)
         return None
-    if problem := _why_unusable(spec, hit.result, live.row.project, work.now_ms):
-        _record_rejection(work, live, task, number, hit.result, problem)
+    if problem := _why_unusable(spec, hit.result, live.row.project, context.now_ms):
+        _record_rejection(context, live, task, number, hit.result, problem)
         return None
-    work.budget -= hit.size_bytes // BYTES_PER_WORK_UNIT
+    context.budget -= hit.size_bytes // BYTES_PER_WORK_UNIT
     return hit
 
 
@@ -185,35 +195,35 @@ def _why_unusable(spec: Task, result: Result, project: str, now_ms: int) -> str:
     return ""
 
 
-def _record_miss(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> None:
+def _record_miss(context: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> None:
     """Record for `ffd run` and `ffd why` how an item's key differs from that of its latest result, if it has one."""
     if not may_record(task, number):
         return
     name = task.vertex.spec.name
-    shared_files = work.contents.setdefault((live.row.id, name), {})
-    miss = explain_miss(work.state.result_cache, live, task, number, shared_files)
+    shared_files = context.contents.setdefault((live.row.id, name), {})
+    miss = explain_miss(context.state.result_cache, live, task, number, shared_files)
     if miss is not None:
-        work.emit(ev.CacheMissed(live.row.id, name, miss))
+        context.emit(ev.CacheMissed(live.row.id, name, miss))
 
 
 def _record_rejection(
-    work: StepContext, live: LiveWorkflow, task: LiveTask, number: int, result: Result, problem: str
+    context: StepContext, live: LiveWorkflow, task: LiveTask, number: int, result: Result, problem: str
 ) -> None:
     """Record for `ffd run` and `ffd why` that an item has the key of `result`, but cannot use it."""
     if may_record(task, number):
         miss = _CacheMiss(number, f"the result of {result.origin.ref} {problem}")
-        work.emit(ev.CacheMissed(live.row.id, task.vertex.spec.name, miss))
+        context.emit(ev.CacheMissed(live.row.id, task.vertex.spec.name, miss))
 
 
-def _find_current_or_legacy(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> _Hit | None:
+def _find_current_or_legacy(context: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> _Hit | None:
     """Return an item's cached result, or None. Fall back to the key of an older release."""
     name = task.vertex.spec.name
     fingerprint = task_fingerprint(live, task)
-    entry = _find(work, live, fingerprint, name, number)
+    entry = _find(context, live, fingerprint, name, number)
     if entry is not None or fingerprint.legacy is None:
         return entry
 
-    legacy_entry = _find(work, live, fingerprint.legacy, name, number)
+    legacy_entry = _find(context, live, fingerprint.legacy, name, number)
     if legacy_entry is None:
         return None
 
@@ -225,7 +235,9 @@ def _find_current_or_legacy(work: StepContext, live: LiveWorkflow, task: LiveTas
     return legacy_entry
 
 
-def _find(work: StepContext, live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, number: int) -> _Hit | None:
+def _find(
+    context: StepContext, live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, number: int
+) -> _Hit | None:
     """Return an item's cached result, or None.
 
     `fingerprint` is the part of the cache key that all items of the task `name` share.
@@ -233,8 +245,8 @@ def _find(work: StepContext, live: LiveWorkflow, fingerprint: TaskFingerprint, n
     Two keys are tried. If the program read its parameters and upstream outputs through the SDK, its result was stored
     under a second key that also covers these values.
     """
-    results = work.state.result_cache
-    shared_files = work.contents.setdefault((live.row.id, name), {})  # avoids rendering `files` again for each item
+    results = context.state.result_cache
+    shared_files = context.contents.setdefault((live.row.id, name), {})  # avoids rendering `files` again for each item
     key = item_cache_key(live, fingerprint, name, number, shared_files)
     if key not in results:
         key = with_inputs(live, fingerprint, name, number, key)
@@ -284,57 +296,57 @@ def _fits_locations(spec: Task, result: Result, project: str) -> bool:
     return True
 
 
-def note_reads(work: StepContext, task: LiveTask, running: Attempt, report: ReplicaExited) -> None:
+def note_reads(context: StepContext, task: LiveTask, running: Attempt, report: ReplicaExited) -> None:
     """Keep the files that an exited replica read for `store_result`, which runs in the step of the last exit."""
     number = report.attempt.item
     known = running.reads or {}
-    limit_bytes = reads_limit_bytes(work.state.limits.results_bytes, number, len(task.items))
+    limit_bytes = reads_limit_bytes(context.state.limits.results_bytes, number, len(task.items))
     added = added_reads(known, report.reads or {}, limit_bytes, prefers_data=number >= COMPLETE_ITEMS_COUNT)
     # Only the last exit shows what the whole gang left unchanged. Named data and the daemon's notes come first.
     recorded = {**known, **added}
     named = {name: recorded.get(name, version) for name, version in (report.named_reads or {}).items()}
     data = {name: named[name] for name in named if not name.endswith(".py")}
     data = added_reads({}, data, limit_bytes, False)
-    work.exit_reads[report.attempt] = {**data, **added_reads(data, {**recorded, **named}, limit_bytes, False)}
+    context.exit_reads[report.attempt] = {**data, **added_reads(data, {**recorded, **named}, limit_bytes, False)}
     if added and len(running.places) > 1:
-        work.emit(ev.FilesRead(report.attempt, added))
+        context.emit(ev.FilesRead(report.attempt, added))
 
 
-def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
+def store_result(context: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
     """Cache the result of an item that ran successfully, and evict older results to make room.
 
     Do nothing if the result is not cacheable, has no key, or is larger than the whole cache.
     """
     spec = task.vertex.spec
     item = task.items[attempt.item]
-    limits = work.state.limits
+    limits = context.state.limits
     outputs = item.outputs or {}
     if not _is_cacheable(task, item):
         return
 
     fingerprint = task_fingerprint(live, task)
-    shared_files = work.contents.setdefault((live.row.id, spec.name), {})
+    shared_files = context.contents.setdefault((live.row.id, spec.name), {})
     key = item_cache_key(live, fingerprint, spec.name, attempt.item, shared_files)
     if item.has_inputs:  # The program read its parameters and upstream outputs through the SDK.
         key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
 
-    origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
+    origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, context.now_ms)
     project = live.row.project
     team = team_of(live.row.project)
     expires_at_ms = 0  # never
     if spec.cache and spec.cache.ttl_ms:
-        expires_at_ms = work.now_ms + spec.cache.ttl_ms
+        expires_at_ms = context.now_ms + spec.cache.ttl_ms
 
     series = series_of(live, task)
-    unkeyed = unkeyed_inputs(live, task, attempt.item, work.exit_reads.pop(attempt, {}))
+    unkeyed = unkeyed_inputs(live, task, attempt.item, context.exit_reads.pop(attempt, {}))
     parts = key_parts(live, task, attempt.item, shared_files, item.has_inputs) if key else None
 
     # Estimate the size of the stored row. The 0 stands for its sequence number, which the cache assigns later.
     result = Result(origin, outputs, item.warnings, of_result(live.row.doubts, attempt))
     size_bytes = len(msgspec.msgpack.encode((0, result, team, project, expires_at_ms, series, unkeyed, parts)))
     if key and size_bytes <= limits.results_bytes:
-        evicted = work.state.result_cache.keys_to_evict(size_bytes, limits, team)
-        work.emit(ev.ResultKept(attempt, key, evicted, team, project, expires_at_ms, series, unkeyed, parts))
+        evicted = context.state.result_cache.keys_to_evict(size_bytes, limits, team)
+        context.emit(ev.ResultKept(attempt, key, evicted, team, project, expires_at_ms, series, unkeyed, parts))
 
 
 def _is_cacheable(task: LiveTask, item: Item) -> bool:

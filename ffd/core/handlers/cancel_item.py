@@ -19,14 +19,14 @@ from ffd.errors import Refusal
 FINAL_CAUSES = CANCELLATION_CAUSES | {"item-cancelled", "leader-done"}
 
 
-def cancel_item(work: StepContext, command: CancelItem) -> None:
+def cancel_item(context: StepContext, command: CancelItem) -> None:
     """Fail an item, and stop its attempt if it has one. Cancelling the item again has no effect."""
-    live = target_workflow(work, command, command.workflow)
+    live = target_workflow(context, command, command.workflow)
     if live is None:  # `target_workflow` has answered the command.
         return
     refusal = _cancel_error(live, command)
     if refusal is not None:
-        work.answer(refusal)
+        context.answer(refusal)
         return
 
     task = live.tasks[command.task]
@@ -36,15 +36,15 @@ def cancel_item(work: StepContext, command: CancelItem) -> None:
     cause = Cause("item-cancelled", f"cancelled by {command.by or 'an unnamed user'}", reason="user")
     active_attempt = item.live
     if item.state in ("ready", "backoff"):  # The item is waiting for an attempt, so there is nothing to stop.
-        work.emit(ItemEnded(attempt_id, "failed", cause))
+        context.emit(ItemEnded(attempt_id, "failed", cause))
     elif active_attempt is not None:
         stop_cause = active_attempt.stop_cause
         if stop_cause is None:
-            work.emit(AttemptStopping(attempt_id, cause, work.stop_grace_ms(task.vertex.spec)))
+            context.emit(AttemptStopping(attempt_id, cause, context.stop_grace_ms(task.vertex.spec)))
         elif stop_cause.kind not in FINAL_CAUSES:
             # The attempt is already stopping, but might be retried. Replace the cause to prevent that.
-            work.emit(AttemptStopping(attempt_id, cause, active_attempt.stop_grace_ms))
-    respond_done(work, command, live)
+            context.emit(AttemptStopping(attempt_id, cause, active_attempt.stop_grace_ms))
+    respond_done(context, command, live)
 
 
 def _cancel_error(live: LiveWorkflow, command: CancelItem) -> Refusal | None:

@@ -5,9 +5,9 @@ completion. To "open" a task means to create its items and make them ready to ru
 directly to commands or reports.
 
 `live` is a workflow in memory, and the `row` of a workflow or task is its stored state. The main tasks are all but the
-`finally` tasks. `work.emit` changes the state at once, and the event's handler runs later.
+`finally` tasks. `context.emit` changes the state at once, and the event's handler runs later.
 
-`work.budget` is the amount of work that the current step of the state machine may still do. The rest is postponed to
+`context.budget` is the amount of work that the current step of the state machine may still do. The rest is postponed to
 later steps (see `DeferredWork`). `vertex.producer` is set on a checkpoint reader, a task that runs for each checkpoint
 of another task, and names that other task (see `checkpoints.readers`).
 """
@@ -78,96 +78,96 @@ REGISTRY_PAUSE_MS = 60_000  # minimum backoff after a failed image pull, unless 
 ITEMS_PER_WORK_UNIT = 20  # creating or queueing this many new items costs one unit of the step's work budget
 
 
-def start_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
+def start_workflow(context: StepContext, event: ev.WorkflowStarted) -> None:
     """Start the tasks of a new workflow that have no dependencies."""
-    live = work.state.workflows[event.workflow]
-    _evaluate_tasks(work, live, live.dag.roots(live.dag.main_names))
+    live = context.state.workflows[event.workflow]
+    _evaluate_tasks(context, live, live.dag.roots(live.dag.main_names))
     if not live.dag.main_names:  # It has only `finally` tasks, so no task's end would start them.
-        _end_if_complete(work, live)
+        _end_if_complete(context, live)
 
 
-def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
+def reopen_workflow(context: StepContext, event: ev.WorkflowReopened) -> None:
     """Restart a manually retried workflow: request approvals again and start the tasks whose dependencies are met."""
-    live = work.state.workflows[event.workflow]
+    live = context.state.workflows[event.workflow]
     for name in event.asks:  # the retried tasks that must be approved again
-        work.emit(ev.ApprovalAsked(event.workflow, name, live.dag.tasks[name].approve))
-    _evaluate_tasks(work, live, live.dag.main_names)
-    _end_if_complete(work, live)
+        context.emit(ev.ApprovalAsked(event.workflow, name, live.dag.tasks[name].approve))
+    _evaluate_tasks(context, live, live.dag.main_names)
+    _end_if_complete(context, live)
 
 
-def awaited_run_changed(work: StepContext, event: ev.AwaitedRunChanged | ev.WaitChanged) -> None:
+def awaited_run_changed(context: StepContext, event: ev.AwaitedRunChanged | ev.WaitChanged) -> None:
     """Start the tasks of an unfinished workflow once its wait for other runs is over."""
-    live = work.state.workflows.get(event.workflow)
+    live = context.state.workflows.get(event.workflow)
     if live is not None and live.row._awaited is None:
-        _evaluate_tasks(work, live, live.dag.names)
+        _evaluate_tasks(context, live, live.dag.names)
 
 
-def items_requeued(work: StepContext, event: ev.ItemsRequeued) -> None:
+def items_requeued(context: StepContext, event: ev.ItemsRequeued) -> None:
     """Re-evaluate the downstream tasks that a manual retry has set back to `waiting`.
 
     Such a task is skipped again if another of its dependencies can no longer be met.
     """
-    _evaluate_tasks(work, work.state.workflows[event.workflow], event.waiting)
+    _evaluate_tasks(context, context.state.workflows[event.workflow], event.waiting)
 
 
-def copies_added(work: StepContext, event: ev.CopiesAdded) -> None:
+def copies_added(context: StepContext, event: ev.CopiesAdded) -> None:
     """Start the tasks just added for a sub-workflow with `foreach`, or end the sub-workflow if its list is empty."""
-    _evaluate_tasks(work, work.state.workflows[event.workflow], (*event.tasks, *event.expansions))
+    _evaluate_tasks(context, context.state.workflows[event.workflow], (*event.tasks, *event.expansions))
 
 
-def resume_deferred_work(work: StepContext) -> None:
+def resume_deferred_work(context: StepContext) -> None:
     """Continue the work that earlier steps of the state machine postponed, until this step reaches its work limit.
 
     Workflows are served in round-robin order, so that one large workflow cannot starve the others.
     """
-    state = work.state
+    state = context.state
     for workflow in tuple(state.deferred_work):
-        if work.budget <= 0:
+        if context.budget <= 0:
             break
-        _resume_workflow_work(work, state.workflows[workflow], state.deferred_work[workflow])
+        _resume_workflow_work(context, state.workflows[workflow], state.deferred_work[workflow])
         state.end_turn(workflow)
 
 
-def _resume_workflow_work(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) -> None:
+def _resume_workflow_work(context: StepContext, live: LiveWorkflow, deferred: DeferredWork) -> None:
     """Continue each kind of work that one workflow has postponed, until the step's budget is used up."""
-    work.meter = Meter()  # Each workflow gets its own cost limit for expressions.
-    while deferred.retries and work.budget > 0:
+    context.meter = Meter()  # Each workflow gets its own cost limit for expressions.
+    while deferred.retries and context.budget > 0:
         name, first_item = deferred.retries.popleft()
-        _requeue_for_retry(work, live, name, first_item)
+        _requeue_for_retry(context, live, name, first_item)
 
     if deferred.finalize_from is not None:  # An abort stopped partway.
         first_task, first_item = deferred.finalize_from
         deferred.finalize_from = None
-        _abort_remaining(work, live, first_task, first_item)
+        _abort_remaining(context, live, first_task, first_item)
 
-    while deferred.evaluations and work.budget > 0:
+    while deferred.evaluations and context.budget > 0:
         name = deferred.evaluations.popleft()
-        _evaluate_task(work, live, name, live.dag.tasks[name].needs)
-    if deferred.lists and work.budget > 0:  # Sub-workflows whose `foreach` lists are now known.
-        add_copies(work, live, deferred)
+        _evaluate_task(context, live, name, live.dag.tasks[name].needs)
+    if deferred.lists and context.budget > 0:  # Sub-workflows whose `foreach` lists are now known.
+        add_copies(context, live, deferred)
 
     # Ready items enter the ready queue in batches, after a cache lookup if they need one.
-    while deferred.cache_lookups and work.budget > 0:
-        prepare_items(work, live, deferred)
-    while deferred.queue and work.budget > 0:
-        batch_size = work.state.queue_more(live)
-        work.budget -= 1 + batch_size // ITEMS_PER_WORK_UNIT
+    while deferred.cache_lookups and context.budget > 0:
+        prepare_items(context, live, deferred)
+    while deferred.queue and context.budget > 0:
+        batch_size = context.state.queue_more(live)
+        context.budget -= 1 + batch_size // ITEMS_PER_WORK_UNIT
 
 
-def _requeue_for_retry(work: StepContext, live: LiveWorkflow, name: str, first_item: int) -> None:
+def _requeue_for_retry(context: StepContext, live: LiveWorkflow, name: str, first_item: int) -> None:
     """Requeue a task's failed and cancelled items for a manual retry, starting at the index `first_item`."""
     task = live.tasks[name]
     for index in range(first_item, len(task.items)):
         item = task.items[index]
         if task.awaits_retry(item):
-            if work.budget <= 0:
-                work.state.deferred_work_for(live).retries.appendleft((name, index))
+            if context.budget <= 0:
+                context.state.deferred_work_for(live).retries.appendleft((name, index))
                 return
-            work.budget -= 1
-            work.emit(ev.ItemReady(AttemptId(live.row.id, name, index, item.number)))
+            context.budget -= 1
+            context.emit(ev.ItemReady(AttemptId(live.row.id, name, index, item.number)))
 
 
-def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
+def open_task(context: StepContext, live: LiveWorkflow, name: str) -> None:
     """Create the items of a task whose dependencies are met, unless the task must be skipped or wait.
 
     The task fails if its `when` or its fan-out cannot be evaluated. The results of these expressions are recorded in
@@ -181,40 +181,40 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     foreach_values: list[Any] | None = None
     item_count = 1
     try:
-        if _skip_if_unneeded(work, live, name, spec, is_approved):
+        if _skip_if_unneeded(context, live, name, spec, is_approved):
             return
         if spec.foreach is not None and live.dag.awaits_list(name):
             # This sub-workflow fans out over a computed list, so `add_copies` must create its copies first.
-            work.state.deferred_work_for(live).lists[name] = None  # `lists` is an ordered set.
+            context.state.deferred_work_for(live).lists[name] = None  # `lists` is an ordered set.
             return
         if spec.is_fanout:
-            foreach_values, item_count = fan_out(live, spec, _item_limits(work, live.row.project), work.meter)
+            foreach_values, item_count = fan_out(live, spec, _item_limits(context, live.row.project), context.meter)
     except ExprError as error:
-        work.emit(ev.TaskEnded(workflow, name, "failed", Cause("expression", str(error))))
+        context.emit(ev.TaskEnded(workflow, name, "failed", Cause("expression", str(error))))
         return
 
     if spec.approve and item_count and not is_approved:  # An empty fan-out has nothing to approve.
-        _abandon_approvals(work, live, asking=name)
+        _abandon_approvals(context, live, asking=name)
         if not live.is_aborted(name):
-            work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
+            context.emit(ev.ApprovalAsked(workflow, name, spec.approve))
         return
 
     if live.dag.has_kept_checkpoints:  # It may choose among a reader's checkpoints although that reader failed.
         for need in spec.needs:
             if live.tasks[need.task].vertex.producer:
-                check_choice(work, live, live.tasks[need.task])
+                check_choice(context, live, live.tasks[need.task])
 
-    work.budget -= item_count // ITEMS_PER_WORK_UNIT
-    work.emit(ev.TaskOpened(workflow, name, item_count, foreach_values))
+    context.budget -= item_count // ITEMS_PER_WORK_UNIT
+    context.emit(ev.TaskOpened(workflow, name, item_count, foreach_values))
     if item_count == 0:
         unranked = empty_ranking_cause(live, name)  # It may join the copies of a sub-workflow.
-        work.emit(ev.TaskEnded(workflow, name, "succeeded" if unranked is None else "failed", unranked))
+        context.emit(ev.TaskEnded(workflow, name, "succeeded" if unranked is None else "failed", unranked))
     elif spec.follows_checkpoints:  # Each value is a checkpoint, and some may no longer be readable.
         checkpoint_count = len(foreach_values or ())
-        skip_unavailable(work, live, live.tasks[name], range(checkpoint_count))
+        skip_unavailable(context, live, live.tasks[name], range(checkpoint_count))
 
 
-def _skip_if_unneeded(work: StepContext, live: LiveWorkflow, name: str, spec: Task, is_approved: bool) -> bool:
+def _skip_if_unneeded(context: StepContext, live: LiveWorkflow, name: str, spec: Task, is_approved: bool) -> bool:
     """Skip a task if its `when` is false, or if it is a `finally` task of a sub-workflow that never started.
 
     Return whether the task was skipped. Raise `ExprError` if `when` cannot be evaluated.
@@ -223,31 +223,31 @@ def _skip_if_unneeded(work: StepContext, live: LiveWorkflow, name: str, spec: Ta
         unstarted = unstarted_subworkflow(live, name)
         if unstarted:
             cause = Cause("expression", f"the sub-workflow {unstarted} did not start")
-            work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause))
+            context.emit(ev.TaskEnded(live.row.id, name, "skipped", cause))
             return True
 
     if is_approved:  # Its `when` was checked before it asked for approval.
         return False
-    if spec.when and not evaluate_when(live, spec, work.meter):
+    if spec.when and not evaluate_when(live, spec, context.meter):
         cause = Cause("expression", f"the `when` condition is false: {spec.when}")
-        work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, _is_blocked(live, name)))
+        context.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, _is_blocked(live, name)))
         return True
     return False
 
 
-def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
+def task_approved(context: StepContext, event: ev.TaskApproved) -> None:
     """Let an approved task start. After a manual retry, the task's successful instances do not run again."""
-    live = work.state.workflows[event.workflow]
+    live = context.state.workflows[event.workflow]
     items = live.tasks[event.task].items
     if items:  # The task ran before a manual retry, so reopen it with the same items.
-        work.emit(ev.TaskOpened(event.workflow, event.task, len(items), foreach=None))
+        context.emit(ev.TaskOpened(event.workflow, event.task, len(items), foreach=None))
     else:
-        open_task(work, live, event.task)
+        open_task(context, live, event.task)
 
 
-def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
+def _item_limits(context: StepContext, project: str = "default") -> dict[str, int]:
     """Return how many items a new fan-out in `project` may have under each daemon limit, keyed by limit name."""
-    state = work.state
+    state = context.state
     limits = state.limits
     # All teams share the limit on the items in memory. `room` is how many more this team may add.
     room = state.team_items.room(team_of(project), limits.live_tasks_count)
@@ -260,45 +260,45 @@ def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
 # ---------------------------------------------------------------------------------------------------- items
 
 
-def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
+def attempt_ended(context: StepContext, event: ev.AttemptEnded) -> None:
     """Decide whether a task instance is finished or must be retried, after its current attempt has ended."""
     attempt = event.attempt
     cause = event.cause
-    located = work.state.find(attempt)
+    located = context.state.find(attempt)
     assert located is not None
     live, task, item = located
 
     if task.vertex.producer:  # The item reads a checkpoint, which may have been skipped in the meantime.
         reason = checkpoint_of(live, task, attempt.item).skip_reason
         if reason:
-            work.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
+            context.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
             return
 
     if event.outcome != "succeeded" and is_unneeded(task, attempt.item):
-        work.emit(ev.ItemEnded(attempt, "skipped", spare_cause(cause)))
+        context.emit(ev.ItemEnded(attempt, "skipped", spare_cause(cause)))
         return
     if event.outcome != "failed" or cause is None:
-        work.emit(ev.ItemEnded(attempt, event.outcome, cause))
+        context.emit(ev.ItemEnded(attempt, event.outcome, cause))
         if task.failed:  # A success elsewhere can be the evidence for a quarantine.
-            rerun_victims(work, live, attempt.task)
+            rerun_victims(context, live, attempt.task)
         return
     if live.is_aborted(attempt.task):
-        work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
+        context.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
         return
-    _retry_or_fail(work, live, attempt, item, cause)
-    rerun_victims(work, live, attempt.task)
+    _retry_or_fail(context, live, attempt, item, cause)
+    rerun_victims(context, live, attempt.task)
 
 
-def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
+def _retry_or_fail(context: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
     """Retry an item whose attempt failed with `cause`, or fail the item if its retry limits do not allow that.
 
     Some failures are "free", which means that they count against no limit: a preemption, a failure on a GPU model that
     ffd substituted for the usual one, and a failure on a node that was already suspected (see `recovery`).
     """
     spec = live.dag.tasks[attempt.task]
-    state = work.state
+    state = context.state
     failed_attempt = state.failed_attempts[attempt]
-    has_progressed = _has_progressed(spec, item, failed_attempt, work.now_ms)
+    has_progressed = _has_progressed(spec, item, failed_attempt, context.now_ms)
 
     is_requeued = cause.kind in REQUEUED_CAUSES  # It was preempted.
     needs_usual_model = has_failed_on_other_model(state, attempt, failed_attempt, cause)
@@ -311,22 +311,24 @@ def _retry_or_fail(work: StepContext, live: LiveWorkflow, attempt: AttemptId, it
             spec, item, failed_attempt, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms
         ):
             cause = with_window_note(spec, item, failed_attempt, cause, last_progress, state.now_ms)
-            work.emit(ev.ItemEnded(attempt, "failed", cause))
+            context.emit(ev.ItemEnded(attempt, "failed", cause))
             return
 
-    assess_attempt(work, attempt, spec, item, cause)  # Record its progress, and the nodes that the retry should avoid.
-    pause_window(work, live, attempt, item)
-    check_ended_attempt(work, live, attempt, item, cause)  # Warn the user if the item keeps making no progress.
+    assess_attempt(
+        context, attempt, spec, item, cause
+    )  # Record its progress, and the nodes that the retry should avoid.
+    pause_window(context, live, attempt, item)
+    check_ended_attempt(context, live, attempt, item, cause)  # Warn the user if the item keeps making no progress.
     if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):
-        work.emit(ev.ProgressMade(attempt))  # The earlier failures no longer count as failures in a row.
+        context.emit(ev.ProgressMade(attempt))  # The earlier failures no longer count as failures in a row.
 
     if is_requeued:
-        start_recovery(work, attempt, item, cause, delay_ms=0)  # A gang may keep its nodes for the retry.
-        work.emit(ev.ItemReady(attempt))
+        start_recovery(context, attempt, item, cause, delay_ms=0)  # A gang may keep its nodes for the retry.
+        context.emit(ev.ItemReady(attempt))
     elif needs_usual_model:  # Retry at once, on the usual GPU model.
-        work.emit(ev.ItemBackedOff(attempt, work.now_ms, infra=False, is_free=True, needs_usual_model=True))
+        context.emit(ev.ItemBackedOff(attempt, context.now_ms, infra=False, is_free=True, needs_usual_model=True))
     else:
-        _retry_after_backoff(work, attempt, spec, item, cause, is_free)
+        _retry_after_backoff(context, attempt, spec, item, cause, is_free)
 
 
 def _has_progressed(spec: Task, item: Item, attempt: Attempt, now_ms: int) -> bool:
@@ -340,7 +342,7 @@ def _has_progressed(spec: Task, item: Item, attempt: Attempt, now_ms: int) -> bo
 
 
 def _retry_after_backoff(
-    work: StepContext, attempt: AttemptId, spec: Task, item: Item, cause: Cause, is_free: bool
+    context: StepContext, attempt: AttemptId, spec: Task, item: Item, cause: Cause, is_free: bool
 ) -> None:
     """Schedule a retry after a delay that grows with each failure in a row. A gang may keep its nodes meanwhile.
 
@@ -348,8 +350,8 @@ def _retry_after_backoff(
     """
     failures = failures_in_a_row(item, cause) + 1  # including this one
     delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures, attempt)
-    start_recovery(work, attempt, item, cause, delay_ms)
-    work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES, is_free))
+    start_recovery(context, attempt, item, cause, delay_ms)
+    context.emit(ev.ItemBackedOff(attempt, context.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES, is_free))
 
 
 def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
@@ -387,33 +389,33 @@ def backoff_ms(retry: Retry, failures: int, attempt: AttemptId) -> int:
     return max(0, round(delay * (1 + retry.jitter * (2 * fraction - 1))))
 
 
-def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
+def item_ended(context: StepContext, event: ev.ItemEnded) -> None:
     """Handle the end of a task instance (item).
 
     A failure can abort a `fail_fast` workflow. A successful result is cached if the task enables `cache`. If this was
     the task's last unfinished item, the task ends too.
     """
     attempt = event.attempt
-    live = work.state.workflows[attempt.workflow]
+    live = context.state.workflows[attempt.workflow]
     task = live.tasks[attempt.task]
     if event.state == "failed" and not live.is_finally(attempt.task):
         # An item that a user cancelled on its own counts as failed, but the other items must keep running.
         is_cancelled = event.cause is not None and event.cause.kind == "item-cancelled"
         if not is_cancelled and not postpones_fail_fast(task, attempt.item):
-            _fail_fast(work, live, attempt.task)
+            _fail_fast(context, live, attempt.task)
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
         # The item really ran: `event.result` is set only for a cache hit.
-        store_result(work, live, task, attempt)
+        store_result(context, live, task, attempt)
     if task.vertex.producer:
-        reader_item_ended(work, live, task, event)
+        reader_item_ended(context, live, task, event)
     if task.row.work_queue is not None and task.row.work_queue.skips_spare_workers and event.state != "skipped":
-        skip_spare_workers(work, live, task)
-    _end_task_if_complete(work, live, task)
+        skip_spare_workers(context, live, task)
+    _end_task_if_complete(context, live, task)
     if task.vertex.producer and not task.left:  # Its producer may be waiting for approval.
-        _abandon_approvals(work, live)
+        _abandon_approvals(context, live)
 
 
-def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
+def _end_task_if_complete(context: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
     """End an open task if all its items have ended and no further checkpoint can add items to it.
 
     The items decide the outcome, with two exceptions. A task that reads checkpoints is cancelled if their producer
@@ -434,7 +436,7 @@ def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask)
             outcome, cause = "failed", Cause("output", error)
         elif (unranked := empty_ranking_cause(live, task.vertex.spec.name)) is not None:
             outcome, cause = "failed", unranked
-    work.emit(ev.TaskEnded(live.row.id, task.vertex.spec.name, outcome, cause))
+    context.emit(ev.TaskEnded(live.row.id, task.vertex.spec.name, outcome, cause))
 
 
 def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
@@ -454,7 +456,7 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
     return "succeeded", None
 
 
-def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
+def _fail_fast(context: StepContext, live: LiveWorkflow, task: str) -> None:
     """Abort a `fail_fast` workflow because `task` or one of its items has failed, unless the task may fail.
 
     A rejected approval also aborts a workflow that omits `fail_fast`.
@@ -471,66 +473,68 @@ def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
     spec = live.dag.spec
     aborts = spec.fail_fast or (spec.is_fail_fast_unset and cause.kind == "rejected")
     if aborts and not live.dag.is_failure_allowed(task):
-        work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=replace(cause, task=task), by=""))
+        context.emit(
+            ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=replace(cause, task=task), by="")
+        )
 
 
-def _abandon_approvals(work: StepContext, live: LiveWorkflow, asking: str = "") -> None:
+def _abandon_approvals(context: StepContext, live: LiveWorkflow, asking: str = "") -> None:
     """Abort a workflow that has failed and only waits for approvals. The task `asking` is about to ask for one."""
     cause = failure_behind_approvals(live, asking)
     if cause is not None:
-        work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=cause, by=""))
+        context.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=cause, by=""))
 
 
 # ------------------------------------------------------------------------------------------ tasks and workflows
 
 
-def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
+def task_ended(context: StepContext, event: ev.TaskEnded) -> None:
     """Start or skip the tasks that depend on the finished task, and end the workflow if no tasks remain."""
-    live = work.state.workflows[event.workflow]
+    live = context.state.workflows[event.workflow]
     is_job = live.tasks[event.task].vertex.spec.kind == "sbatch"
     # As in Slurm, cancelling one job stops no other. An item that failed by itself has already triggered `fail_fast`.
     is_cancelled_job = is_job and event.cause is not None and event.cause.kind == "item-cancelled"
     if event.state == "failed" and not live.is_finally(event.task) and not is_cancelled_job:
-        _fail_fast(work, live, event.task)
+        _fail_fast(context, live, event.task)
 
     if live.row.labels:
-        check_trials_differ(work, live, event.task)
+        check_trials_differ(context, live, event.task)
     outcome = live.tasks[event.task].outcome
     if live.tasks[event.task].vertex.producer and outcome not in BLOCKING_OUTCOMES:
-        check_choice(work, live, live.tasks[event.task])
+        check_choice(context, live, live.tasks[event.task])
     for child_name, accepted_outcomes in live.tasks[event.task].vertex.children:
         child = live.tasks[child_name]
         if child.vertex.producer:  # A checkpoint reader runs alongside its producer.
-            open_early(work, live, child)  # The producer may now be its only unmet dependency.
-            _end_task_if_complete(work, live, child)  # If the producer has ended, no more items will come.
+            open_early(context, live, child)  # The producer may now be its only unmet dependency.
+            _end_task_if_complete(context, live, child)  # If the producer has ended, no more items will come.
 
         if child.vertex.awaits_all_needs:  # Even a skip must wait for all dependencies (see `_is_blocked`).
             if not child.unfinished_needs:
-                _evaluate_task(work, live, child_name, child.vertex.spec.needs)
+                _evaluate_task(context, live, child_name, child.vertex.spec.needs)
         elif outcome not in accepted_outcomes:  # This dependency can no longer be met, so skip the child.
             needs_on_ended_task = [need for need in child.vertex.spec.needs if need.task == event.task]
-            _evaluate_task(work, live, child_name, needs_on_ended_task)
+            _evaluate_task(context, live, child_name, needs_on_ended_task)
         elif not child.unmet:  # All dependencies are met, so start the child.
-            _evaluate_task(work, live, child_name, needs_to_check=())
+            _evaluate_task(context, live, child_name, needs_to_check=())
 
     if live.dag.has_approvals:
-        _abandon_approvals(work, live)
-    _end_if_complete(work, live)
+        _abandon_approvals(context, live)
+    _end_if_complete(context, live)
 
 
-def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
+def _evaluate_tasks(context: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
     """Start each named task whose dependencies are met, and skip each one whose dependencies can no longer be met.
 
     Other tasks keep waiting. Once this step reaches its work limit, the remaining tasks are postponed to a later step.
     """
     for position, name in enumerate(names):
-        if work.budget <= 0:
-            work.state.deferred_work_for(live).evaluations.extend(names[position:])
+        if context.budget <= 0:
+            context.state.deferred_work_for(live).evaluations.extend(names[position:])
             return
-        _evaluate_task(work, live, name, live.dag.tasks[name].needs)
+        _evaluate_task(context, live, name, live.dag.tasks[name].needs)
 
 
-def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs_to_check: Sequence[Need]) -> None:
+def _evaluate_task(context: StepContext, live: LiveWorkflow, name: str, needs_to_check: Sequence[Need]) -> None:
     """Start a waiting task if all its dependencies are met, or skip it if one can no longer be met.
 
     To save time, only `needs_to_check` are examined for a skip, so pass every dependency that may have become
@@ -540,7 +544,7 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs_to_ch
         return
     task = live.tasks[name]
     if task.vertex.producer:  # A checkpoint reader can start while its producer is still running.
-        open_early(work, live, task)
+        open_early(context, live, task)
     if task.row.state != "waiting" or live.is_aborted(name):
         return
     if live.is_finally(name) and not live.row.finalizing:  # The main tasks must end first.
@@ -548,28 +552,28 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs_to_ch
     if task.vertex.awaits_all_needs and task.unfinished_needs:  # `_is_blocked` needs all their outcomes.
         return
 
-    if work.budget <= 0:
-        work.state.deferred_work_for(live).evaluations.append(name)
+    if context.budget <= 0:
+        context.state.deferred_work_for(live).evaluations.append(name)
         return
-    work.budget -= 1
+    context.budget -= 1
 
     for need in needs_to_check:
         parent = live.tasks[need.task]
         if parent.row.state in TERMINAL and not is_met(need, parent.outcome):
-            _skip_for_unmet_need(work, live, name, need)
+            _skip_for_unmet_need(context, live, name, need)
             return
     if task.unmet == 0:
-        open_task(work, live, name)
+        open_task(context, live, name)
 
 
-def _skip_for_unmet_need(work: StepContext, live: LiveWorkflow, name: str, need: Need) -> None:
+def _skip_for_unmet_need(context: StepContext, live: LiveWorkflow, name: str, need: Need) -> None:
     """Skip the task `name`, because its dependency `need` has ended without the required outcome."""
     parent = live.tasks[need.task]
     how = "skipped after a failure" if parent.outcome == "blocked" else parent.row.state
     cause = Cause("need", f"{need.task} {how}, but the required outcome is {need.outcome}", task=need.task)
     is_blocked = _is_blocked(live, name)
     failed_task = failing_inner_task(live, name)  # If `name` is a sub-workflow, users see which of its tasks failed.
-    work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, is_blocked, failed_task))
+    context.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, is_blocked, failed_task))
 
 
 def _is_blocked(live: LiveWorkflow, name: str) -> bool:
@@ -586,30 +590,30 @@ def _is_blocked(live: LiveWorkflow, name: str) -> bool:
     return any(live.tasks[need.task].outcome in BLOCKING_OUTCOMES for need in vertex.spec.needs)
 
 
-def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
+def abort_workflow(context: StepContext, event: ev.WorkflowDoomed) -> None:
     """Cancel the pending tasks of an aborted workflow and stop its running tasks.
 
     The `finally` tasks are spared unless `skip_finally` is set. A large workflow is aborted in batches, and its running
     attempts are stopped first.
     """
-    live = work.state.workflows[event.workflow]
-    _abort_remaining(work, live, first_task=0, first_item=0)
-    if event.workflow in work.state.deferred_work:  # The first batch may not have reached all running attempts.
-        _stop_active_attempts(work, live, _abort_cause(event.cause))
-    _end_if_complete(work, live)
+    live = context.state.workflows[event.workflow]
+    _abort_remaining(context, live, first_task=0, first_item=0)
+    if event.workflow in context.state.deferred_work:  # The first batch may not have reached all running attempts.
+        _stop_active_attempts(context, live, _abort_cause(event.cause))
+    _end_if_complete(context, live)
 
 
-def _stop_active_attempts(work: StepContext, live: LiveWorkflow, cause: Cause) -> None:
+def _stop_active_attempts(context: StepContext, live: LiveWorkflow, cause: Cause) -> None:
     """Stop one batch of an aborted workflow's attempts that hold resources, regardless of the step's budget."""
-    project_allocations = work.state.allocations.of(live.tenant.path)
+    project_allocations = context.state.allocations.of(live.tenant.path)
     active = [attempt for _, attempt, workflow in project_allocations if workflow is live]
-    batch_size = work.state.limits.portion_count
+    batch_size = context.state.limits.portion_count
     for attempt in active[:batch_size]:  # `_abort_remaining` reaches the others in later steps.
         if live.is_aborted(attempt.task):  # An abort can spare the `finally` tasks.
-            _stop_item(work, attempt, live.tasks[attempt.task].items[attempt.item], cause)
+            _stop_item(context, attempt, live.tasks[attempt.task].items[attempt.item], cause)
 
 
-def _abort_remaining(work: StepContext, live: LiveWorkflow, first_task: int, first_item: int) -> None:
+def _abort_remaining(context: StepContext, live: LiveWorkflow, first_task: int, first_item: int) -> None:
     """Cancel or stop the next batch of an aborted workflow's task instances, and postpone the rest.
 
     The batch starts at the item with index `first_item` of the task with index `first_task`. If work remains,
@@ -617,7 +621,7 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first_task: int, fir
     """
     row = live.row
     names = live.dag.names
-    deferred = work.state.deferred_work.get(live.row.id)
+    deferred = context.state.deferred_work.get(live.row.id)
     if deferred is not None and deferred.retries:  # a manual retry must first finish making its items ready
         deferred.finalize_from = (first_task, first_item)
         return
@@ -631,17 +635,17 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first_task: int, fir
             continue
 
         start = first_item if task_index == first_task else 0
-        resume_index = _stop_items(work, live, name, start, cause)
-        if work.budget <= 0:
-            work.state.deferred_work_for(live).finalize_from = (task_index, resume_index)
+        resume_index = _stop_items(context, live, name, start, cause)
+        if context.budget <= 0:
+            context.state.deferred_work_for(live).finalize_from = (task_index, resume_index)
             return
 
         if task.row.state in ("waiting", "unapproved"):  # It is not open, so no item's end will end it.
-            work.budget -= 1
-            work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, failed_task=failing_inner_task(live, name)))
+            context.budget -= 1
+            context.emit(ev.TaskEnded(row.id, name, "cancelled", cause, failed_task=failing_inner_task(live, name)))
 
 
-def _stop_items(work: StepContext, live: LiveWorkflow, name: str, start: int, cause: Cause) -> int:
+def _stop_items(context: StepContext, live: LiveWorkflow, name: str, start: int, cause: Cause) -> int:
     """Cancel or stop a task's unfinished items from the index `start` on, until the step's budget is used up.
 
     Return the index at which to resume if the budget ran out: that of the last item examined, or 0 if there was none.
@@ -653,10 +657,10 @@ def _stop_items(work: StepContext, live: LiveWorkflow, name: str, start: int, ca
         item = task.items[index]
         if item.state not in ABORTABLE_STATES:
             continue
-        if work.budget <= 0:
+        if context.budget <= 0:
             break
-        work.budget -= 1
-        _stop_item(work, AttemptId(live.row.id, name, index, item.number), item, cause)
+        context.budget -= 1
+        _stop_item(context, AttemptId(live.row.id, name, index, item.number), item, cause)
     return index
 
 
@@ -671,41 +675,41 @@ def _abort_cause(cause: Cause) -> Cause:
     return Cause(kind, cause.message, reason=cause.reason if kind == cause.kind else "")
 
 
-def _stop_item(work: StepContext, attempt: AttemptId, item: Item, cause: Cause) -> None:
+def _stop_item(context: StepContext, attempt: AttemptId, item: Item, cause: Cause) -> None:
     """Cancel an item that is waiting to run, or stop its attempt if it is launching or running."""
     if item.state in ("ready", "backoff"):
-        work.emit(ev.ItemEnded(attempt, "cancelled", cause))
+        context.emit(ev.ItemEnded(attempt, "cancelled", cause))
     elif item.state in ("launching", "running"):
-        task = work.state.workflows[attempt.workflow].dag.tasks[attempt.task]
-        work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(task)))
+        task = context.state.workflows[attempt.workflow].dag.tasks[attempt.task]
+        context.emit(ev.AttemptStopping(attempt, cause, context.stop_grace_ms(task)))
 
 
-def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
+def _end_if_complete(context: StepContext, live: LiveWorkflow) -> None:
     """Start the `finally` tasks once the main tasks have ended, and end the workflow once all tasks have."""
     row = live.row
     if live.main_left or row.state in TERMINAL:
         return
     state, cause = _workflow_result(live)
     if live.dag.finally_names and not row.finalizing:  # The `finally` tasks have not been started yet.
-        work.emit(ev.WorkflowFinalizing(row.id, state, cause))
+        context.emit(ev.WorkflowFinalizing(row.id, state, cause))
     elif live.finally_left == 0:
-        work.emit(ev.WorkflowEnded(row.id, state, cause))
+        context.emit(ev.WorkflowEnded(row.id, state, cause))
 
 
-def forget(work: StepContext, event: ev.WorkflowEnded) -> None:
+def forget(context: StepContext, event: ev.WorkflowEnded) -> None:
     """Remove a finished workflow from memory.
 
     `WorkflowEnded` cannot remove the workflow itself, because handlers that are still queued need it. This function
     therefore emits a separate event.
     """
-    work.emit(ev.WorkflowForgotten(event.workflow))
+    context.emit(ev.WorkflowForgotten(event.workflow))
 
 
-def finalize(work: StepContext, event: ev.WorkflowFinalizing) -> None:
+def finalize(context: StepContext, event: ev.WorkflowFinalizing) -> None:
     """Start the `finally` tasks once the main tasks have ended. If no `finally` task has to run, end the workflow."""
-    live = work.state.workflows[event.workflow]
-    _evaluate_tasks(work, live, live.dag.finally_names)
-    _end_if_complete(work, live)
+    live = context.state.workflows[event.workflow]
+    _evaluate_tasks(context, live, live.dag.finally_names)
+    _end_if_complete(context, live)
 
 
 def _workflow_result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:

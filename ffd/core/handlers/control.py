@@ -58,19 +58,21 @@ from ffd.core.workflow.spec_rows import compact_row
 from ffd.errors import Refusal, Unavailable
 
 
-def cancel(work: StepContext, command: Cancel) -> None:
+def cancel(context: StepContext, command: Cancel) -> None:
     """Cancel a workflow for good: stop its tasks, and then run its `finally` tasks (invariant S16).
 
     Cancelling again with `ffd cancel --now` also skips the remaining `finally` tasks. If the workflow was suspended
     after it was cancelled, cancelling again lets its `finally` tasks continue.
     """
-    live = target_workflow(work, command, command.workflow, command.if_round)
+    live = target_workflow(context, command, command.workflow, command.if_round)
     if live is None:
         return
 
     row = live.row
     if command.if_waiting and not live.awaits_first_attempt():
-        work.answer(Refusal(f"{row.handle} is not waiting for its first attempt", code="conflict", field="if_waiting"))
+        context.answer(
+            Refusal(f"{row.handle} is not waiting for its first attempt", code="conflict", field="if_waiting")
+        )
         return
     is_first_cancel = row.verdict != "cancelled"  # The verdict is the state that the workflow will end in.
     newly_skips_finally = command.now and not row.skip_finally
@@ -81,61 +83,61 @@ def cancel(work: StepContext, command: Cancel) -> None:
         cause = Cause("cancelled", message, reason="user")
         has_started = row._awaited is None  # Otherwise, there is nothing to clean up.
         skip_finally = command.now or row.skip_finally or not has_started
-        work.emit(WorkflowDoomed(command.workflow, "cancelled", skip_finally, cause, command.by))
-    respond_done(work, command, live)
+        context.emit(WorkflowDoomed(command.workflow, "cancelled", skip_finally, cause, command.by))
+    respond_done(context, command, live)
 
 
-def suspend(work: StepContext, command: Suspend) -> None:
+def suspend(context: StepContext, command: Suspend) -> None:
     """Suspend a workflow, and pause its `timeout.queue` and `gang.wait` timers until it is resumed."""
-    live = target_workflow(work, command, command.workflow, command.if_round)
+    live = target_workflow(context, command, command.workflow, command.if_round)
     if live is None:
         return
     if live.row.state != "suspended":
-        work.emit(WorkflowSuspended(command.workflow, command.by, stops_clocks=True))
-    respond_done(work, command, live)
+        context.emit(WorkflowSuspended(command.workflow, command.by, stops_clocks=True))
+    respond_done(context, command, live)
 
 
-def resume(work: StepContext, command: Resume) -> None:
+def resume(context: StepContext, command: Resume) -> None:
     """Let a suspended workflow continue. Resuming a workflow that is not suspended has no effect."""
-    live = target_workflow(work, command, command.workflow, command.if_round)
+    live = target_workflow(context, command, command.workflow, command.if_round)
     if live is None:
         return
     if live.row.state == "suspended":
         # `suspensions` alternates start and end times, so its length is odd during a suspension. Older releases
         # recorded no start. How long the items had waited is then unknown, so their queue timers start from zero.
         is_start_recorded = len(live.row.suspensions) % 2 == 1
-        work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not is_start_recorded))
-    respond_done(work, command, live)
+        context.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not is_start_recorded))
+    respond_done(context, command, live)
 
 
-def set_priority(work: StepContext, command: SetPriority) -> None:
+def set_priority(context: StepContext, command: SetPriority) -> None:
     """Change the priority of an unfinished workflow, up to the maximum that its project allows."""
     if not 0 <= command.priority <= 1000:
-        work.answer(Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority"))
+        context.answer(Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority"))
         return
-    live = target_workflow(work, command, command.workflow)
+    live = target_workflow(context, command, command.workflow)
     if live is None:
         return
 
     limit = max_priority(live.tenant)
     if command.priority > limit:
         message = f"the maximum priority in project {live.row.project} is {limit}, got {command.priority}"
-        work.answer(Refusal(message, code="limit", field="priority"))
+        context.answer(Refusal(message, code="limit", field="priority"))
         return
 
     if live.row.priority != command.priority:
-        work.emit(PriorityChanged(command.workflow, command.priority, command.by))
-    respond_done(work, command, live)
+        context.emit(PriorityChanged(command.workflow, command.priority, command.by))
+    respond_done(context, command, live)
 
 
-def approve(work: StepContext, command: Approve) -> None:
+def approve(context: StepContext, command: Approve) -> None:
     """Approve or reject a task that is waiting for approval. Repeating a decision has no effect."""
-    live = target_workflow(work, command, command.workflow, command.if_round)
+    live = target_workflow(context, command, command.workflow, command.if_round)
     if live is None:
         return
     refusal = refuse(live, command)
     if refusal is not None:
-        work.answer(refusal)
+        context.answer(refusal)
         return
 
     if live.tasks[command.task].row.state == "unapproved":
@@ -145,36 +147,38 @@ def approve(work: StepContext, command: Approve) -> None:
             if command.reason:
                 message += f": {command.reason}"
             cause = Cause("rejected", message)
-            work.emit(TaskEnded(live.row.id, command.task, "failed", cause))
+            context.emit(TaskEnded(live.row.id, command.task, "failed", cause))
         else:
-            work.emit(TaskApproved(live.row.id, command.task, by, command.reason))
-    respond_done(work, command, live)
+            context.emit(TaskApproved(live.row.id, command.task, by, command.reason))
+    respond_done(context, command, live)
 
 
-def retry(work: StepContext, command: Retry) -> None:
+def retry(context: StepContext, command: Retry) -> None:
     """Handle `ffd retry`.
 
     A running workflow requeues its failed items. A finished workflow reruns its unsuccessful tasks and their
     downstream tasks, which `core.workflow.retries.retry_review` selects.
     """
-    state = work.state
-    if answered_before(work, command, command.workflow):
+    state = context.state
+    if answered_before(context, command, command.workflow):
         return
     if command.workflow in state.workflows:
-        _retry_running(work, state.workflows[command.workflow], command)
+        _retry_running(context, state.workflows[command.workflow], command)
         return
-    _retry_finished(work, command)
+    _retry_finished(context, command)
 
 
-def _retry_finished(work: StepContext, command: Retry) -> None:
+def _retry_finished(context: StepContext, command: Retry) -> None:
     """Load a finished workflow from the rows in the command and start its next round, or respond with an error."""
-    state = work.state
+    state = context.state
     loaded = loaded_state(command.rows, state)
     if loaded is None:
-        work.answer(Unavailable(f"run {command.workflow} ended while the retry was being prepared", hint="try again"))
+        context.answer(
+            Unavailable(f"run {command.workflow} ended while the retry was being prepared", hint="try again")
+        )
         return
     if command.workflow not in loaded.workflows:
-        work.answer(Refusal(f"run {command.workflow} not found", code="not_found"))
+        context.answer(Refusal(f"run {command.workflow} not found", code="not_found"))
         return
 
     row = loaded.workflows[command.workflow].row
@@ -185,7 +189,7 @@ def _retry_finished(work: StepContext, command: Retry) -> None:
         or awaited_runs.refuse_if_outdated(state, command)
     )
     if error is not None:
-        work.answer(error)
+        context.answer(error)
         return
 
     # Move the workflow into the real state to plan the retry, and remove it again if the retry is refused.
@@ -197,20 +201,20 @@ def _retry_finished(work: StepContext, command: Retry) -> None:
         claim_directories(state, updated, review.diff.dag, review.plan.names(), command.checkpoint_aliases)
     except Refusal as refusal:
         state.unload_workflow(row.id)
-        work.answer(refusal)
+        context.answer(refusal)
         return
 
     command = replace(command, file_digests=awaited_runs.lasting_digests(command, row.base_dir))
-    work.emit(_reopened_event(live, command, review, max_items=state.limits.portion_count))
+    context.emit(_reopened_event(live, command, review, max_items=state.limits.portion_count))
     for name in command.continue_tasks:
         if command.mended is not None and live.tasks[name].row.work_queue is not None:
-            work.emit(WorkQueueReset(row.id, name))  # The updated task may have other values.
-    awaited_runs.workflow_retried(work, live, command)
-    raise_for_submission(work, live, command.doubts)
+            context.emit(WorkQueueReset(row.id, name))  # The updated task may have other values.
+    awaited_runs.workflow_retried(context, live, command)
+    raise_for_submission(context, live, command.doubts)
     for doubt in review.doubts:
-        raise_doubt(work, live, doubt)
-    cap_priority(work, live)  # The project's maximum may have been lowered since the workflow ended.
-    respond_done(work, command, live)
+        raise_doubt(context, live, doubt)
+    cap_priority(context, live)  # The project's maximum may have been lowered since the workflow ended.
+    respond_done(context, command, live)
 
 
 def _check_retry_allowed(state: State, live: LiveWorkflow, command: Retry, review: RetryReview) -> None:
@@ -248,29 +252,29 @@ def _check_tagged_artifacts(live: LiveWorkflow, discarded: tuple[str, ...]) -> N
             raise Refusal(message, code="conflict", field="ref", hint=refusal.hint)
 
 
-def _retry_running(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
+def _retry_running(context: StepContext, live: LiveWorkflow, command: Retry) -> None:
     """Retry the failed items of a running workflow, which `core.workflow.retries.requeue_plan` selects."""
     row = live.row
     # A running workflow already counts toward its tenant's quota of workflows (`is_counted`).
-    error = refuse_other_round(row, command.if_round) or refuse_by_tenant(work.state, row.project, is_counted=True)
+    error = refuse_other_round(row, command.if_round) or refuse_by_tenant(context.state, row.project, is_counted=True)
     if error is None and command.rows is not None:  # The daemon prepared the command for a finished workflow.
         error = Refusal(f"{row.handle} was retried in the meantime", code="conflict", hint="review it and try again")
     if error is not None:
-        work.answer(error)
+        context.answer(error)
         return
 
     try:
         plan = plan_requeue(live, command)
     except Refusal as refusal:
-        work.answer(refusal)
+        context.answer(refusal)
         return
 
     cause = row.cause
     if cause is not None and cause.task in plan.tasks().names():
         # The workflow's recorded failure is being retried. Replace it with a failure that remains, if there is one.
         cause = remaining_failure(live, live.dag, plan.tasks())
-    work.emit(ItemsRequeued(row.id, command.by, plan.items, plan.waiting, cause))
-    respond_done(work, command, live)
+    context.emit(ItemsRequeued(row.id, command.by, plan.items, plan.waiting, cause))
+    respond_done(context, command, live)
 
 
 def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None:
@@ -389,51 +393,51 @@ def _items_to_requeue_now(
     return tuple(items), tuple(deferred_tasks)
 
 
-def target_workflow(work: StepContext, command: AnyCommand, workflow: int, if_round: int = 0) -> LiveWorkflow | None:
+def target_workflow(context: StepContext, command: AnyCommand, workflow: int, if_round: int = 0) -> LiveWorkflow | None:
     """Return the unfinished workflow that a command applies to.
 
     If the command is a duplicate, or the workflow is unknown, finished or in another round than `if_round`, respond to
     the client and return None.
     """
-    if answered_before(work, command, workflow):
+    if answered_before(context, command, workflow):
         return None
-    live = work.state.workflows.get(workflow)
+    live = context.state.workflows.get(workflow)
     if live is None:
-        work.answer(Refusal("the run has already ended", code="conflict", hint="run `ffd get` to see the result"))
+        context.answer(Refusal("the run has already ended", code="conflict", hint="run `ffd get` to see the result"))
         return None
     refusal = refuse_other_round(live.row, if_round)
     if refusal is not None:
-        work.answer(refusal)
+        context.answer(refusal)
         return None
     return live
 
 
-def answered_before(work: StepContext, command: AnyCommand, workflow: int) -> bool:
+def answered_before(context: StepContext, command: AnyCommand, workflow: int) -> bool:
     """Respond to a command whose idempotency key is already known. Return whether the key was known.
 
     A repeated request succeeds without any effect. A different request with the same key is refused.
     """
     scoped_key = key_scope(command)
-    if scoped_key not in work.state.keys:
+    if scoped_key not in context.state.keys:
         return False
 
-    live = work.state.workflows.get(workflow)
+    live = context.state.workflows.get(workflow)
     if live:
         duplicate = Done(workflow, live.row.handle, live.row.state, duplicate=True)
     else:  # The workflow has ended and is no longer in memory.
         duplicate = Done(workflow, handle="", state="", duplicate=True)
-    work.answer(refuse_reuse(work.state, command, scoped_key) or duplicate)
+    context.answer(refuse_reuse(context.state, command, scoped_key) or duplicate)
     return True
 
 
-def respond_done(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
+def respond_done(context: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
     """Record the command's idempotency key, and respond with the workflow's current state."""
-    remember_key(work, command, live)
-    work.answer(Done(live.row.id, live.row.handle, live.row.state))
+    remember_key(context, command, live)
+    context.answer(Done(live.row.id, live.row.handle, live.row.state))
 
 
-def remember_key(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
+def remember_key(context: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
     """Record the command's idempotency key, if it has one, so that a repeated command has no effect."""
     scope = key_scope(command)
     if scope:
-        work.emit(KeyRemembered(scope, command.payload_digest, live.row.id, work.state.key_slot_for(scope)))
+        context.emit(KeyRemembered(scope, command.payload_digest, live.row.id, context.state.key_slot_for(scope)))

@@ -35,38 +35,38 @@ SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more 
 SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
 
 
-def recovered(work: StepContext, report: Recovered) -> None:
+def recovered(context: StepContext, report: Recovered) -> None:
     """Re-send all outstanding launch requests, stop requests and timers after a restart or failover.
 
     These effects are idempotent, so repeating them is safe. Also bring the store up to date: migrate the nodes of an
     older storage format, record the store's ID if it has none, and skip the numbers that lost commits may have used.
     """
-    if not work.state.has_node_rows:
-        work.emit(ev.NodesChanged(work.state.nodes))
+    if not context.state.has_node_rows:
+        context.emit(ev.NodesChanged(context.state.nodes))
 
-    _recover_attempts(work)
-    recheck_feasibility(work, report)
-    for live in work.state.workflows.values():
-        set_workflow_timer(work, live)
-        _wait_backoffs(work, live)
-        watch_all(work, live)
-    _restore_node_timers(work)
-    _stop_orphaned_replicas(work, report)
-    restore_overtakes(work.state)
+    _recover_attempts(context)
+    recheck_feasibility(context, report)
+    for live in context.state.workflows.values():
+        set_workflow_timer(context, live)
+        _wait_backoffs(context, live)
+        watch_all(context, live)
+    _restore_node_timers(context)
+    _stop_orphaned_replicas(context, report)
+    restore_overtakes(context.state)
 
-    if report.store_id and work.state.store_identity is None:
-        work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
+    if report.store_id and context.state.store_identity is None:
+        context.emit(ev.StoreIdentified(report.store_id, context.state.next_workflow))
     if report.is_after_loss:  # The store has lost commits.
-        _skip_lost_numbers(work)
+        _skip_lost_numbers(context)
 
 
-def _recover_attempts(work: StepContext) -> None:
+def _recover_attempts(context: StepContext) -> None:
     """Restore the path claims, requests and timers of all active attempts after a daemon restart."""
     # The attempts that may be waiting for a path come last, so that they find the claims of the others.
-    for attempt, running, live in sorted(work.state.active_attempts(), key=_waiting_last):
+    for attempt, running, live in sorted(context.state.active_attempts(), key=_waiting_last):
         item = live.tasks[attempt.task].items[attempt.item]
-        _restore_path_claims(work, live, attempt)
-        _resend_effects(work, attempt, item, running, live)
+        _restore_path_claims(context, live, attempt)
+        _resend_effects(context, attempt, item, running, live)
 
 
 def _waiting_last(active: tuple[AttemptId, Attempt, LiveWorkflow]) -> bool:
@@ -74,7 +74,7 @@ def _waiting_last(active: tuple[AttemptId, Attempt, LiveWorkflow]) -> bool:
     return _may_be_waiting(live, attempt)
 
 
-def _restore_path_claims(work: StepContext, live: LiveWorkflow, attempt: AttemptId) -> None:
+def _restore_path_claims(context: StepContext, live: LiveWorkflow, attempt: AttemptId) -> None:
     """Claim an active attempt's shared paths again after a daemon restart, or let it go on waiting for them.
 
     Claim nothing if the attempt's expressions can no longer be evaluated.
@@ -85,48 +85,48 @@ def _restore_path_claims(work: StepContext, live: LiveWorkflow, attempt: Attempt
     if not may_use_paths:
         return
     with contextlib.suppress(ExprError):
-        request = build_launch_request(work, attempt)
+        request = build_launch_request(context, attempt)
         if _may_be_waiting(live, attempt):
-            conflict = claim_paths(work, request)
+            conflict = claim_paths(context, request)
             if not conflict:
                 return  # The attempt now holds its paths, or waits for them.
         # The program may already be running, so it gets its paths even if there is a conflict.
-        work.state.path_claims.hold(attempt, claims_of(request))
+        context.state.path_claims.hold(attempt, claims_of(request))
 
 
-def _restore_node_timers(work: StepContext) -> None:
+def _restore_node_timers(context: StepContext) -> None:
     """Set the timers for the nodes' quarantines and scheduled drains again after a daemon restart."""
-    for node in work.state.health.quarantined():
-        until_at_ms = work.state.health.mark(node).until_at_ms
-        latest_at_ms = work.now_ms + longest_ms(work.state.policy)  # in case the clock was set back
-        work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))
+    for node in context.state.health.quarantined():
+        until_at_ms = context.state.health.mark(node).until_at_ms
+        latest_at_ms = context.now_ms + longest_ms(context.state.policy)  # in case the clock was set back
+        context.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))
 
     # The other timers start a drain, end a GPU's quarantine, or let retries use a suspect node again.
-    for node in {**work.state.health.marks, **work.state.failures.nodes}:
-        set_node_timer(work, node)
+    for node in {**context.state.health.marks, **context.state.failures.nodes}:
+        set_node_timer(context, node)
 
 
-def _stop_orphaned_replicas(work: StepContext, report: Recovered) -> None:
+def _stop_orphaned_replicas(context: StepContext, report: Recovered) -> None:
     """Stop the replicas that the runtime found running but that belong to no active attempt (invariant S4)."""
     for attempt, rank in report.living:
-        if not work.state.is_live(attempt):
+        if not context.state.is_live(attempt):
             # The gang's size is no longer known, so stop all ranks up to this one.
-            work.effect(effects.Stop(attempt, ranks=rank + 1, grace_ms=0, reason="cancelled"))
+            context.effect(effects.Stop(attempt, ranks=rank + 1, grace_ms=0, reason="cancelled"))
 
 
-def _skip_lost_numbers(work: StepContext) -> None:
+def _skip_lost_numbers(context: StepContext) -> None:
     """Skip the workflow IDs and run numbers that lost commits may have used.
 
     A store loses commits when it is restored from a backup, for example. New workflows must not reuse their numbers.
     """
     # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
-    next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
+    next_workflow = max(context.state.next_workflow + SKIPPED_IDS_COUNT, context.now_ms)
 
-    highest = max(work.state.first_number - 1, *work.state.numbers.values(), 0)
+    highest = max(context.state.first_number - 1, *context.state.numbers.values(), 0)
     first_number = 0  # Skip no run numbers if the store knows of none.
     if highest:
         first_number = (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1  # etl.7 -> etl.1001
-    work.emit(ev.NumbersSkipped(next_workflow, first_number))
+    context.emit(ev.NumbersSkipped(next_workflow, first_number))
 
 
 def _may_be_waiting(live: LiveWorkflow, attempt: AttemptId) -> bool:
@@ -134,48 +134,50 @@ def _may_be_waiting(live: LiveWorkflow, attempt: AttemptId) -> bool:
     return live.tasks[attempt.task].items[attempt.item].state == "launching" and not live.is_aborted(attempt.task)
 
 
-def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
+def _wait_backoffs(context: StepContext, live: LiveWorkflow) -> None:
     """Set the backoff timers of the workflow's items again after a daemon restart."""
     for name, task in live.tasks.items():
         for number, item in enumerate(task.items):
             if item.state == "backoff":
                 attempt = AttemptId(live.row.id, name, number, item.number)
                 # Limit the wait, in case the clock was set back.
-                latest_at_ms = work.now_ms + longest_backoff_ms(live.dag.tasks[name].retry)
-                work.effect(effects.SetTimer(Timer("backoff", attempt), min(item.retry_at_ms, latest_at_ms)))
+                latest_at_ms = context.now_ms + longest_backoff_ms(live.dag.tasks[name].retry)
+                context.effect(effects.SetTimer(Timer("backoff", attempt), min(item.retry_at_ms, latest_at_ms)))
 
 
-def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
+def _resend_effects(context: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
     """Repeat the requests and timers of one active attempt after a daemon restart."""
     task = live.dag.tasks[attempt.task]
     if item.state == "launching":
-        _launch_again(work, attempt, item, running, task)
+        _launch_again(context, attempt, item, running, task)
         return
 
-    work.effect(status_request(work, attempt))
+    context.effect(status_request(context, attempt))
     if item.state == "running":
-        set_run_timers(work, attempt, task, running, is_recovered=True)
+        set_run_timers(context, attempt, task, running, is_recovered=True)
     elif running.stop_cause is not None:  # The attempt is stopping.
         cause = running.stop_cause.kind
         project = live.row.project
         spared = spared_ranks(live.tasks[attempt.task].vertex_of(attempt.item).spec, running)
-        work.effect(effects.Stop(attempt, len(running.places), running.stop_grace_ms, cause, project, spared=spared))
+        context.effect(effects.Stop(attempt, len(running.places), running.stop_grace_ms, cause, project, spared=spared))
 
 
-def _launch_again(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, task: Task) -> None:
+def _launch_again(context: StepContext, attempt: AttemptId, item: Item, running: Attempt, task: Task) -> None:
     """Re-send a launch request that may not have reached the runtime.
 
     If the request can no longer be built, e.g. because an upgrade made an expression invalid, stop the attempt instead.
     One invalid task must not prevent the daemon from starting.
     """
     try:
-        if attempt not in work.state.path_claims.waiting:
-            work.effect(build_launch_request(work, attempt))
+        if attempt not in context.state.path_claims.waiting:
+            context.effect(build_launch_request(context, attempt))
     except ExprError as error:
-        work.emit(ev.AttemptStopping(attempt, Cause("input", str(error), lost_input=""), work.stop_grace_ms(task)))
+        context.emit(
+            ev.AttemptStopping(attempt, Cause("input", str(error), lost_input=""), context.stop_grace_ms(task))
+        )
         return
     if timeout_ms := start_timeout_ms(task, running):
-        set_timer(work, Timer("start", attempt), item.since_at_ms, timeout_ms)
+        set_timer(context, Timer("start", attempt), item.since_at_ms, timeout_ms)
 
 
 def longest_backoff_ms(retry: Retry) -> int:

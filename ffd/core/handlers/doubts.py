@@ -14,7 +14,7 @@ from ffd.core.workflow.doubts import MAX_TEXT_CHARS, Doubts, find_like, is_accep
 from ffd.core.workflow.live import LiveWorkflow
 
 
-def raise_doubt(work: StepContext, live: LiveWorkflow, doubt: _Doubt) -> None:
+def raise_doubt(context: StepContext, live: LiveWorkflow, doubt: _Doubt) -> None:
     """Add a doubt to a run, unless it has or accepts it. Only the first of a kind for a task is announced."""
     if doubt.kind not in KINDS:  # A task's program can write any line to its output file.
         return
@@ -29,47 +29,47 @@ def raise_doubt(work: StepContext, live: LiveWorkflow, doubt: _Doubt) -> None:
     if with_doubt(stored, doubt) == stored:
         return
     if find_like(stored, doubt) is None:
-        work.emit(ev.DoubtRaised(live.row.id, doubt))
+        context.emit(ev.DoubtRaised(live.row.id, doubt))
     else:
-        work.emit(ev.DoubtExtended(live.row.id, doubt))
+        context.emit(ev.DoubtExtended(live.row.id, doubt))
 
 
-def raise_for_item(work: StepContext, live: LiveWorkflow, attempt: AttemptId, doubts: Doubts) -> None:
+def raise_for_item(context: StepContext, live: LiveWorkflow, attempt: AttemptId, doubts: Doubts) -> None:
     """Raise `doubts` about the item of `attempt`, whichever task and items they name."""
     for doubt in doubts:
-        raise_doubt(work, live, _Doubt(doubt.kind, doubt.text, attempt.task, (attempt.item,)))
+        raise_doubt(context, live, _Doubt(doubt.kind, doubt.text, attempt.task, (attempt.item,)))
 
 
-def raise_for_submission(work: StepContext, live: LiveWorkflow, doubts: Doubts) -> None:
+def raise_for_submission(context: StepContext, live: LiveWorkflow, doubts: Doubts) -> None:
     """Raise the doubts that the checks of a submission or a retry have found."""
     for doubt in doubts:
-        raise_doubt(work, live, replace(doubt, is_about_submission=True))
+        raise_doubt(context, live, replace(doubt, is_about_submission=True))
 
 
-def raise_for_cached(work: StepContext, live: LiveWorkflow, attempt: AttemptId, result: Result) -> None:
+def raise_for_cached(context: StepContext, live: LiveWorkflow, attempt: AttemptId, result: Result) -> None:
     """Raise the doubts of a cached result about the item that reuses it."""
     doubts = result.doubts
     nan_warning = (result.warnings or {}).get(f"{NEEDS_ATTENTION}: nan")
     if nan_warning:
         doubts += (new_doubt("nan", nan_warning),)
-    raise_for_item(work, live, attempt, doubts)
+    raise_for_item(context, live, attempt, doubts)
 
 
-def doubt_found(work: StepContext, report: reports._DoubtFound) -> None:
+def doubt_found(context: StepContext, report: reports._DoubtFound) -> None:
     """Raise a doubt about an item, unless its run has ended or a later attempt has replaced the reported one."""
-    found = work.state.find(report.attempt)
+    found = context.state.find(report.attempt)
     if found is None:
         return
     live, _, item = found
     if item.number == report.attempt.attempt and not live.row.ended_at_ms:
-        raise_for_item(work, live, report.attempt, (report.doubt,))
+        raise_for_item(context, live, report.attempt, (report.doubt,))
 
 
-def warning_found(work: StepContext, report: reports._WarningFound) -> None:
+def warning_found(context: StepContext, report: reports._WarningFound) -> None:
     """Add a warning to a live attempt, unless it has one of that name. Unlike a doubt, it stays with the item."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
         return
     _, _, _, attempt = current
     if report.name not in (attempt.warnings or ()):
-        work.emit(ev.OutputsSet(report.attempt, outputs={}, warnings={report.name: report.text[:MAX_TEXT_CHARS]}))
+        context.emit(ev.OutputsSet(report.attempt, outputs={}, warnings={report.name: report.text[:MAX_TEXT_CHARS]}))

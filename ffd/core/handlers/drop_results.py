@@ -7,9 +7,9 @@ from ffd.core.events import ResultsDropped
 from ffd.core.handlers.step_context import StepContext
 
 
-def drop_results(work: StepContext, command: DropResults) -> None:
+def drop_results(context: StepContext, command: DropResults) -> None:
     """Remove the cached results with these cache keys, and answer with the number that existed."""
-    keys = tuple(key for key in command.keys if key in work.state.result_cache)
+    keys = tuple(key for key in command.keys if key in context.state.result_cache)
     if keys:
-        work.emit(ResultsDropped(command.project, keys, command.by))
-    work.answer(ResultsRemoved(len(keys)))
+        context.emit(ResultsDropped(command.project, keys, command.by))
+    context.answer(ResultsRemoved(len(keys)))

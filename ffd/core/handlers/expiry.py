@@ -30,86 +30,86 @@ from ffd.errors import Refusal, Unavailable
 RowCommand = SetTtl | SetAfter | SetDescription | SetTag | Remove | RemoveFiles
 
 
-def set_ttl(work: StepContext, command: SetTtl) -> None:
+def set_ttl(context: StepContext, command: SetTtl) -> None:
     """Change how long a workflow is kept after it ends.
 
     Only its submitter or an admin (`command.may_shorten`) may shorten that time. Refuse a ttl that would make the
     workflow expire immediately.
     """
-    live = load_target(work, command)
+    live = load_target(context, command)
     if live is None:
         return
     row = live.row
     if not command.may_shorten and _shortens(live, command):
-        refuse(work, live, not_owner_error(f"shorten the ttl of {row.handle}"))
-    elif row.state in TERMINAL and row.ended_at_ms + command.ttl_ms <= work.now_ms:
+        refuse(context, live, not_owner_error(f"shorten the ttl of {row.handle}"))
+    elif row.state in TERMINAL and row.ended_at_ms + command.ttl_ms <= context.now_ms:
         message = f"this ttl has already passed, because it counts from the end of {row.handle}"
         hint = f"choose a longer one, or delete the run with `ffd rm {row.handle}`"
-        refuse(work, live, Refusal(message, code="conflict", field="ttl", hint=hint))
+        refuse(context, live, Refusal(message, code="conflict", field="ttl", hint=hint))
     else:
         periods = None if command.may_shorten else after_extension(live, command)
-        work.emit(TtlChanged(row.id, command.ttl_ms, command.by, periods))
-        _accept(work, live, command)
+        context.emit(TtlChanged(row.id, command.ttl_ms, command.by, periods))
+        _accept(context, live, command)
 
 
-def set_description(work: StepContext, command: SetDescription) -> None:
-    live = load_target(work, command)
+def set_description(context: StepContext, command: SetDescription) -> None:
+    live = load_target(context, command)
     if live is not None:
-        work.emit(DescriptionChanged(live.row.id, command.description, command.by))
-        _accept(work, live, command)
+        context.emit(DescriptionChanged(live.row.id, command.description, command.by))
+        _accept(context, live, command)
 
 
-def set_after(work: StepContext, command: SetAfter) -> None:
+def set_after(context: StepContext, command: SetAfter) -> None:
     """Move or end a workflow's wait. If the workflow was cancelled during the wait, this applies to its retry."""
-    live = load_target(work, command)
+    live = load_target(context, command)
     if live is None:
         return
     if live.row._awaited is None:
         message = f"{live.handle} does not wait for another run, so its `after` cannot change"
-        refuse(work, live, Refusal(message, code="conflict", field="after", hint="submit a new run with --after"))
-    elif outdated := awaited_runs.refuse_if_outdated(work.state, command):
-        refuse(work, live, outdated)
+        refuse(context, live, Refusal(message, code="conflict", field="after", hint="submit a new run with --after"))
+    elif outdated := awaited_runs.refuse_if_outdated(context.state, command):
+        refuse(context, live, outdated)
     else:
-        work.emit(WaitChanged(live.row.id, awaited_runs.runs_of(command), command.by))
-        _accept(work, live, command)
+        context.emit(WaitChanged(live.row.id, awaited_runs.runs_of(command), command.by))
+        _accept(context, live, command)
 
 
-def remove(work: StepContext, command: Remove) -> None:
+def remove(context: StepContext, command: Remove) -> None:
     """Mark a finished workflow for deletion, unless it has been retried since the client saw it (`if_round`)."""
-    live = load_target(work, command)
+    live = load_target(context, command)
     if live is None:
         return
     row = live.row
     refusal = refuse_other_round(row, command.if_round) or refuse_if_tagged(row.handle, row.tags)
     if refusal is not None:
-        refuse(work, live, refusal)
+        refuse(context, live, refusal)
     elif row.state not in TERMINAL:
-        refuse(work, live, unfinished_error(row.handle))
+        refuse(context, live, unfinished_error(row.handle))
     else:
-        work.emit(RemovalRequested(row.id, command.by))
-        _accept(work, live, command)
+        context.emit(RemovalRequested(row.id, command.by))
+        _accept(context, live, command)
 
 
-def remove_files(work: StepContext, command: RemoveFiles) -> None:
+def remove_files(context: StepContext, command: RemoveFiles) -> None:
     """Record that some items of a finished workflow lose their files. The daemon then deletes them."""
-    live = load_target(work, command)
+    live = load_target(context, command)
     if live is None:
         return
     row = live.row
     if row.state not in TERMINAL:
-        refuse(work, live, unfinished_error(row.handle))
+        refuse(context, live, unfinished_error(row.handle))
         return
     refusal = (
         refuse_other_round(row, command.if_round)
         or refuse_if_tagged(row.handle, row.tags)
         or refuse_removal(live, command.task, command.items)
-        or refuse_if_awaited(row, work.state.workflows.values())
+        or refuse_if_awaited(row, context.state.workflows.values())
     )
     if refusal is not None:
-        refuse(work, live, refusal)
+        refuse(context, live, refusal)
     else:
-        work.emit(FilesRemoved(row.id, command.task, command.items, command.by))
-        _accept(work, live, command)
+        context.emit(FilesRemoved(row.id, command.task, command.items, command.by))
+        _accept(context, live, command)
 
 
 def _shortens(live: LiveWorkflow, command: SetTtl) -> bool:
@@ -127,46 +127,46 @@ def _shortens(live: LiveWorkflow, command: SetTtl) -> bool:
     return command.ttl_ms < max(success_ms, failure_ms)
 
 
-def load_target(work: StepContext, command: RowCommand) -> LiveWorkflow | None:
+def load_target(context: StepContext, command: RowCommand) -> LiveWorkflow | None:
     """Return the command's workflow, loading it if it has finished.
 
     If the command is a duplicate or the workflow is unavailable, respond to the client and return None.
     """
-    if answered_before(work, command, command.workflow):
+    if answered_before(context, command, command.workflow):
         return None
-    return load_run(work, command.workflow, command.rows)
+    return load_run(context, command.workflow, command.rows)
 
 
-def load_run(work: StepContext, workflow: int, rows: Any) -> LiveWorkflow | None:
+def load_run(context: StepContext, workflow: int, rows: Any) -> LiveWorkflow | None:
     """Return a workflow, loading it from `rows` if it has finished. If it is unavailable, respond and return None."""
-    state = work.state
+    state = context.state
     if workflow in state.workflows:
         return state.workflows[workflow]
 
     # The core cannot read the store, so the daemon attaches a finished workflow's rows to the command.
     loaded = loaded_state(rows, state)
     if loaded is None:  # The command carries no workflow (see `loaded_state`).
-        work.answer(Unavailable(f"run {workflow} ended while the change was being prepared", hint="try again"))
+        context.answer(Unavailable(f"run {workflow} ended while the change was being prepared", hint="try again"))
         return None
     if workflow not in loaded.workflows:
-        work.answer(Refusal(f"run {workflow} was deleted", code="not_found", field="ref"))
+        context.answer(Refusal(f"run {workflow} was deleted", code="not_found", field="ref"))
         return None
     return state.take_over(workflow, loaded)  # moves it from the temporary state `loaded` into `state`
 
 
-def _accept(work: StepContext, live: LiveWorkflow, command: RowCommand) -> None:
+def _accept(context: StepContext, live: LiveWorkflow, command: RowCommand) -> None:
     """Respond with success, and remove the workflow from memory again if it has finished."""
-    respond_done(work, command, live)
+    respond_done(context, command, live)
     if live.row.state in TERMINAL:
-        work.emit(WorkflowForgotten(live.row.id))
+        context.emit(WorkflowForgotten(live.row.id))
 
 
-def refuse(work: StepContext, live: LiveWorkflow, refusal: Refusal | Unavailable) -> None:
+def refuse(context: StepContext, live: LiveWorkflow, refusal: Refusal | Unavailable) -> None:
     """Respond with the error, and remove the workflow from memory again if it has finished."""
-    work.answer(refusal)
-    unload_if_ended(work, live)
+    context.answer(refusal)
+    unload_if_ended(context, live)
 
 
-def unload_if_ended(work: StepContext, live: LiveWorkflow) -> None:
+def unload_if_ended(context: StepContext, live: LiveWorkflow) -> None:
     if live.row.state in TERMINAL:
-        work.state.unload_workflow(live.row.id)
+        context.state.unload_workflow(live.row.id)

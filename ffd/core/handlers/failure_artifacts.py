@@ -34,10 +34,10 @@ _MAX_SIZE_BYTES: Final = (1 << 63) - 1
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
-def program_failed(work: StepContext, report: reports._ProgramFailed) -> None:
+def program_failed(context: StepContext, report: reports._ProgramFailed) -> None:
     """Stop an attempt because one replica's program has failed, although the replica is still storing artifacts."""
-    work.answer(None)  # The sender waits for an acknowledgement, even if the report is out of date.
-    current = work.state.current(report.attempt)
+    context.answer(None)  # The sender waits for an acknowledgement, even if the report is out of date.
+    current = context.state.current(report.attempt)
     if current is None:
         return
     _, task, item, attempt = current
@@ -50,7 +50,7 @@ def program_failed(work: StepContext, report: reports._ProgramFailed) -> None:
     cause = Cause("error", message, report.rank, report.exit_code, report.signal, node=node)
     gang = task.vertex_of(report.attempt.item).spec.gang
     cause = with_role_name(gang, cause)
-    work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task.vertex.spec)))
+    context.emit(ev.AttemptStopping(report.attempt, cause, context.stop_grace_ms(task.vertex.spec)))
 
 
 def would_retry(state: State, attempt: AttemptId) -> bool:
@@ -99,19 +99,19 @@ def _shell_status(cause: Cause) -> int:
     return 128 + cause.signal if cause.signal else cause.exit_code
 
 
-def artifacts_stored(work: StepContext, report: reports._FailureArtifactsStored) -> None:
+def artifacts_stored(context: StepContext, report: reports._FailureArtifactsStored) -> None:
     """Acknowledge a replica's report of its uploads, and record them."""
-    work.answer(None)
-    record_artifacts(work, report.attempt, report.rank, report.values)
+    context.answer(None)
+    record_artifacts(context, report.attempt, report.rank, report.values)
 
 
-def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
+def record_artifacts(context: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
     """Record the `store_on_failure` artifacts that the replica `rank` uploaded. Skip duplicates and invalid entries.
 
     `values` maps artifact names to their URI, size and hash. Each replica has its own copy, so to keep the list short,
     only `MAX_RANKS_COUNT` ranks are recorded, plus any services that precede them.
     """
-    current = work.state.current(attempt)
+    current = context.state.current(attempt)
     if current is None:
         return
     live, task, item, _ = current
@@ -127,7 +127,7 @@ def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: M
             uri = str(upload["uri"])
             added.append(FailureArtifact(name, attempt.attempt, rank, uri, upload["size"], str(upload["sha256"])))
     if added:
-        work.emit(ev.FailureArtifactsStored(attempt, tuple(added)))
+        context.emit(ev.FailureArtifactsStored(attempt, tuple(added)))
 
 
 def is_valid_upload(upload: object, project: str) -> bool:

@@ -13,9 +13,9 @@ from ffd.core.model import Cause
 from ffd.core.text import duration_text
 
 
-def gpus_idle(work: StepContext, report: reports._GpusIdle) -> None:
+def gpus_idle(context: StepContext, report: reports._GpusIdle) -> None:
     """Stop a running attempt whose GPUs have been idle for `report.idle_ms`, and record when it last did work."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
         return  # The attempt has already ended.
     live, _, item, _ = current
@@ -25,5 +25,5 @@ def gpus_idle(work: StepContext, report: reports._GpusIdle) -> None:
     task = live.dag.tasks[report.attempt.task]
     message = f"its GPUs were idle for {duration_text(report.idle_ms)} (idle_gpus.stop_after_ms)"
     cause = Cause("timeout", message, reason="idle-gpus")
-    work.emit(ev.AttemptHung(report.attempt, since_at_ms=work.now_ms - report.idle_ms))
-    work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task)))
+    context.emit(ev.AttemptHung(report.attempt, since_at_ms=context.now_ms - report.idle_ms))
+    context.emit(ev.AttemptStopping(report.attempt, cause, context.stop_grace_ms(task)))

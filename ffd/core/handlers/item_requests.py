@@ -33,7 +33,7 @@ MAX_REQUESTS: Final = 64  # distinct requests per task; the cost of scheduling g
 ITEMS_PER_WORK_UNIT: Final = 8  # for items that reuse an evaluation; an evaluation costs a whole unit
 
 
-def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
+def prepare_items(context: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     """Move the next batch of ready items toward the queue: compute their requests, then look up cached results.
 
     `left` is the workflow's postponed work. The batch comes from the first entry of `left.cache_lookups`, which is a
@@ -43,17 +43,17 @@ def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> 
     spec = live.dag.tasks[name]
     uses_cache = live.uses_cache(name)
     if spec.request_fields:  # The request contains expressions, so it can differ between items.
-        _compute_next_batch(work, live, left, uses_cache)
+        _compute_next_batch(context, live, left, uses_cache)
 
     if uses_cache:
-        look_up(work, live, left)
+        look_up(context, live, left)
     else:
         items = live.tasks[name].items
         _, batch = left.cache_lookups.popleft()
-        work.state.enter_queue(live, name, [index for index in batch if items[index].state == "ready"])
+        context.state.enter_queue(live, name, [index for index in batch if items[index].state == "ready"])
 
 
-def _compute_next_batch(work: StepContext, live: LiveWorkflow, deferred: DeferredWork, uses_cache: bool) -> None:
+def _compute_next_batch(context: StepContext, live: LiveWorkflow, deferred: DeferredWork, uses_cache: bool) -> None:
     """Compute requests for the next group of ready items, until the step's work budget is used up.
 
     If only 300 of 1,000 items fit, split their entry in `deferred.cache_lookups` in two. The caller continues with the
@@ -63,17 +63,17 @@ def _compute_next_batch(work: StepContext, live: LiveWorkflow, deferred: Deferre
     if uses_cache:
         # Each lookup costs one unit of the budget. Leave enough to look up the whole batch in this step, because the
         # next step would compute the requests of the remaining items again.
-        handled_count = _compute_requests(work, live, name, indexes[: work.budget])
-        work.budget = max(work.budget, handled_count)
+        handled_count = _compute_requests(context, live, name, indexes[: context.budget])
+        context.budget = max(context.budget, handled_count)
     else:
-        handled_count = _compute_requests(work, live, name, indexes)
+        handled_count = _compute_requests(context, live, name, indexes)
 
     if handled_count < len(indexes):
         deferred.cache_lookups[0] = (name, indexes[handled_count:])
         deferred.cache_lookups.appendleft((name, indexes[:handled_count]))
 
 
-def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, indexes: Sequence[int]) -> int:
+def _compute_requests(context: StepContext, live: LiveWorkflow, name: str, indexes: Sequence[int]) -> int:
     """Compute and store the requests of these items of the task `name`. An item with an invalid request fails.
 
     Stop when the step's work budget is used up, but handle at least one item. Return the number of items handled.
@@ -83,26 +83,26 @@ def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, indexes:
     changed: dict[int, int] = {}  # item index -> its new request number
     handled_count = 0
     for index in indexes:
-        if work.budget <= 0 and handled_count > 0:
+        if context.budget <= 0 and handled_count > 0:
             break
         handled_count += 1
         if handled_count % ITEMS_PER_WORK_UNIT == 0:
-            work.budget -= 1
+            context.budget -= 1
         item = task.items[index]
         if item.state != "ready" or live.is_aborted(name):  # It was cancelled while it waited.
             continue
 
-        number_or_failure = evaluator.request_number(work, index, item.oom_count)
+        number_or_failure = evaluator.request_number(context, index, item.oom_count)
         if isinstance(number_or_failure, Cause):
-            work.budget -= 1
-            work.emit(ev.ItemEnded(AttemptId(live.row.id, name, index, item.number), "failed", number_or_failure))
+            context.budget -= 1
+            context.emit(ev.ItemEnded(AttemptId(live.row.id, name, index, item.number), "failed", number_or_failure))
         elif number_or_failure != task.request_number(index):
             changed[index] = number_or_failure
 
     if changed:
         new_requests = tuple(evaluator.requests[len(task.row.requests) :])
-        _record_requests(work, live, name, new_requests, changed)
-    update_feasibility(work, live, name)  # Recheck which of the requests can ever be scheduled.
+        _record_requests(context, live, name, new_requests, changed)
+    update_feasibility(context, live, name)  # Recheck which of the requests can ever be scheduled.
     return handled_count
 
 
@@ -128,16 +128,16 @@ class _RequestEvaluator:
         self._matrix_size = matrix_size
         self._used_foreach = foreach_values(live, spec) if "item" in variables else None
 
-    def request_number(self, work: StepContext, index: int, oom_count: int) -> int | Cause:
+    def request_number(self, context: StepContext, index: int, oom_count: int) -> int | Cause:
         """Return the request number of the item `index`, or the cause with which the item must fail.
 
-        `oom_count` is how often the item has run out of memory. An evaluation costs one unit of `work.budget`, which
+        `oom_count` is how often the item has run out of memory. An evaluation costs one unit of `context.budget`, which
         limits the work of one step. Reusing an earlier result is free.
         """
         variable_values = (oom_count, self._matrix_key(index), self._foreach_key(index))
         result = self._results.get(variable_values)
         if result is None:
-            work.budget -= 1
+            context.budget -= 1
             result = self._evaluate(index)
             self._results[variable_values] = result
         return result
@@ -203,7 +203,7 @@ def _matrix_axes(spec: Task, names: set[str]) -> tuple[list[tuple[int, int]], in
 
 
 def _record_requests(
-    work: StepContext, live: LiveWorkflow, name: str, added: tuple[Request, ...], changed: dict[int, int]
+    context: StepContext, live: LiveWorkflow, name: str, added: tuple[Request, ...], changed: dict[int, int]
 ) -> None:
     """Emit the event that stores a task's new distinct requests (`added`) and assigns requests to its items.
 
@@ -212,7 +212,7 @@ def _record_requests(
     """
     first_index = min(changed)
     request_numbers = bytes([changed.get(index, 0) for index in range(first_index, max(changed) + 1)])
-    work.emit(ev.RequestsComputed(live.row.id, name, added, first_index, request_numbers))
+    context.emit(ev.RequestsComputed(live.row.id, name, added, first_index, request_numbers))
 
 
 def item_request(live: LiveWorkflow, name: str, index: int) -> Request:

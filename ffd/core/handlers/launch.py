@@ -54,80 +54,80 @@ MAX_REWRITTEN_COUNT = 100  # they are passed in one environment variable, whose 
 _RECONNECT_MS = 90_000  # the SDK may wait a minute for a leader that hangs, and pauses before it tries the next one
 
 
-def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
+def begin(context: StepContext, event: ev.ItemAdmitted) -> None:
     """Build the launch request for an attempt that has just been allocated resources.
 
     The attempt fails without starting if an expression cannot be evaluated, an artifact's path contains a secret, or
     another attempt is using one of its paths.
     """
     try:
-        request = build_launch_request(work, event.attempt)
+        request = build_launch_request(context, event.attempt)
     except ExprError as error:
         cause = Cause("input", str(error), lost_input="")
-        work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
+        context.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
 
     for program in request.roles or (request,):
         if unsafe_value := arithmetic_error(program.script, program.env):
-            work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("input", unsafe_value, lost_input=""), {}))
+            context.emit(ev.AttemptEnded(event.attempt, "failed", Cause("input", unsafe_value, lost_input=""), {}))
             return
 
     may_use_paths = bool(request.env or request.files or request.inputs or request.roles)  # `env` declares artifacts.
     if may_use_paths:
-        path_error = secret_path_error(request) or claim_paths(work, request)
+        path_error = secret_path_error(request) or claim_paths(context, request)
         if path_error:
-            work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", path_error), {}))
+            context.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", path_error), {}))
             return
 
-    work.orders[event.attempt] = request  # `start` sends it when it handles the following event.
-    work.emit(ev.AttemptLaunching(event.attempt))
+    context.orders[event.attempt] = request  # `start` sends it when it handles the following event.
+    context.emit(ev.AttemptLaunching(event.attempt))
 
 
-def start(work: StepContext, event: ev.AttemptLaunching) -> None:
+def start(context: StepContext, event: ev.AttemptLaunching) -> None:
     """Send the attempt's launch request, cancel the timers that limited its wait, and set its start timeout."""
-    request = work.orders.pop(event.attempt)
-    if event.attempt not in work.state.path_claims.waiting:  # Otherwise, `launch_waiting` sends the request later.
-        work.effect(request)
+    request = context.orders.pop(event.attempt)
+    if event.attempt not in context.state.path_claims.waiting:  # Otherwise, `launch_waiting` sends the request later.
+        context.effect(request)
 
-    task = _task_if_timed(work, event.attempt)
+    task = _task_if_timed(context, event.attempt)
     if task is None:
         return
     if has_queue_timer(task):
-        work.effect(effects.ClearTimers(_queue_timer_id(event.attempt)))
+        context.effect(effects.ClearTimers(_queue_timer_id(event.attempt)))
 
-    current = work.state.current(event.attempt)
+    current = context.state.current(event.attempt)
     if current is None:
         return  # The attempt has already ended.
     _, _, _, running = current
     if timeout_ms := start_timeout_ms(task, running):
-        work.effect(effects.SetTimer(Timer("start", event.attempt), work.now_ms + timeout_ms))
+        context.effect(effects.SetTimer(Timer("start", event.attempt), context.now_ms + timeout_ms))
 
 
-def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
+def watch_run(context: StepContext, event: ev.AttemptRunning) -> None:
     """Set the run and idle timeouts of an attempt that has started running."""
-    current = work.state.current(event.attempt)
+    current = context.state.current(event.attempt)
     if current is not None:
         _, task, _, running = current
         if task.vertex.is_timed or running.max_run_ms:
-            set_run_timers(work, event.attempt, task.vertex.spec, running)
+            set_run_timers(context, event.attempt, task.vertex.spec, running)
 
 
-def _task_if_timed(work: StepContext, attempt: AttemptId) -> Task | None:
+def _task_if_timed(context: StepContext, attempt: AttemptId) -> Task | None:
     """Return the attempt's task if it uses any timers, or None otherwise. Most tasks use none."""
-    current = work.state.find(attempt)
+    current = context.state.find(attempt)
     assert current is not None, attempt.label()
     _, task, _ = current
     vertex = task.vertex
     return vertex.spec if vertex.is_timed else None
 
 
-def stop(work: StepContext, event: ev.AttemptStopping) -> None:
+def stop(context: StepContext, event: ev.AttemptStopping) -> None:
     """Ask the runtime to stop the attempt's replicas, unless the attempt has already ended.
 
     For a hung program, the request tells the daemon to log its stack traces first. A gang's services may be left
     running for now, so that the other replicas can use them while saving a checkpoint (see `role_stop`).
     """
-    current = work.state.current(event.attempt)
+    current = context.state.current(event.attempt)
     if current is not None:
         live, task, _, running = current
         cause = event.cause
@@ -135,93 +135,93 @@ def stop(work: StepContext, event: ev.AttemptStopping) -> None:
         ranks = len(running.places)
         is_idle = cause.reason in HANGS
         spared = spared_ranks(task.vertex_of(event.attempt.item).spec, running)
-        work.effect(effects.Stop(event.attempt, ranks, event.grace_ms, cause.kind, project, is_idle, spared))
+        context.effect(effects.Stop(event.attempt, ranks, event.grace_ms, cause.kind, project, is_idle, spared))
 
 
-def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
+def acknowledge_exit(context: StepContext, event: ev.AttemptEnded) -> None:
     """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded.
 
     Also release its paths, launch the attempts that waited for them, and record the artifact changes that it reported.
     """
-    if _may_have_timers(work, event.attempt):
-        work.effect(effects.ClearTimers(event.attempt))
+    if _may_have_timers(context, event.attempt):
+        context.effect(effects.ClearTimers(event.attempt))
 
-    work.state.path_claims.release(event.attempt)
-    work.effect(effects.Settled(event.attempt))
-    if work.state.path_claims.waiting:
-        launch_waiting(work)
+    context.state.path_claims.release(event.attempt)
+    context.effect(effects.Settled(event.attempt))
+    if context.state.path_claims.waiting:
+        launch_waiting(context)
 
     if event.warnings:  # Changes to input artifacts are reported as warnings.
-        note_changes(work.state.workflows[event.attempt.workflow], event.attempt, event.warnings)
+        note_changes(context.state.workflows[event.attempt.workflow], event.attempt, event.warnings)
 
 
-def _may_have_timers(work: StepContext, attempt: AttemptId) -> bool:
+def _may_have_timers(context: StepContext, attempt: AttemptId) -> bool:
     """Return whether a timeout applies to a launched attempt: its project's maximum run time, or its task's own."""
-    task = _task_if_timed(work, attempt)
-    has_tenant_rules = work.state.tenancy.rules_count > 0
-    if has_tenant_rules and max_run_ms(work.state.workflows[attempt.workflow].tenant) > 0:
+    task = _task_if_timed(context, attempt)
+    has_tenant_rules = context.state.tenancy.rules_count > 0
+    if has_tenant_rules and max_run_ms(context.state.workflows[attempt.workflow].tenant) > 0:
         return True
     if task is None:
         return False
     return bool(task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)
 
 
-def wait_backoff(work: StepContext, event: ev.ItemBackedOff) -> None:
-    work.effect(effects.SetTimer(Timer("backoff", event.attempt), event.retry_at_ms))
+def wait_backoff(context: StepContext, event: ev.ItemBackedOff) -> None:
+    context.effect(effects.SetTimer(Timer("backoff", event.attempt), event.retry_at_ms))
 
 
-def watch_workflow(work: StepContext, event: ev.WorkflowStarted | ev.AwaitedRunChanged | ev.WaitChanged) -> None:
-    live = work.state.workflows.get(event.workflow)
+def watch_workflow(context: StepContext, event: ev.WorkflowStarted | ev.AwaitedRunChanged | ev.WaitChanged) -> None:
+    live = context.state.workflows.get(event.workflow)
     if live is not None and not live.row.ended_at_ms:
-        set_workflow_timer(work, live)
+        set_workflow_timer(context, live)
 
 
-def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
+def watch_reopened(context: StepContext, event: ev.WorkflowReopened) -> None:
     """Restart the timeouts after a manual retry: the workflow's own, and those that limit its tasks' queue waits."""
-    live = work.state.workflows[event.workflow]
-    set_workflow_timer(work, live)
-    check_workflow_feasibility(work, live)
-    watch_all(work, live)
+    live = context.state.workflows[event.workflow]
+    set_workflow_timer(context, live)
+    check_workflow_feasibility(context, live)
+    watch_all(context, live)
 
 
-def forget(work: StepContext, event: ev.WorkflowForgotten) -> None:
+def forget(context: StepContext, event: ev.WorkflowForgotten) -> None:
     """Tell the daemon that a finished workflow has been removed from memory."""
-    work.effect(effects.Forget(event.workflow))
+    context.effect(effects.Forget(event.workflow))
 
 
 # ---------------------------------------------------------------------------------------------- launch requests
 
 
-def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
+def build_launch_request(context: StepContext, attempt: AttemptId) -> effects.Launch:
     """Build the launch request, which holds everything that a runtime needs to start the attempt.
 
     The same stored state always produces the same request. Raise `ExprError` if an expression cannot be evaluated.
     """
-    current = work.state.current(attempt)
+    current = context.state.current(attempt)
     assert current is not None
     live, live_task, _, running = current
     task = live_task.vertex_of(attempt.item).spec
     if task.role_programs:
-        parts = [_request_for(work, attempt, live, live_task, each, running) for each in role_tasks(task)]
+        parts = [_request_for(context, attempt, live, live_task, each, running) for each in role_tasks(task)]
         return join_launches(task, parts)
-    return _request_for(work, attempt, live, live_task, task, running)
+    return _request_for(context, attempt, live, live_task, task, running)
 
 
 def _request_for(
-    work: StepContext, attempt: AttemptId, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt
+    context: StepContext, attempt: AttemptId, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt
 ) -> effects.Launch:
     """Build the launch request for `task`, which defines the whole of `live_task` or one of its gang roles.
 
     Start with the basic request, and extend it for each optional feature that is in use.
     """
-    request = _basic_request(work, attempt, live, live_task, task, running)
+    request = _basic_request(context, attempt, live, live_task, task, running)
 
     if live.dag.spec.subworkflows:  # A dependency may have left its files in a different run directory.
         request = replace(request, upstream_run_dirs=upstream_run_dirs(live.dag, request))
     if needs_staging(live, live_task):
-        request = _with_staging(work, live, live_task, task, running, request)
+        request = _with_staging(context, live, live_task, task, running, request)
     if live.dag.has_kept_checkpoints:
-        request = _with_kept_checkpoints(work, live, live_task, request)
+        request = _with_kept_checkpoints(context, live, live_task, request)
 
     if request.upstream_artifacts:  # The task may name an artifact by its path instead of with an expression.
         named_by_path = literal_inputs(live, live_task, request)
@@ -237,13 +237,13 @@ def _request_for(
         )
     if task.cache is not None:
         request = replace(request, recording=recording_of(live.dag, task, request))
-    if work.state.capacity.faulty and is_cuda_failure_overridden(work.state, running):
+    if context.state.capacity.faulty and is_cuda_failure_overridden(context.state, running):
         request = replace(request, ignores_cuda_failure=True)
     return request
 
 
 def _basic_request(
-    work: StepContext, attempt: AttemptId, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt
+    context: StepContext, attempt: AttemptId, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt
 ) -> effects.Launch:
     """Evaluate the expressions in the definition `task`, and copy its settings into a new launch request.
 
@@ -252,7 +252,7 @@ def _basic_request(
     """
     has_expressions = live_task.vertex.has_expressions
     # To save memory, the items of a fan-out share identical inline files.
-    shared_files = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
+    shared_files = context.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
     argv, with_, env, files, workdir, checkpoint_path = render_task_or_role(
         live, task, has_expressions, attempt.item, shared_files
     )
@@ -304,13 +304,13 @@ def _basic_request(
         forgotten_count=checkpoint_generation(live_task, attempt.item),
         # Time limits
         idle_ms=task.timeouts._hang_ms,
-        grace_ms=work._program_grace_ms(task),
+        grace_ms=context._program_grace_ms(task),
         queue_until_ms=queue_until_ms(task, running),
     )
 
 
 def _with_kept_checkpoints(
-    work: StepContext, live: LiveWorkflow, task: LiveTask, request: effects.Launch
+    context: StepContext, live: LiveWorkflow, task: LiveTask, request: effects.Launch
 ) -> effects.Launch:
     """Extend a launch request for a workflow that keeps checkpoints for other tasks to read (`checkpoint.each`).
 
@@ -320,7 +320,7 @@ def _with_kept_checkpoints(
     staging = request.staging
     settings = task.vertex.spec.checkpoint
     if staging is not None and settings is not None and settings.each:  # The task produces checkpoints.
-        limit_bytes = work.state.limits.kept_checkpoints_bytes
+        limit_bytes = context.state.limits.kept_checkpoints_bytes
         staging = replace(staging, each=settings.each, kept_bytes=limit_bytes, submitter=live.row.by)
     if staging is not None and task.vertex.producer:  # This item reads one checkpoint of another task.
         checkpoint = checkpoint_of(live, task, request.attempt.item)
@@ -329,17 +329,17 @@ def _with_kept_checkpoints(
 
 
 def _with_staging(
-    work: StepContext, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt, request: effects.Launch
+    context: StepContext, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt, request: effects.Launch
 ) -> effects.Launch:
     """Fill in `request.staging`, which tells the task wrapper what to fetch and store, and how long it has."""
     request = stage(live, live_task, request)
     if request.staging is not None and task.checkpoint is not None:
         # A new checkpoint file counts as progress only if the attempt outlives it by `progress_ms`.
-        request = replace(request, staging=replace(request.staging, progress_ms=work.state.policy.progress_ms))
+        request = replace(request, staging=replace(request.staging, progress_ms=context.state.policy.progress_ms))
     if request.staging is not None and request.staging.stored:  # The wrapper will upload artifacts.
         run_ms = run_timeout_ms(task, running)
         # The time for uploads is what remains of the whole grace period after the program's part.
-        upload_ms = work.stop_grace_ms(task) - request.grace_ms
+        upload_ms = context.stop_grace_ms(task) - request.grace_ms
         request = replace(request, staging=replace(request.staging, run_ms=run_ms, upload_ms=upload_ms))
     return request
 
@@ -360,13 +360,13 @@ def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.La
     return replace(request, inputs=tuple(inputs), rewritten_artifacts=rewritten, watches_inputs=has_later_tasks)
 
 
-def status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
+def status_request(context: StepContext, attempt: AttemptId) -> effects.Launch:
     """Build a request that asks the runtime for the status of an attempt's replicas after a daemon restart.
 
     The request is a `Launch` with `report_only` set, so it starts nothing. No expressions are evaluated, because the
     attempt has already been launched.
     """
-    current = work.state.current(attempt)
+    current = context.state.current(attempt)
     assert current is not None
     live, _, _, running = current
     task = live.spec_of(attempt.task, attempt.item)
@@ -393,15 +393,15 @@ def status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
 # ----------------------------------------------------------------------------------------------------- timers
 
 
-def set_workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
+def set_workflow_timer(context: StepContext, live: LiveWorkflow) -> None:
     """Set the timer for the workflow's own timeout, if it has one and does not wait for another run."""
     if live.dag.spec.timeout_ms and live.row._awaited is None:
         timer = Timer("workflow", AttemptId(live.row.id, task="", item=-1, attempt=0))  # names only the workflow
-        set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
+        set_timer(context, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
 
 
 def set_run_timers(
-    work: StepContext, attempt: AttemptId, task: Task, running: Attempt, *, is_recovered: bool = False
+    context: StepContext, attempt: AttemptId, task: Task, running: Attempt, *, is_recovered: bool = False
 ) -> None:
     """Set the timers for `timeout.run` (total time), `timeout.idle` (no activity) and `timeout.step` (no new step).
 
@@ -411,21 +411,21 @@ def set_run_timers(
     since_at_ms = running.running_at_ms
     run_ms = run_timeout_ms(task, running)
     if run_ms:
-        set_timer(work, Timer("run", attempt), since_at_ms, run_ms)
+        set_timer(context, Timer("run", attempt), since_at_ms, run_ms)
     timeouts = task.timeouts
     for timer, after_ms in ((Timer("idle", attempt), timeouts.idle_ms), (Timer("step", attempt), timeouts.step_ms)):
         if after_ms and is_recovered:
-            set_timer(work, timer, work.now_ms, max(after_ms, _RECONNECT_MS))
+            set_timer(context, timer, context.now_ms, max(after_ms, _RECONNECT_MS))
         elif after_ms:
-            set_timer(work, timer, since_at_ms, after_ms)
+            set_timer(context, timer, since_at_ms, after_ms)
 
 
-def set_timer(work: StepContext, timer: Timer, since_at_ms: int, after_ms: int) -> None:
+def set_timer(context: StepContext, timer: Timer, since_at_ms: int, after_ms: int) -> None:
     """Set a timer that fires `after_ms` after `since_at_ms`.
 
     If `since_at_ms` is in the future because the clock was set back, count from now instead.
     """
-    work.effect(effects.SetTimer(timer, min(since_at_ms, work.now_ms) + after_ms))
+    context.effect(effects.SetTimer(timer, min(since_at_ms, context.now_ms) + after_ms))
 
 
 def _queue_timer_id(attempt: AttemptId) -> AttemptId:

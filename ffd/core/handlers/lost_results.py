@@ -56,15 +56,15 @@ def lost_output_cause(
 
 
 def unset_replaced_outputs(
-    work: StepContext, attempt_id: AttemptId, attempt: Attempt, warnings: Mapping[str, str]
+    context: StepContext, attempt_id: AttemptId, attempt: Attempt, warnings: Mapping[str, str]
 ) -> None:
     """Remove the earlier value of each output that was last set to NaN, so that a diverged trial has no score."""
     names = [name for name in warnings if name in attempt.outputs and is_no_value_warning(name, warnings)]
     if names:
-        work.emit(ev.OutputsSet(attempt_id, {}, unset=tuple(names)))
+        context.emit(ev.OutputsSet(attempt_id, {}, unset=tuple(names)))
 
 
-def keep_artifacts(work: StepContext, live: LiveWorkflow, attempt: AttemptId, outputs: dict[str, Any]) -> None:
+def keep_artifacts(context: StepContext, live: LiveWorkflow, attempt: AttemptId, outputs: dict[str, Any]) -> None:
     """Record the stored files among the `outputs` of an attempt that fails. Files on shared storage stay in place."""
     spec = live.spec_of(attempt.task, attempt.item)
     uploads = {name: value for name, value in outputs.items() if name in spec.outputs and spec.is_artifact(name)}
@@ -76,7 +76,7 @@ def keep_artifacts(work: StepContext, live: LiveWorkflow, attempt: AttemptId, ou
         if name not in spec.stored_on_failure and is_valid_upload(upload, live.row.project)
     ]
     if kept:
-        work.emit(ev.FailureArtifactsStored(attempt, tuple(kept)))
+        context.emit(ev.FailureArtifactsStored(attempt, tuple(kept)))
 
 
 def unfollowed_job_cause(live: LiveWorkflow, task: LiveTask, report: ReplicaExited) -> Cause | None:

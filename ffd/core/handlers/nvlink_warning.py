@@ -13,15 +13,15 @@ from ffd.core.model import Attempt
 from ffd.core.text import NO_NVLINK
 
 
-def nvlink_unavailable(work: StepContext, report: reports._NvlinkUnavailable) -> None:
+def nvlink_unavailable(context: StepContext, report: reports._NvlinkUnavailable) -> None:
     """Add the warning to the attempt once, through an `OutputsSet` event that has no outputs."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
         return  # The attempt has already ended.
     _, _, _, attempt = current
     if not nvlink_warning(attempt):
         warnings = {NO_NVLINK: f"{NO_NVLINK}: {report.text}"}
-        work.emit(ev.OutputsSet(report.attempt, {}, warnings))
+        context.emit(ev.OutputsSet(report.attempt, {}, warnings))
 
 
 def nvlink_warning(attempt: Attempt) -> dict[str, str]:

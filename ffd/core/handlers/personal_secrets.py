@@ -7,11 +7,11 @@ from ffd.core import reports
 from ffd.core.handlers.step_context import StepContext
 
 
-def personal_secrets_found(work: StepContext, report: reports._PersonalSecretsFound) -> None:
+def personal_secrets_found(context: StepContext, report: reports._PersonalSecretsFound) -> None:
     """Add the secrets to the run's `personal_secrets`, unless another user has chosen what it runs."""
-    live = work.state.workflows.get(report.workflow)
+    live = context.state.workflows.get(report.workflow)
     if live is not None and not live.row.withholds_personal_secrets:
         added = tuple(name for name in report.names if name not in live.row.personal_secrets)
         if added:
-            work.emit(ev.PersonalSecretsAdded(report.workflow, added))
-    work.answer(None)
+            context.emit(ev.PersonalSecretsAdded(report.workflow, added))
+    context.answer(None)

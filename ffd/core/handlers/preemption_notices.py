@@ -25,23 +25,26 @@ from ffd.core.workflow.live import LiveWorkflow
 Preemption = tuple[LiveWorkflow, LiveWorkflow, AttemptId]  # the preemptor's workflow, the victim's, and the victim
 
 
-def announce(work: StepContext, preemptor: AttemptId, victims: Sequence[AttemptId]) -> None:
+def announce(context: StepContext, preemptor: AttemptId, victims: Sequence[AttemptId]) -> None:
     """Record that `victims` are about to be stopped for the pending attempt `preemptor`."""
-    workflows = work.state.workflows
+    workflows = context.state.workflows
     preemptions = [(workflows[preemptor.workflow], workflows[victim.workflow], victim) for victim in victims]
-    work.preemptions += preemptions
+    context.preemptions += preemptions
     for notice in _notices(preemptions, preemptor.workflow):
-        work.emit(PreemptionCaused(preemptor.workflow, preemptor.task, notice))
+        context.emit(PreemptionCaused(preemptor.workflow, preemptor.task, notice))
 
 
-def add_to_answers(work: StepContext) -> None:
+def add_to_answers(context: StepContext) -> None:
     """Add the step's preemptions to each response whose workflow caused or suffered one."""
-    for position, (index, answer) in enumerate(work.answers):
+    for position, (index, answer) in enumerate(context.answers):
         if isinstance(answer, Accepted) and not answer.duplicate:
-            warnings = answer.warnings + _notices(work.preemptions, answer.workflow)
-            work.answers[position] = (index, replace(answer, warnings=warnings))
+            warnings = answer.warnings + _notices(context.preemptions, answer.workflow)
+            context.answers[position] = (index, replace(answer, warnings=warnings))
         elif isinstance(answer, Done) and not answer.duplicate:
-            work.answers[position] = (index, replace(answer, preemptions=_notices(work.preemptions, answer.workflow)))
+            context.answers[position] = (
+                index,
+                replace(answer, preemptions=_notices(context.preemptions, answer.workflow)),
+            )
 
 
 def _notices(preemptions: list[Preemption], workflow: int) -> tuple[str, ...]:

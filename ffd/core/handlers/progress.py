@@ -22,14 +22,14 @@ from ffd.core.workflow.progress import nodes_proven_at_ms, progress_after
 from ffd.core.workflow.retries.retry_rules import PROGRESS_MS
 
 
-def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> None:
+def checkpoint_found(context: StepContext, report: reports._CheckpointFound) -> None:
     """Record progress when the task wrapper finds a new checkpoint file.
 
     Ignore the file if the program reports its checkpoints through the SDK, or if the attempt is not running.
     An attempt that is stopping at its time limit still counts, because it may save only when it is asked to stop.
     """
-    work.answer(None)
-    current = work.state.current(report.attempt)
+    context.answer(None)
+    current = context.state.current(report.attempt)
     if current is None:
         return
     _, task, item, attempt = current
@@ -40,19 +40,19 @@ def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> Non
     if item.state != "running" and not is_at_time_limit:
         return
 
-    written_at_ms = work.now_ms - report.age_ms
+    written_at_ms = context.now_ms - report.age_ms
     saved_at_ms = max(attempt.running_at_ms, written_at_ms)  # Progress cannot precede the attempt's start.
-    _record_save(work, report.attempt, attempt, saved_at_ms)
+    _record_save(context, report.attempt, attempt, saved_at_ms)
 
 
-def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
+def checkpoint_saved(context: StepContext, event: ev.CheckpointSaved) -> None:
     """Count a checkpoint that the program reported through the SDK as progress.
 
     A program may report the checkpoint that it resumed from (`attempt.restored`) again without doing any work. That
     value therefore counts only after the attempt has run for `PROGRESS_MS`.
     """
-    current = work.state.current(event.attempt)
-    now_ms = work.now_ms
+    current = context.state.current(event.attempt)
+    now_ms = context.now_ms
     assert current is not None
     _, task, _, attempt = current
 
@@ -60,10 +60,10 @@ def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
     has_run_long_enough = has_started and now_ms - attempt.running_at_ms >= PROGRESS_MS
     is_progress = event.value != attempt.restored or has_run_long_enough
     if task.vertex.spec.checkpoint is not None and is_progress:
-        _record_save(work, event.attempt, attempt, now_ms)
+        _record_save(context, event.attempt, attempt, now_ms)
 
 
-def _record_save(work: StepContext, attempt_id: AttemptId, attempt: Attempt, at_ms: int) -> None:
+def _record_save(context: StepContext, attempt_id: AttemptId, attempt: Attempt, at_ms: int) -> None:
     """Record that the attempt saved a checkpoint at `at_ms`.
 
     The first checkpoint of a multi-node attempt shows that the program works. The item's earlier failures may then be
@@ -75,40 +75,40 @@ def _record_save(work: StepContext, attempt_id: AttemptId, attempt: Attempt, at_
 
     is_first_save = last_at_ms == 0
     confirms_failures = is_first_save and attempt._is_multi_node
-    work.emit(ev.ProgressSeen(attempt_id, at_ms, confirms_failures))
+    context.emit(ev.ProgressSeen(attempt_id, at_ms, confirms_failures))
     if not confirms_failures:
         return
-    for node in work.state.failures.nodes_of(item_key(attempt_id)):
-        review_node(work, node)
-        set_node_timer(work, node)
+    for node in context.state.failures.nodes_of(item_key(attempt_id)):
+        review_node(context, node)
+        set_node_timer(context, node)
 
 
-def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
+def note_hang(context: StepContext, event: ev.AttemptStopping) -> None:
     """Record when the program ceased to work, if `timeout.idle` or `timeout.step` is stopping it.
 
     For example, if a 10-minute timeout expires at 12:30, the program has hung since 12:20.
     """
     if event.cause.kind != "timeout":
         return
-    current = work.state.current(event.attempt)
+    current = context.state.current(event.attempt)
     if current is None:
         return
     _, task, _, _ = current
     timeouts = task.vertex.spec.timeouts
 
     if event.cause.reason == "idle":
-        work.emit(ev.AttemptHung(event.attempt, work.now_ms - timeouts.idle_ms))
+        context.emit(ev.AttemptHung(event.attempt, context.now_ms - timeouts.idle_ms))
     if event.cause.reason == "step":
-        work.emit(ev.AttemptHung(event.attempt, work.now_ms - timeouts.step_ms))
+        context.emit(ev.AttemptHung(event.attempt, context.now_ms - timeouts.step_ms))
 
 
-def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: Item, cause: Cause) -> None:
+def assess_attempt(context: StepContext, attempt_id: AttemptId, task: Task, item: Item, cause: Cause) -> None:
     """Record what an automatic retry needs to know about an attempt that has failed or was stopped.
 
     `item.last_progress` says how much training the item has saved, and since when it has been failing. `item.avoided`
     lists the nodes on which a multi-node gang has failed, so that its retry can use others.
     """
-    state = work.state
+    state = context.state
     attempt = state.failed_attempts[attempt_id]
 
     avoided = item.avoided
@@ -127,4 +127,4 @@ def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: I
 
     progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
     if progress != item.last_progress or avoided != item.avoided:
-        work.emit(ev.AttemptAssessed(attempt_id, progress, avoided))
+        context.emit(ev.AttemptAssessed(attempt_id, progress, avoided))

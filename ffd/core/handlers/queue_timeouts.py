@@ -37,43 +37,43 @@ from ffd.core.workflow.live import LiveWorkflow
 VICTIMS_CHECK_MS: Final = 60_000  # how often an overdue gang checks whether its victims are still stopping
 
 
-def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
+def watch_opened(context: StepContext, event: ev.TaskOpened) -> None:
     """Set the queue timers of the items of a task that has just become ready to run."""
-    live = work.state.workflows[event.workflow]
+    live = context.state.workflows[event.workflow]
     task = live.tasks[event.task]
     if not task.vertex.is_timed:
         return  # The task needs no queue timers.
     is_manual_retry = bool(task.row.again_round)
     if not is_manual_retry:  # Retried items get their timers when they are put back in the queue.
-        watch(work, live, event.task, range(event.item_count))
+        watch(context, live, event.task, range(event.item_count))
 
 
-def watch_ready(work: StepContext, event: ev.ItemReady | ev.ItemQueued) -> None:
+def watch_ready(context: StepContext, event: ev.ItemReady | ev.ItemQueued) -> None:
     attempt = event.attempt
-    watch(work, work.state.workflows[attempt.workflow], attempt.task, (attempt.item,))
+    watch(context, context.state.workflows[attempt.workflow], attempt.task, (attempt.item,))
 
 
-def watch_requeued(work: StepContext, event: ev.ItemsRequeued) -> None:
+def watch_requeued(context: StepContext, event: ev.ItemsRequeued) -> None:
     """Set the queue timers of manually retried items, after rechecking whether they can ever be scheduled."""
-    live = work.state.workflows[event.workflow]
+    live = context.state.workflows[event.workflow]
     for name, numbers in event.items.items():
-        update_feasibility(work, live, name)
-        watch(work, live, name, numbers)
+        update_feasibility(context, live, name)
+        watch(context, live, name, numbers)
 
 
-def watch_again(work: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed) -> None:
+def watch_again(context: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed) -> None:
     """Restart the `timeout.queue` and `gang.wait` timers, which do not run while the workflow is suspended."""
-    watch_all(work, work.state.workflows[event.workflow])
+    watch_all(context, context.state.workflows[event.workflow])
 
 
-def watch_all(work: StepContext, live: LiveWorkflow) -> None:
+def watch_all(context: StepContext, live: LiveWorkflow) -> None:
     """Set the `timeout.queue` and `gang.wait` timers of all pending tasks in the workflow, except aborted tasks."""
     for name, task in live.tasks.items():
         if task.vertex.is_timed and task.row.state == "open" and not live.is_aborted(name):
-            watch(work, live, name, (number for number, item in enumerate(task.items) if item.state == "ready"))
+            watch(context, live, name, (number for number, item in enumerate(task.items) if item.state == "ready"))
 
 
-def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
+def watch(context: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
     """Set the `timeout.queue` and `gang.wait` timers of the task's items with the indices in `numbers`.
 
     Skip an item if the workflow is suspended or `max_parallel` holds the item back. Its timers are set when
@@ -89,13 +89,13 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
         since_ms = live.waits_since_ms(name, number)
         if since_ms is None:
             continue
-        since_ms = min(since_ms, work.now_ms)
+        since_ms = min(since_ms, context.now_ms)
         # A timer needs an attempt ID, but a pending item has no attempt yet, so use the number of its previous one.
         attempt = AttemptId(live.row.id, name, number, items[number].number)
         if task.timeouts.queue_ms:
-            work.effect(effects.SetTimer(Timer("queue", attempt), since_ms + task.timeouts.queue_ms))
+            context.effect(effects.SetTimer(Timer("queue", attempt), since_ms + task.timeouts.queue_ms))
         if task.gang.min_replicas:  # an elastic gang
-            work.effect(effects.SetTimer(Timer("wait", attempt), since_ms + task.gang.wait_ms))
+            context.effect(effects.SetTimer(Timer("wait", attempt), since_ms + task.gang.wait_ms))
 
 
 def awaits_victims(state: State, live: LiveWorkflow, attempt: AttemptId) -> bool:
@@ -109,7 +109,7 @@ def awaits_victims(state: State, live: LiveWorkflow, attempt: AttemptId) -> bool
     return has_stopping_guests(state, Shape(subject.task.resources, subject.task.gang, 0, subject.is_small))
 
 
-def mark_queued_items(work: StepContext) -> None:
+def mark_queued_items(context: StepContext) -> None:
     """Emit `ItemQueued` for each item that `max_parallel` just let into the queue and that is still waiting.
 
     `max_parallel: 4` provides four *slots*, and an item needs a slot to enter the queue. `state.slot_grants` lists the
@@ -118,7 +118,7 @@ def mark_queued_items(work: StepContext) -> None:
     The event starts the item's `timeout.queue` and `gang.wait` timers. This function runs after the scheduler, so
     items that started immediately need no event.
     """
-    state = work.state
+    state = context.state
     grants = state.slot_grants
     state.slot_grants = []
     for workflow, name, indices in grants:
@@ -131,23 +131,23 @@ def mark_queued_items(work: StepContext) -> None:
                 continue  # The item no longer exists.
             item = items[index]
             is_still_queued = item.state == "ready" and live.holds_slot(name, index)
-            if is_still_queued and item.queued_at_ms != work.now_ms:  # An item that is listed twice gets one event.
-                work.emit(ev.ItemQueued(AttemptId(workflow, name, index, item.number)))
+            if is_still_queued and item.queued_at_ms != context.now_ms:  # An item that is listed twice gets one event.
+                context.emit(ev.ItemQueued(AttemptId(workflow, name, index, item.number)))
 
 
 # ------------------------------------------------------------------------------------------------ quotas of the runtime
 
 
-def queued_ms(work: StepContext, attempt: AttemptId) -> int:
+def queued_ms(context: StepContext, attempt: AttemptId) -> int:
     """Return how much of its `timeout.queue` an item has used. Call this before the item is admitted."""
-    has_timeout = work.state.workflows[attempt.workflow].dag.tasks[attempt.task].timeouts.queue_ms
-    return waited_ms(work, attempt) if has_timeout else 0
+    has_timeout = context.state.workflows[attempt.workflow].dag.tasks[attempt.task].timeouts.queue_ms
+    return waited_ms(context, attempt) if has_timeout else 0
 
 
-def waited_ms(work: StepContext, attempt: AttemptId) -> int:
+def waited_ms(context: StepContext, attempt: AttemptId) -> int:
     """Return how long a pending item has waited for resources, without suspensions and waits for `max_parallel`."""
-    since_ms = work.state.workflows[attempt.workflow].waits_since_ms(attempt.task, attempt.item)
-    return 0 if since_ms is None else max(0, work.now_ms - since_ms)
+    since_ms = context.state.workflows[attempt.workflow].waits_since_ms(attempt.task, attempt.item)
+    return 0 if since_ms is None else max(0, context.now_ms - since_ms)
 
 
 def queue_until_ms(task: Task, attempt: Attempt) -> int:
@@ -159,13 +159,13 @@ def queue_until_ms(task: Task, attempt: Attempt) -> int:
     return attempt.admitted_at_ms + left_at_admission_ms
 
 
-def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
+def quota_awaited(context: StepContext, report: QuotaAwaited) -> None:
     """Stop an attempt whose `timeout.queue` expired while a quota outside ffd kept it from starting.
 
     An example is a Kubernetes ResourceQuota. Time during which the workflow is suspended does not count, so a report
     can be early. The runtime repeats it while the attempt waits.
     """
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
         return  # The attempt has already ended.
     live, _, item, attempt = current
@@ -179,71 +179,71 @@ def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
 
     # `skip_suspensions` moves a timestamp forward by the time spent suspended since then.
     suspended_ms = live.skip_suspensions(attempt.admitted_at_ms) - attempt.admitted_at_ms
-    if work.now_ms >= deadline_ms + suspended_ms:
-        reason = report.message[: work.state.limits.tail_bytes]
+    if context.now_ms >= deadline_ms + suspended_ms:
+        reason = report.message[: context.state.limits.tail_bytes]
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(task.timeouts.queue_ms)}: {reason}")
-        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task)))
+        context.emit(ev.AttemptStopping(report.attempt, cause, context.stop_grace_ms(task)))
 
 
 # ------------------------------------------------------------------------------------------------- infeasible tasks
 
 
-def check_task_feasibility(work: StepContext, event: ev.TaskOpened) -> None:
+def check_task_feasibility(context: StepContext, event: ev.TaskOpened) -> None:
     """Record whether a newly ready task can ever be scheduled, if its workflow uses `max_parallel`."""
-    live = work.state.workflows[event.workflow]
+    live = context.state.workflows[event.workflow]
     if live.dag.has_bounds:
-        update_feasibility(work, live, event.task)
+        update_feasibility(context, live, event.task)
 
 
-def recheck_feasibility(work: StepContext, cause: object) -> None:
+def recheck_feasibility(context: StepContext, cause: object) -> None:
     """Recheck which tasks can never be scheduled, after a change to the nodes, quotas or tenants.
 
     Such tasks are exempt from `max_parallel`, so that they do not block other tasks. `cause`, the triggering event or
     report, is not used.
     """
-    for live in work.state.workflows.values():
-        check_workflow_feasibility(work, live)
+    for live in context.state.workflows.values():
+        check_workflow_feasibility(context, live)
 
 
-def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
+def node_pools_reported(context: StepContext, report: NodePoolsReported) -> None:
     """Record the runtime's quotas and the nodes that it can add. If these nodes changed, recheck which tasks fit."""
-    capacity = work.state.capacity
+    capacity = context.state.capacity
     capacity.runtime_quotas = report.quotas
     if (capacity.pools, capacity.spare_nodes) != (report.pools, report.spare_nodes):
         capacity.pools = report.pools
         capacity.spare_nodes = report.spare_nodes
-        _recheck_with_new_pools(work, report)
+        _recheck_with_new_pools(context, report)
 
 
-def batch_pools_reported(work: StepContext, report: _BatchPoolsReported) -> None:
+def batch_pools_reported(context: StepContext, report: _BatchPoolsReported) -> None:
     """Record the node pools of a batch system such as Slurm. If they changed, recheck which tasks can ever fit."""
-    capacity = work.state.capacity
+    capacity = context.state.capacity
     capacity.batch_note = report.note  # the state of the runtime's requests for nodes, for `ffd why`
     if capacity.batch_pools != report.pools:
         capacity.batch_pools = report.pools
         # The pools decide which nodes a task may use, so the scheduler must reconsider the pending items.
         capacity.version += 1
-        work.state.ready_queue.mark_dirty()
-        _recheck_with_new_pools(work, report)
+        context.state.ready_queue.mark_dirty()
+        _recheck_with_new_pools(context, report)
 
 
-def _recheck_with_new_pools(work: StepContext, report: NodePoolsReported | _BatchPoolsReported) -> None:
+def _recheck_with_new_pools(context: StepContext, report: NodePoolsReported | _BatchPoolsReported) -> None:
     """Drop the cached results that assumed the old node pools, and recheck which tasks can ever be scheduled."""
-    capacity = work.state.capacity
+    capacity = context.state.capacity
     capacity.feasibility_cache = {}
     capacity.layout_cache = {}
-    recheck_feasibility(work, report)
+    recheck_feasibility(context, report)
 
 
-def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
+def check_workflow_feasibility(context: StepContext, live: LiveWorkflow) -> None:
     """Record which of the workflow's tasks can ever be scheduled, if it uses `max_parallel`."""
     if not live.dag.has_bounds:
         return
     for name in live.dag.file_order:
-        update_feasibility(work, live, name)
+        update_feasibility(context, live, name)
 
 
-def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
+def update_feasibility(context: StepContext, live: LiveWorkflow, name: str) -> None:
     """Record whether a task can ever be scheduled. A task that cannot is exempt from `max_parallel`.
 
     If the task's items have their own resource requests, decide this for each distinct request.
@@ -255,16 +255,16 @@ def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None
     if not live.dag.has_bound(name):  # No `max_parallel` applies.
         return
     if vertex.spec.request_fields:  # The resources or the gang size depend on the item.
-        _update_request_feasibility(work, live, name)
+        _update_request_feasibility(context, live, name)
         return
 
     was_infeasible = vertex.order in live.infeasible  # `order` is the task's index in the DAG
-    is_infeasible = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
+    is_infeasible = bool(unschedulable_reason(context.state, live.tenant, vertex.spec))
     if is_infeasible != was_infeasible:
-        work.state.set_infeasible(live, name, is_infeasible=is_infeasible)
+        context.state.set_infeasible(live, name, is_infeasible=is_infeasible)
 
 
-def _update_request_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
+def _update_request_feasibility(context: StepContext, live: LiveWorkflow, name: str) -> None:
     """Record which of the distinct resource requests of a task's items can never be scheduled.
 
     Requests are numbered from 1. If the items ask for 1, 1 and 64 GPUs on a cluster with 8, request 2 is infeasible.
@@ -273,9 +273,9 @@ def _update_request_feasibility(work: StepContext, live: LiveWorkflow, name: str
     numbers = []
     for number, request in enumerate(live.tasks[name].row.requests, 1):
         task_with_request = vertex.variant(request).spec
-        if unschedulable_reason(work.state, live.tenant, task_with_request):
+        if unschedulable_reason(context.state, live.tenant, task_with_request):
             numbers.append(number)
 
     infeasible = frozenset(numbers)
     if infeasible != live.infeasible_requests.get(name, frozenset()):
-        work.state.set_infeasible_requests(live, name, infeasible)
+        context.state.set_infeasible_requests(live, name, infeasible)

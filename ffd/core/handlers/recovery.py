@@ -17,7 +17,7 @@ from ffd.core.model import Attempt, AttemptId, Cause, Item, Recovery
 from ffd.core.queue.groups import NEVER
 from ffd.core.quota.admission import permanent_quota_block, spent_budget
 from ffd.core.resources import amounts
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.node_expiry import is_eligible_for_substitutes, node_needs
 from ffd.core.scheduler.probes import excludes_later_run
@@ -52,7 +52,7 @@ REPLAN_MS: Final = 60_000  # Time alone can change a plan, e.g. when a node's GP
 OUTAGE_MS: Final = 3_600_000  # Failures that continue for longer are not put down to a passing outage.
 
 
-def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:
+def start_recovery(context: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:
     """Reserve the nodes of an interrupted gang for its retry in `delay_ms`, if it qualifies for a recovery hold.
 
     A gang qualifies if a user restarted it. A multi-node gang also qualifies after a crash, a hang or a drain. Held
@@ -60,7 +60,7 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
 
     `item` must already include the attempt's progress.
     """
-    state = work.state
+    state = context.state
     attempt = state.failed_attempts[attempt_id]
     if delay_ms > MAX_BACKOFF_MS or not deserves_hold(item, attempt, cause):
         return
@@ -85,7 +85,7 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
         suspect_until_at_ms=_suspect_until_ms(state, task, item, delay_ms, is_full_period=is_full_period),
         guest=attempt.guest,
     )
-    work.emit(ev.RecoveryStarted(attempt_id, recovery))
+    context.emit(ev.RecoveryStarted(attempt_id, recovery))
 
 
 def _must_keep_its_turn(state: State, attempt_id: AttemptId) -> bool:
@@ -174,7 +174,7 @@ def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int, *, is
     return now_ms + max(wait_ms, delay_ms + 1_000)
 
 
-def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence[str] = ()) -> None:
+def hold_for_restart(context: StepContext, attempt_id: AttemptId, without: Sequence[str] = ()) -> None:
     """Prepare an unfinished item for `ffd restart`, so that it can keep its nodes.
 
     Record its current resource request, which later shows whether the nodes still suit the updated task. Also clear its
@@ -182,7 +182,7 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
 
     Call this before stopping the item, suspending its workflow or changing its definition.
     """
-    state = work.state
+    state = context.state
     live = state.workflows[attempt_id.workflow]
     item = live.tasks[attempt_id.task].items[attempt_id.item]
 
@@ -200,18 +200,18 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
         avoided = with_nodes(avoided or NONE_AVOIDED, without, state.now_ms)
 
     if old_resources != item.restarted_from or avoided != item.avoided:
-        work.emit(ev.RestartPrepared(attempt_id, old_resources, avoided))
+        context.emit(ev.RestartPrepared(attempt_id, old_resources, avoided))
 
 
-def review_recoveries(work: StepContext) -> None:
+def review_recoveries(context: StepContext) -> None:
     """End the holds that have expired or cannot be used, and set the time of the next review.
 
     Choose the nodes of the remaining holds again if a review is due, or if the capacity or the queue has changed.
     """
-    state = work.state
+    state = context.state
     queue = state.ready_queue
     if state.recovering:
-        _end_unusable_holds(work)
+        _end_unusable_holds(context)
 
     is_due = queue.recovery_check_ms <= state.now_ms
     has_changed_since_plan = queue.recovery_planned_at != (state.capacity.version, queue.stamp)
@@ -238,27 +238,27 @@ def _next_review_ms(state: State, latest_ms: int) -> int:
     return min(latest_ms, *deadlines)
 
 
-def _end_unusable_holds(work: StepContext) -> None:
+def _end_unusable_holds(context: StepContext) -> None:
     """End each recovery hold that has expired or that its gang cannot use."""
-    state = work.state
+    state = context.state
     for workflow, task_index, item_index in list(state.recovering):
         live = state.workflows[workflow]
         name = live.dag.names[task_index]
         item = live.tasks[name].items[item_index]
         attempt = AttemptId(workflow, name, item_index, attempt=item.number)
         if why := _unusable_reason(state, attempt) or _expiry_reason(state, attempt):
-            work.emit(ev.RecoveryEnded(attempt, why))
+            context.emit(ev.RecoveryEnded(attempt, why))
 
 
-def update_after(work: StepContext, proposal: Proposal) -> None:
+def update_after(context: StepContext, proposal: Proposal) -> None:
     """Update the recovery holds after a scheduler decision (`proposal`) that may give held nodes to another gang.
 
     End the holds that had to give way, and choose nodes for the others again. Call this right after applying the
     proposal, so that the scheduler's next decision sees the current holds.
     """
     for attempt in proposal.ended_holds:
-        work.emit(ev.RecoveryEnded(attempt, "a gang that could have preempted it needs them"))
-    plan_holds(work.state)
+        context.emit(ev.RecoveryEnded(attempt, "a gang that could have preempted it needs them"))
+    plan_holds(context.state)
 
 
 def _expiry_reason(state: State, attempt: AttemptId) -> str:
@@ -290,9 +290,11 @@ def _unusable_reason(state: State, attempt: AttemptId) -> str:
     resources_before_restart = item.restarted_from
     if resources_before_restart is not None and needs_other_gpus(resources_before_restart, task.resources):
         return "its replicas now need more or other GPUs"
-    if spent_budget(live.tenant, ask_of(task)) is not None:
+    if spent_budget(live.tenant, task_request(task)) is not None:
         return "its tenant's budget is spent"
-    if permanent_quota_block(state.tenancy, live.tenant, ask_of(task), task.gang.min_replicas or task.gang.replicas):
+    if permanent_quota_block(
+        state.tenancy, live.tenant, task_request(task), task.gang.min_replicas or task.gang.replicas
+    ):
         return "it exceeds its tenant's quota"
     if not live.holds_slot(name, attempt.item) and not live.has_free_slot(name):
         return "another item has taken its max_parallel slot"

@@ -8,7 +8,7 @@ A report is stale if it is about any attempt other than the item's current one. 
 (workflow, task, item, attempt), which the functions here call `current`.
 
 `attempt.places` has one entry per replica, indexed by rank. `attempt.stop_cause` is None until ffd starts to stop the
-attempt. `work.emit` updates these objects at once.
+attempt. `context.emit` updates these objects at once.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ WARNINGS_COUNT, WARNING_CHARS = 10, 300  # limits on the output warnings kept pe
 MAX_LOST_INPUT_CHARS = 4096  # the longest path on Linux
 
 
-def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
+def replica_started(context: StepContext, report: reports.ReplicaStarted) -> None:
     """Record that a replica has started, and mark the attempt as running once all its replicas have started.
 
     If the attempt has already ended, stop the replica, because its resources may now belong to another attempt
@@ -83,58 +83,58 @@ def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
     Budgets count an attempt's GPUs from the start of its first process. If the attempt is not running yet, e.g. because
     other replicas have yet to start, `FirstReplicaStarted` records that time.
     """
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
-        work.state.stale_count += 1
+        context.state.stale_count += 1
         # The gang's size is no longer known, so stop all ranks up to this one.
-        work.effect(effects.Stop(report.attempt, ranks=report.rank + 1, grace_ms=0, reason="cancelled"))
+        context.effect(effects.Stop(report.attempt, ranks=report.rank + 1, grace_ms=0, reason="cancelled"))
         return
     live, task, item, attempt = current
     if not _is_active_rank(attempt, report.rank):
         return
-    _correct_place(work, report.attempt, current, report.rank, report.place)
-    if work.state.unconfirmed:
-        confirm_running(work, report)
+    _correct_place(context, report.attempt, current, report.rank, report.place)
+    if context.state.unconfirmed:
+        confirm_running(context, report)
     # A replica that the task wrapper must still set up counts as started only in `replica_set_up`.
     if not (report.precedes_setup and needs_staging(live, task)):
-        _count_start(work, report.attempt, item, attempt, report.rank)
+        _count_start(context, report.attempt, item, attempt, report.rank)
     if (
         not (attempt.running_at_ms or attempt.first_started_at_ms)
-        and report.attempt in work.state.allocations.with_gpus
+        and report.attempt in context.state.allocations.with_gpus
     ):
-        work.emit(ev.FirstReplicaStarted(report.attempt))
+        context.emit(ev.FirstReplicaStarted(report.attempt))
 
 
-def job_submitted(work: StepContext, report: reports._JobSubmitted) -> None:
+def job_submitted(context: StepContext, report: reports._JobSubmitted) -> None:
     """Record the ID of an attempt's batch job, unless it is known or the attempt has ended."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is not None and current[2].job_id != report.job_id:
-        work.emit(ev.JobSubmitted(report.attempt, report.job_id))
+        context.emit(ev.JobSubmitted(report.attempt, report.job_id))
 
 
-def replica_set_up(work: StepContext, report: reports.ReplicaSetUp) -> None:
+def replica_set_up(context: StepContext, report: reports.ReplicaSetUp) -> None:
     """Count a replica as started, now that the task wrapper has prepared its code and inputs."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
-        work.refuse_stale()
+        context.refuse_stale()
         return
     _, _, item, attempt = current
     if _is_active_rank(attempt, report.rank):
-        _count_start(work, report.attempt, item, attempt, report.rank)
-    work.answer(None)
+        _count_start(context, report.attempt, item, attempt, report.rank)
+    context.answer(None)
 
 
-def _count_start(work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int) -> None:
+def _count_start(context: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int) -> None:
     """Record a replica's start. If all the other replicas have started, mark the whole attempt as running instead."""
     if item.state != "launching" or rank in attempt.started:
         return
-    if work.state.capacity.faulty:
-        warn_started_replica(work, attempt_id, attempt, rank)
+    if context.state.capacity.faulty:
+        warn_started_replica(context, attempt_id, attempt, rank)
     is_gang = len(attempt.places) > 1
     if is_gang and not _have_started(attempt, len(attempt.places) - 1):
-        work.emit(ev.ReplicaStarted(attempt_id, rank))
+        context.emit(ev.ReplicaStarted(attempt_id, rank))
     else:
-        work.emit(ev.AttemptRunning(attempt_id))
+        context.emit(ev.AttemptRunning(attempt_id))
 
 
 def _is_active_rank(attempt: Attempt, rank: int) -> bool:
@@ -143,7 +143,7 @@ def _is_active_rank(attempt: Attempt, rank: int) -> bool:
 
 
 def _correct_place(
-    work: StepContext, attempt_id: AttemptId, current: AttemptLookup, rank: int, reported: Place | None
+    context: StepContext, attempt_id: AttemptId, current: AttemptLookup, rank: int, reported: Place | None
 ) -> None:
     """Update a replica's placement if the runtime chose a different node or different GPUs.
 
@@ -162,9 +162,9 @@ def _correct_place(
 
     spec = task.vertex_of(attempt_id.item).spec
     resources = role_task(spec, spec.gang.role_of(rank)).resources
-    place = place_on(work.state.capacity.nodes.get(reported.node), reported, resources)
+    place = place_on(context.state.capacity.nodes.get(reported.node), reported, resources)
     if place != recorded:
-        work.emit(ev.ReplicaMoved(attempt_id, rank, place))
+        context.emit(ev.ReplicaMoved(attempt_id, rank, place))
 
 
 def _have_started(attempt: Attempt, count: int) -> bool:
@@ -174,28 +174,28 @@ def _have_started(attempt: Attempt, count: int) -> bool:
     return len({*attempt.started, *attempt.exited}) >= count
 
 
-def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
+def replica_exited(context: StepContext, report: reports.ReplicaExited) -> None:
     """Read the failure cause, outputs and warnings from a replica's exit report, and record the exit."""
     if report.is_stuck:
-        record_stuck_replica(work, report)
-    current = work.state.current(report.attempt)
+        record_stuck_replica(context, report)
+    current = context.state.current(report.attempt)
     if current is None:
-        _discard_stale_exit(work, report.attempt)
+        _discard_stale_exit(context, report.attempt)
         return
     live, task, _, attempt = current
     if not _is_active_rank(attempt, report.rank):
         return
-    _correct_place(work, report.attempt, current, report.rank, report.place)
+    _correct_place(context, report.attempt, current, report.rank, report.place)
 
     spec = task.vertex_of(report.attempt.item).spec
     replica_spec = spec  # With gang roles, each role has its own settings.
-    tail_bytes = work.state.limits.tail_bytes
+    tail_bytes = context.state.limits.tail_bytes
     cause = _cause_of(report, attempt, tail_bytes)
     if spec.gang.roles:
         cause = _role_failure(report, spec, attempt, cause, tail_bytes)
         replica_spec = role_task(spec, spec.gang.role_of(report.rank))
     if cause is not None:
-        cause = _with_log_details(work, report, replica_spec, cause)
+        cause = _with_log_details(context, report, replica_spec, cause)
     elif report.doubts:
         cause = unfollowed_job_cause(live, task, report)
 
@@ -210,7 +210,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
             if report.exit_code == 0:  # Otherwise, Kubernetes may have reported the end of the log as outputs.
                 warnings["roles.outputs"] = wrong_role_warning
         elif cause is None:
-            outputs, warnings, metric_values = _parse_output_file(work, report, replica_spec, attempt)
+            outputs, warnings, metric_values = _parse_output_file(context, report, replica_spec, attempt)
     _add_reported_warnings(warnings, report, has_failed=cause is not None)
     for name in report.artifact_warnings:  # The SDK reports an output that it has discarded there.
         if name in spec.outputs and is_set_by_lower_rank(spec, attempt, name, (report.rank, 0)):
@@ -219,15 +219,15 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         doubts = exit_doubts(report, task.items[report.attempt.item].has_inputs)
         if report.uncaught:
             doubts += crash_doubts(report.uncaught, replica_spec, _may_contain_secrets(report, replica_spec))
-        raise_for_item(work, live, report.attempt, doubts)
+        raise_for_item(context, live, report.attempt, doubts)
     if report.reads or report.named_reads or attempt.reads:
-        note_reads(work, task, attempt, report)
+        note_reads(context, task, attempt, report)
 
-    _replica_ended(work, report, current, cause, outputs, warnings, metric_values)
+    _replica_ended(context, report, current, cause, outputs, warnings, metric_values)
 
 
 def _parse_output_file(
-    work: StepContext, report: reports.ReplicaExited, spec: Task, attempt: Attempt
+    context: StepContext, report: reports.ReplicaExited, spec: Task, attempt: Attempt
 ) -> tuple[dict[str, Any], dict[str, str], MetricValues]:
     """Split a replica's output file into (valid outputs, warnings about invalid outputs, metric values).
 
@@ -239,7 +239,7 @@ def _parse_output_file(
             pair for pair in raw_outputs if not is_set_by_lower_rank(spec, attempt, pair[0], (report.rank, 0))
         ]
     is_text = not report.outputs_are_json
-    outputs, errors = read_outputs(spec, raw_outputs, attempt.outputs, work.state.limits, is_text=is_text)
+    outputs, errors = read_outputs(spec, raw_outputs, attempt.outputs, context.state.limits, is_text=is_text)
     warnings = warnings_of_outputs(errors, hides_values=_may_contain_secrets(report, spec))
     return outputs, warnings, metric_values
 
@@ -280,7 +280,7 @@ def _role_failure(
     return with_unready_log(attempt, report.rank, failure, tail)
 
 
-def _with_log_details(work: StepContext, report: reports.ReplicaExited, spec: Task, cause: Cause) -> Cause:
+def _with_log_details(context: StepContext, report: reports.ReplicaExited, spec: Task, cause: Cause) -> Cause:
     """Add the error line from a failed replica's log to its cause, and recognize GPU errors.
 
     `cause.tail` is the end of the log, and the kind `error` means that nothing more specific is known yet. If the log
@@ -288,7 +288,7 @@ def _with_log_details(work: StepContext, report: reports.ReplicaExited, spec: Ta
     """
     may_leak = _may_contain_secrets(report, spec)
     if cause.kind == "error" and spec.resources.gpu_count:
-        line = gpu_error_line(cause.tail, work.state.policy)
+        line = gpu_error_line(cause.tail, context.state.policy)
         if line:
             message = cause.message if may_leak else f"{cause.message}: {line}"
             cause = replace(cause, kind="gpu-error", message=message)
@@ -311,29 +311,29 @@ def warnings_of_outputs(errors: Mapping[str, OutputError], hides_values: bool = 
     return warnings
 
 
-def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
+def launch_failed(context: StepContext, report: reports.LaunchFailed) -> None:
     """Record a replica that the runtime could not start as having exited with code -1."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
-        _discard_stale_exit(work, report.attempt)
+        _discard_stale_exit(context, report.attempt)
         return
     _, task, _, attempt = current
     if not _is_active_rank(attempt, report.rank):
         return
-    _correct_place(work, report.attempt, current, report.rank, report.place)
+    _correct_place(context, report.attempt, current, report.rank, report.place)
 
-    message = report.message[: work.state.limits.tail_bytes]
+    message = report.message[: context.state.limits.tail_bytes]
     node = attempt.places[report.rank].node
-    hint = report.hint[: work.state.limits.tail_bytes]
+    hint = report.hint[: context.state.limits.tail_bytes]
     cause: Cause | None = Cause(_cause_kind(report.kind), message, rank=report.rank, node=node, hint=hint)
     gang = task.vertex_of(report.attempt.item).spec.gang
     if gang.roles:
         cause = failure_of(gang, attempt, report.rank, cause, at_ms=0, tail="")  # It has no exit time or log.
-    _replica_ended(work, report, current, cause, outputs={}, warnings={}, metric_values={})
+    _replica_ended(context, report, current, cause, outputs={}, warnings={}, metric_values={})
 
 
 def _replica_ended(
-    work: StepContext,
+    context: StepContext,
     report: reports.ReplicaExited | reports.LaunchFailed,
     current: AttemptLookup,
     cause: Cause | None,
@@ -354,7 +354,7 @@ def _replica_ended(
         if outputs or warnings or metric_values:
             changes = _changed_inputs(report) if cause is None else None
             rank = (report.rank, 0) if report.rank else None
-            work.emit(
+            context.emit(
                 ev.OutputsSet(report.attempt, outputs, warnings or None, metric_values or None, changes, rank=rank)
             )
             # The attempt now holds the outputs and warnings, so `AttemptEnded` need not repeat them.
@@ -363,17 +363,19 @@ def _replica_ended(
         failed_at_ms = _failure_time_ms(spec, attempt, cause, root_cause, report.at_ms)
         status = _exit_status(report)
         evidence = new_evidence(spec.gang, attempt, report.rank, status, cause, report.at_ms)
-        exited_at_ms = exit_time_ms(work, report, attempt)
-        work.emit(
+        exited_at_ms = exit_time_ms(context, report, attempt)
+        context.emit(
             ev.ReplicaEnded(report.attempt, report.rank, status, root_cause, failed_at_ms, evidence, exited_at_ms)
         )
         if cause is not None:
-            note_missing_dumps(work, report.attempt, attempt, cause)
+            note_missing_dumps(context, report.attempt, attempt, cause)
 
         if len(attempt.exited) < replica_count:
-            _stop_gang_if_decided(work, report.attempt, item, attempt, report.rank, cause, spec)
+            _stop_gang_if_decided(context, report.attempt, item, attempt, report.rank, cause, spec)
             if item.state == "launching" and _have_started(attempt, replica_count):
-                work.emit(ev.AttemptRunning(report.attempt))  # This exit stands in for the last missing start report.
+                context.emit(
+                    ev.AttemptRunning(report.attempt)
+                )  # This exit stands in for the last missing start report.
             return
 
     outcome, attempt_cause = _outcome(root_cause or attempt.stop_cause, cause, replica_count)
@@ -384,14 +386,14 @@ def _replica_ended(
     all_metric_values = attempt.metric_values or metric_values  # A gang has collected its values in the attempt.
     rejected = _current_warnings(attempt, outputs, warnings) if warnings or attempt.warnings else warnings
     if outcome == "succeeded" and all_metric_values:
-        outputs, warnings = _with_metric_outputs(work, spec, attempt, outputs, warnings, all_metric_values)
+        outputs, warnings = _with_metric_outputs(context, spec, attempt, outputs, warnings, all_metric_values)
     if outcome == "succeeded" and rejected:
-        unset_replaced_outputs(work, report.attempt, attempt, rejected)
+        unset_replaced_outputs(context, report.attempt, attempt, rejected)
         all_outputs = {**attempt.outputs, **outputs}
         if (loss := lost_output_cause(live, spec, all_outputs, rejected)) is not None:
-            keep_artifacts(work, live, report.attempt, all_outputs)
+            keep_artifacts(context, live, report.attempt, all_outputs)
             outcome, attempt_cause = "failed", loss
-    _end_attempt(work, report, current, spec, outcome, attempt_cause, outputs, warnings)
+    _end_attempt(context, report, current, spec, outcome, attempt_cause, outputs, warnings)
 
 
 def _new_root_cause(spec: Task, attempt: Attempt, cause: Cause | None, exited_at_ms: int) -> Cause | None:
@@ -446,7 +448,7 @@ def _exit_status(report: reports.ReplicaExited | reports.LaunchFailed) -> int:
 
 
 def _with_metric_outputs(
-    work: StepContext,
+    context: StepContext,
     spec: Task,
     attempt: Attempt,
     outputs: dict[str, Any],
@@ -459,13 +461,13 @@ def _with_metric_outputs(
     """
     already_set = {**attempt.outputs, **outputs}
     rejected_names = {*warnings, *(attempt.warnings or ())}  # The program set these too, but to invalid values.
-    limits = work.state.limits
+    limits = context.state.limits
     metric_outputs, metric_warnings = outputs_from_metrics(spec, metric_values, already_set, rejected_names, limits)
     return {**outputs, **metric_outputs}, {**warnings, **metric_warnings}
 
 
 def _end_attempt(
-    work: StepContext,
+    context: StepContext,
     report: reports.ReplicaExited | reports.LaunchFailed,
     current: AttemptLookup,
     spec: Task,
@@ -483,18 +485,20 @@ def _end_attempt(
     # A failed launch comes without measurements.
     metrics: dict[str, Any] = report.metrics if isinstance(report, reports.ReplicaExited) else {}
     usage = report.use if isinstance(report, reports.ReplicaExited) else None
-    exited_at_ms = late_exit_ms(work, attempt.exited_at_ms or exit_time_ms(work, report, attempt))
+    exited_at_ms = late_exit_ms(context, attempt.exited_at_ms or exit_time_ms(context, report, attempt))
 
     early_error: EarlyError | None = None
     if outcome == "succeeded":
-        if work.state.streaks.error_at_ms or work.state.streaks.hosts:  # A success can end a streak of early errors.
-            note_working(work, attempt_id, attempt)
+        if (
+            context.state.streaks.error_at_ms or context.state.streaks.hosts
+        ):  # A success can end a streak of early errors.
+            note_working(context, attempt_id, attempt)
         output_warnings = _all_warnings(attempt, spec, outputs, warnings)
         final_warnings = with_lost_progress(output_warnings, item, attempt, outcome)
         # An attempt that may have resumed from a checkpoint does not show how long the whole task takes.
         is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
         changes = attempt.changed_inputs if len(attempt.places) > 1 else _changed_inputs(report)
-        work.emit(
+        context.emit(
             ev.AttemptEnded(
                 attempt_id,
                 outcome,
@@ -512,11 +516,11 @@ def _end_attempt(
     else:
         if spec.stored_on_failure:
             # A replica that succeeded before the stop reached it reported its `store_on_failure` artifacts as outputs.
-            record_artifacts(work, attempt_id, spec.gang.lead_rank, {**attempt.outputs, **outputs})
-        if cause is not None and (early_error := note_failure(work, attempt_id, attempt, cause)) is not None:
+            record_artifacts(context, attempt_id, spec.gang.lead_rank, {**attempt.outputs, **outputs})
+        if cause is not None and (early_error := note_failure(context, attempt_id, attempt, cause)) is not None:
             cause = early_error.cause()
         final_warnings = with_lost_progress({}, item, attempt, outcome)
-        work.emit(
+        context.emit(
             ev.AttemptEnded(
                 attempt_id,
                 outcome,
@@ -527,11 +531,11 @@ def _end_attempt(
                 use=usage,
                 gpu_models=attempt.models,
                 exited_at_ms=exited_at_ms,
-                lost_ms=lost_by_preemption_ms(spec, item, attempt, cause, exited_at_ms or work.now_ms),
+                lost_ms=lost_by_preemption_ms(spec, item, attempt, cause, exited_at_ms or context.now_ms),
             )
         )
 
-    _update_node_health(work, attempt_id, attempt, outcome, cause)
+    _update_node_health(context, attempt_id, attempt, outcome, cause)
     if early_error is not None:
         early_error.respond()
 
@@ -559,30 +563,36 @@ def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warning
 
 
 def _update_node_health(
-    work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
+    context: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
 ) -> None:
     """Record what an attempt's outcome says about the health of its nodes.
 
     An infrastructure failure can count against a node, and repeated failures quarantine it: it gets no work for a
     while. It is then on probation until a successful attempt proves that it works.
     """
-    health = work.state.health
+    health = context.state.health
     if outcome == "succeeded" and health.marks:  # `marks` is empty if no node has a health record.
         for node in proven_nodes(health, attempt):
-            work.emit(ev.NodeProven(node, attempt_id))
+            context.emit(ev.NodeProven(node, attempt_id))
     elif cause is not None:
         node = blamed_node(health, attempt, cause)
         if node:
-            work.emit(ev.NodeFailed(node, cause.kind, attempt_id))
+            context.emit(ev.NodeFailed(node, cause.kind, attempt_id))
         if cause.hang is not None and cause.hang.kind == "awaited":
-            work.emit(ev.NodeAwaited(cause.hang.node, attempt_id))
+            context.emit(ev.NodeAwaited(cause.hang.node, attempt_id))
 
-    if work.state.failures.nodes or health.marks:  # Some node has a history of failures.
-        review_hardware(work, attempt_id, attempt, outcome, cause)  # This decides on quarantines.
+    if context.state.failures.nodes or health.marks:  # Some node has a history of failures.
+        review_hardware(context, attempt_id, attempt, outcome, cause)  # This decides on quarantines.
 
 
 def _stop_gang_if_decided(
-    work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
+    context: StepContext,
+    attempt_id: AttemptId,
+    item: Item,
+    attempt: Attempt,
+    rank: int,
+    cause: Cause | None,
+    spec: Task,
 ) -> None:
     """Stop a gang's remaining replicas if the exit of the replica `rank` decides the attempt's outcome.
 
@@ -591,19 +601,19 @@ def _stop_gang_if_decided(
     """
     if attempt.stop_cause is not None:  # The outcome was decided earlier.
         if spec.gang.roles:  # Services may have been left running so that this replica could save a checkpoint.
-            stop_spared_services(work, attempt_id, spec, item, attempt, rank)
+            stop_spared_services(context, attempt_id, spec, item, attempt, rank)
         return
     if item.state not in ("launching", "running"):
         return
 
     if cause is not None:
-        work.emit(ev.AttemptStopping(attempt_id, cause, work.stop_grace_ms(spec)))
+        context.emit(ev.AttemptStopping(attempt_id, cause, context.stop_grace_ms(spec)))
     elif rank == 0 and spec.gang.success == "leader":
         done = Cause("leader-done", "rank 0 succeeded", rank=0, exit_code=0)
-        work.emit(ev.AttemptStopping(attempt_id, done, work.stop_grace_ms(spec)))
+        context.emit(ev.AttemptStopping(attempt_id, done, context.stop_grace_ms(spec)))
     elif spec.gang.roles and has_succeeded(spec.gang, attempt):
         done = Cause("leader-done", "the gang roles that are not services succeeded", rank=rank, exit_code=0)
-        work.emit(ev.AttemptStopping(attempt_id, done, work.stop_grace_ms(spec)))
+        context.emit(ev.AttemptStopping(attempt_id, done, context.stop_grace_ms(spec)))
 
 
 def _outcome(stop_cause: Cause | None, last_failure: Cause | None, replica_count: int) -> tuple[Outcome, Cause | None]:
@@ -662,16 +672,16 @@ def _truncate_tail(tail: str, limit_bytes: int) -> str:
 # ------------------------------------------------------------------------------------------------ other reports
 
 
-def poked(work: StepContext, report: reports.Poke) -> None:
+def poked(context: StepContext, report: reports.Poke) -> None:
     """Do nothing. A `Poke` is an empty input that only makes the state machine run and continue postponed work."""
 
 
-def records_queued(work: StepContext, report: reports.RecordsQueued) -> None:
+def records_queued(context: StepContext, report: reports.RecordsQueued) -> None:
     """Only respond. The daemon sends this input to get a commit, to which it adds its own data, such as secrets."""
-    work.answer(None)
+    context.answer(None)
 
 
-def _discard_stale_exit(work: StepContext, attempt: AttemptId) -> None:
+def _discard_stale_exit(context: StepContext, attempt: AttemptId) -> None:
     """Count a stale report of a replica's end, and tell the runtime that the attempt's outcome is already recorded."""
-    work.state.stale_count += 1
-    work.effect(effects.Settled(attempt))
+    context.state.stale_count += 1
+    context.effect(effects.Settled(attempt))

@@ -7,12 +7,12 @@ from ffd.core.events import ScheduledRunOmitted, SchedulePaused, ScheduleTaken
 from ffd.core.handlers.step_context import StepContext
 
 
-def report_schedule(work: StepContext, command: ReportSchedule) -> None:
+def report_schedule(context: StepContext, command: ReportSchedule) -> None:
     subject = command.project, command.schedule, command.owner
     if command.what == "paused":
-        work.emit(SchedulePaused(*subject, command.by, command.why))
+        context.emit(SchedulePaused(*subject, command.by, command.why))
     elif command.what in ("skipped", "missed", "refused"):
-        work.emit(ScheduledRunOmitted(*subject, command.what, command.why))
+        context.emit(ScheduledRunOmitted(*subject, command.what, command.why))
     else:
-        work.emit(ScheduleTaken(*subject, command.by, command.what))
-    work.answer(ScheduleReported())
+        context.emit(ScheduleTaken(*subject, command.by, command.what))
+    context.answer(ScheduleReported())

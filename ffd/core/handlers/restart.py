@@ -40,7 +40,7 @@ from ffd.core.handlers.step_context import StepContext
 from ffd.core.handlers.submit import cluster_warnings
 from ffd.core.model import TERMINAL, AttemptId, Cause, Item
 from ffd.core.packed_env import shell_settings
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.roles import role_tasks
 from ffd.core.scheduler.fit.feasibility import unschedulable_reason
 from ffd.core.scheduler.recovery_holds import restart_keeps_nodes
@@ -69,18 +69,18 @@ NOT_HELD: Final = 0  # the end time of a hold if the task gives up its nodes at 
 Items = dict[AttemptId, Item]  # by the ID of each item's latest attempt
 
 
-def restart(work: StepContext, command: Restart) -> None:
+def restart(context: StepContext, command: Restart) -> None:
     """Stop a task's attempts and run them again, with an updated workflow file if the command has one.
 
     With `command.pause`, also suspend the workflow, so that the task waits for `ffd resume`. A nonzero
     `command.if_round` refuses the command if the workflow has been retried since the client looked at it.
     """
-    live = target_workflow(work, command, command.workflow, command.if_round)
+    live = target_workflow(context, command, command.workflow, command.if_round)
     if live is None:
         return
     if _only_takes_edits(live, command):  # The daemon stores the files when the command succeeds.
-        remember_key(work, command, live)
-        work.answer(Restarted(live.row.id, live.row.handle, live.row.state, task=command.task))
+        remember_key(context, command, live)
+        context.answer(Restarted(live.row.id, live.row.handle, live.row.state, task=command.task))
         return
 
     try:
@@ -89,29 +89,29 @@ def restart(work: StepContext, command: Restart) -> None:
         review: RestartReview | None = None
         if command.spec is not None:
             review = review_restart(live, command, command.spec)
-            _check_update(work.state, live, command, review)
+            _check_update(context.state, live, command, review)
         resets_queue = restart_resets_queue(live, command, () if review is None else review.diff.changed)
         for task in _next_definitions(live, review, items):
-            _check_can_start(work.state, live, command, task)
+            _check_can_start(context.state, live, command, task)
         if review is not None:
             unfinished = {name for name, each in live.tasks.items() if each.row.state not in TERMINAL}
             updated = replace(live.row, params=review.diff.params)
-            claim_directories(work.state, updated, review.diff.dag, unfinished, command.checkpoint_aliases)
+            claim_directories(context.state, updated, review.diff.dag, unfinished, command.checkpoint_aliases)
     except Refusal as refusal:
-        work.answer(refusal)
+        context.answer(refusal)
         return
 
-    response = _apply_restart(work, live, command, items, review)
+    response = _apply_restart(context, live, command, items, review)
     if resets_queue:
-        work.emit(ev.WorkQueueReset(live.row.id, command.task))
+        context.emit(ev.WorkQueueReset(live.row.id, command.task))
         warning = f"the work queue of {command.task} starts over, because its code or parameters changed"
         response = replace(response, warnings=(*response.warnings, warning))
-    remember_key(work, command, live)
-    work.answer(response)
+    remember_key(context, command, live)
+    context.answer(response)
 
 
 def _apply_restart(
-    work: StepContext, live: LiveWorkflow, command: Restart, items: Items, review: RestartReview | None
+    context: StepContext, live: LiveWorkflow, command: Restart, items: Items, review: RestartReview | None
 ) -> Restarted:
     """Emit the events of a restart that has passed all checks, and return the response for the client.
 
@@ -124,14 +124,14 @@ def _apply_restart(
     new_task = old_task if review is None else review.diff.dag.tasks[name]
 
     # Predict the consequences for the user before the events change the state.
-    warnings = list(_restart_warnings(work, live, command, items))
+    warnings = list(_restart_warnings(context, live, command, items))
     hold_ends_ms: list[int] = []
     for attempt in items:
         next_task = live.spec_of(name, attempt.item) if review is None else new_task
-        hold_ends_ms.append(restart_keeps_nodes(work.state, live, attempt, next_task, pauses=command.pause))
+        hold_ends_ms.append(restart_keeps_nodes(context.state, live, attempt, next_task, pauses=command.pause))
     held_until_ms = min(hold_ends_ms, default=NOT_HELD)
     spent = live.tenant.spent_budget
-    if spent is not None and any(ask_of(task).has_gpus for task in _next_definitions(live, review, items)):
+    if spent is not None and any(task_request(task).has_gpus for task in _next_definitions(live, review, items)):
         held_until_ms = NOT_HELD
         warnings.append(spent.warning())
     elif needs_other_gpus(old_task.resources, new_task.resources):
@@ -141,11 +141,11 @@ def _apply_restart(
         warnings.append(f"{name} has no recovery hold left, so it returns to the queue")
 
     for attempt in items:
-        hold_for_restart(work, attempt, command.without)
+        hold_for_restart(context, attempt, command.without)
     if command.pause and row.state != "suspended":
-        work.emit(ev.WorkflowSuspended(row.id, command.by, stops_clocks=True))
+        context.emit(ev.WorkflowSuspended(row.id, command.by, stops_clocks=True))
     is_paused = row.state == "suspended"
-    work.emit(ev.TaskRestarted(row.id, name, command.item, command.by, command.without, is_paused=is_paused))
+    context.emit(ev.TaskRestarted(row.id, name, command.item, command.by, command.without, is_paused=is_paused))
 
     if review is not None:
         warnings += review_warnings(live, name, review)
@@ -153,13 +153,13 @@ def _apply_restart(
         warnings += update_warnings(live, review.diff.dag.spec, command)
         unfinished = {each for each, task in live.tasks.items() if task.row.state not in TERMINAL}
         mixed = mixed_code_doubts(live, review.older_code, unfinished, has_new_code(row, command))
-        _switch_definition(work, live, command, review)
+        _switch_definition(context, live, command, review)
         for doubt in mixed:
-            raise_doubt(work, live, doubt)
-        raise_for_submission(work, live, command.doubts)
+            raise_doubt(context, live, doubt)
+        raise_for_submission(context, live, command.doubts)
         finished = {each for each, task in live.tasks.items() if task.row.state in TERMINAL}
-        warnings += cluster_warnings(work.state, live.dag, row.project, finished)
-    _interrupt_items(work, command, items, grace_ms=work._program_grace_ms(old_task))
+        warnings += cluster_warnings(context.state, live.dag, row.project, finished)
+    _interrupt_items(context, command, items, grace_ms=context._program_grace_ms(old_task))
 
     return Restarted(
         workflow=row.id,
@@ -174,17 +174,17 @@ def _apply_restart(
     )
 
 
-def _interrupt_items(work: StepContext, command: Restart, items: Items, grace_ms: int) -> None:
+def _interrupt_items(context: StepContext, command: Restart, items: Items, grace_ms: int) -> None:
     """Stop the items' active attempts, which get `grace_ms` to exit. Queue at once each item that waits to retry."""
     cause = Cause("preempted", f"restarted by {command.by or 'an unnamed user'}", reason="restart")
     for attempt, item in items.items():
         if item.state == "backoff":
-            work.emit(ev.ItemReady(attempt))
+            context.emit(ev.ItemReady(attempt))
         elif item.state in ("launching", "running"):
-            work.emit(ev.AttemptStopping(attempt, cause, grace_ms))
+            context.emit(ev.AttemptStopping(attempt, cause, grace_ms))
 
 
-def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, review: RestartReview) -> None:
+def _switch_definition(context: StepContext, live: LiveWorkflow, command: Restart, review: RestartReview) -> None:
     """Switch the workflow to the updated definition, and set the timers of its pending items again."""
     diff = review.diff
     task = live.tasks[command.task]
@@ -192,12 +192,12 @@ def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, 
         # The update may change the task's timeouts. An item in backoff keeps the timer that starts its retry.
         for index, item in enumerate(task.items):
             if item.state != "backoff" and item.state not in TERMINAL:
-                work.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, index, item.number)))
+                context.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, index, item.number)))
 
     # Both lists name tasks whose results are kept although their code (`older_code`) or inputs (`outdated_items`) have
     # changed. Flag these tasks, and every task that builds on their results.
     outdated_tasks = with_downstream(diff.dag, (*review.older_code, *review.outdated_items))
-    work.emit(
+    context.emit(
         ev.WorkflowUpdated(
             workflow=live.row.id,
             task=command.task,
@@ -217,9 +217,9 @@ def _switch_definition(work: StepContext, live: LiveWorkflow, command: Restart, 
         )
     )
 
-    work.contents.clear()  # The cached contents of `files` were rendered from the old definition.
-    check_workflow_feasibility(work, live)
-    watch_all(work, live)  # Sets the timers from the new definition.
+    context.contents.clear()  # The cached contents of `files` were rendered from the old definition.
+    check_workflow_feasibility(context, live)
+    watch_all(context, live)  # Sets the timers from the new definition.
 
 
 # --------------------------------------------------------------------------------------------------------------- checks
@@ -420,7 +420,7 @@ def _update_warnings(old: Task, new: Task) -> Iterator[str]:
         yield f"{new.name} has no `retry`, so it loses its nodes if the new version fails"
 
 
-def _restart_warnings(work: StepContext, live: LiveWorkflow, command: Restart, items: Items) -> Iterator[str]:
+def _restart_warnings(context: StepContext, live: LiveWorkflow, command: Restart, items: Items) -> Iterator[str]:
     """Yield warnings about what the user may not expect of this restart, such as starting over without a checkpoint."""
     name = command.task
     attempts = [item.live for item in items.values() if item.live is not None]
@@ -436,5 +436,5 @@ def _restart_warnings(work: StepContext, live: LiveWorkflow, command: Restart, i
     # A restart does not reset the project's limit on run time.
     time_limited = [attempt for attempt in attempts if attempt.max_run_ms and not attempt.stop_cause]
     if time_limited:
-        seconds_left = min([run_time_left_ms(attempt, work.now_ms) for attempt in time_limited]) // 1000
+        seconds_left = min([run_time_left_ms(attempt, context.now_ms) for attempt in time_limited]) // 1000
         yield f"{duration_text(seconds_left * 1000)} of the project's maximum run time is left"

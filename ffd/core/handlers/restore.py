@@ -28,32 +28,32 @@ MIN_WORKFLOW = 1_000_000_001
 RESTORED = Cause("preempted", "the database was restored from a backup", reason="restore")  # uses no retry
 
 
-def commits_lost(work: StepContext, report: _CommitsLost) -> None:
+def commits_lost(context: StepContext, report: _CommitsLost) -> None:
     """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes."""
-    state = work.state
+    state = context.state
     if report.store_id and state.store_identity is None:
         # The restored database has no ID yet. The runtime needs one to mark the replicas that belong to it.
-        work.emit(ev.StoreIdentified(report.store_id, first_workflow=state.next_workflow))
+        context.emit(ev.StoreIdentified(report.store_id, first_workflow=state.next_workflow))
 
     active = list(state.active_attempts())
-    _skip_used_numbers(work, report, [attempt_id.attempt for attempt_id, _, _ in active])
-    _rerun_uncertain_attempts(work, active, known_to_runtime=set(report.held))
+    _skip_used_numbers(context, report, [attempt_id.attempt for attempt_id, _, _ in active])
+    _rerun_uncertain_attempts(context, active, known_to_runtime=set(report.held))
 
 
-def _skip_used_numbers(work: StepContext, report: _CommitsLost, active_attempt_numbers: list[int]) -> None:
+def _skip_used_numbers(context: StepContext, report: _CommitsLost, active_attempt_numbers: list[int]) -> None:
     """Move the counters for workflow IDs, run numbers and attempt numbers past all values that may have been used.
 
     For each counter, take the highest value known inside the database (`state`) or outside it (`report`), and add a
     safety margin. Afterwards, run numbers start at `first_number`, and attempt numbers above `attempt_floor`.
     """
-    state = work.state
+    state = context.state
     next_workflow = max(state.next_workflow, report.next_workflow)
     highest_run = max(report.run_number, state.first_number - 1, *state.numbers.values())
     highest_attempt = max(report.attempt_number, state.attempt_floor, *active_attempt_numbers, 0)
-    work.emit(
+    context.emit(
         ev.NumbersSkipped(
             # The time in milliseconds grows faster than workflow IDs, so it also exceeds the IDs that left no trace.
-            next_workflow=max(next_workflow + MARGIN_COUNT, MIN_WORKFLOW, work.now_ms),
+            next_workflow=max(next_workflow + MARGIN_COUNT, MIN_WORKFLOW, context.now_ms),
             first_number=_next_block(highest_run) + 1,
             attempt_floor=_next_block(highest_attempt),
             survivors=None,  # All items keep their checkpoint directories.
@@ -63,7 +63,7 @@ def _skip_used_numbers(work: StepContext, report: _CommitsLost, active_attempt_n
 
 
 def _rerun_uncertain_attempts(
-    work: StepContext, active: list[tuple[AttemptId, Attempt, LiveWorkflow]], known_to_runtime: set[AttemptId]
+    context: StepContext, active: list[tuple[AttemptId, Attempt, LiveWorkflow]], known_to_runtime: set[AttemptId]
 ) -> None:
     """Make the `active` attempts run again if the lost commits may have contained their results.
 
@@ -75,12 +75,12 @@ def _rerun_uncertain_attempts(
         if running.stop_cause is not None:
             continue
         if attempt not in known_to_runtime:
-            ran_until_ms = late_exit_ms(work, work.state.unconfirmed.get(attempt, work.now_ms))
-            work.emit(
+            ran_until_ms = late_exit_ms(context, context.state.unconfirmed.get(attempt, context.now_ms))
+            context.emit(
                 ev.AttemptEnded(attempt, "failed", RESTORED, {}, gpu_models=running.models, exited_at_ms=ran_until_ms)
             )
         elif running.outputs or live.tasks[attempt.task].row.work_queue is not None:
-            work.emit(ev.AttemptStopping(attempt, RESTORED, work.stop_grace_ms(live.dag.tasks[attempt.task])))
+            context.emit(ev.AttemptStopping(attempt, RESTORED, context.stop_grace_ms(live.dag.tasks[attempt.task])))
 
 
 def _next_block(highest: int) -> int:

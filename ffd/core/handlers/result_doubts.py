@@ -73,7 +73,7 @@ def ranked_output(live: LiveWorkflow) -> tuple[str, str]:
     return task, output
 
 
-def check_trials_differ(work: StepContext, live: LiveWorkflow, name: str) -> None:
+def check_trials_differ(context: StepContext, live: LiveWorkflow, name: str) -> None:
     """Raise a doubt if the run ranks the trials of a task that has ended, and they all have the same value."""
     ranked_task, output = ranked_output(live)
     if ranked_task != name:
@@ -84,4 +84,4 @@ def check_trials_differ(work: StepContext, live: LiveWorkflow, name: str) -> Non
             f"all {len(values)} ranked trials have the same {output} ({values[0]}), so none is better than another; "
             "check that the program uses the swept values, and that it does not resume from an old checkpoint"
         )
-        raise_doubt(work, live, new_doubt("equal_trials", text, name))
+        raise_doubt(context, live, new_doubt("equal_trials", text, name))

@@ -32,29 +32,29 @@ def next_number(state: State, command: Submit) -> int | Refusal:
     return max(last + 1, state.first_number)  # A restore raises `first_number` above the lost runs.
 
 
-def names_found(work: StepContext, report: _NamesFound) -> None:
+def names_found(context: StepContext, report: _NamesFound) -> None:
     """Raise the last run numbers in memory to the numbers in the report, which are keyed by `project/name`.
 
     The daemon sends this report when it finds workflows in the archive, so that their numbers are not used again.
     Respond with a `Refusal` if names have been unloaded since the daemon read the numbers.
     """
-    state = work.state
+    state = context.state
     if report.unload_count != state.unload_count:
-        work.answer(Refusal("the last run numbers must be read again", code="conflict", field=OUTDATED_FIELD))
+        context.answer(Refusal("the last run numbers must be read again", code="conflict", field=OUTDATED_FIELD))
         return
     higher = {label: number for label, number in report.numbers.items() if number > state.numbers.get(label, 0)}
     if higher:
-        work.emit(RunNumbersFound(higher))
-    work.answer(None)
+        context.emit(RunNumbersFound(higher))
+    context.answer(None)
 
 
-def unload_names(work: StepContext, report: _TooManyNames) -> None:
+def unload_names(context: StepContext, report: _TooManyNames) -> None:
     """Remove up to `report.count` of the least recently used workflow names from memory.
 
     Among these names, each project keeps the name with the highest run number. The core therefore still knows every
     project and the highest run number, which it needs to avoid reusing numbers after a data loss.
     """
-    last_numbers = work.state.numbers  # by label (`project/name`), least recently used first
+    last_numbers = context.state.numbers  # by label (`project/name`), least recently used first
     candidates = list(islice(last_numbers, report.count))
 
     highest_by_project: dict[str, str] = {}
@@ -67,5 +67,5 @@ def unload_names(work: StepContext, report: _TooManyNames) -> None:
     to_keep = set(highest_by_project.values())
     to_unload = tuple(label for label in candidates if label not in to_keep)
     if to_unload:
-        work.emit(NamesUnloaded(to_unload, work.state.unload_count + 1))
-    work.answer(None)
+        context.emit(NamesUnloaded(to_unload, context.state.unload_count + 1))
+    context.answer(None)

@@ -22,45 +22,47 @@ from ffd.core.model import Attempt
 TOLERANCE_MS: Final = 2_000  # Kubernetes and Slurm give whole seconds, and any report takes a moment.
 
 
-def term_began(work: StepContext, report: reports._TermBegan) -> None:
+def term_began(context: StepContext, report: reports._TermBegan) -> None:
     """Note until when each active attempt is known to have run. It stays unconfirmed until a replica is found alive."""
-    for attempt_id, attempt, live in work.state.active_attempts():
+    for attempt_id, attempt, live in context.state.active_attempts():
         item = live.tasks[attempt_id.task].items[attempt_id.item]
         saved_at_ms = attempt.saves.last_at_ms if attempt.saves else 0
         times_ms = (report.alive_at_ms, item.since_at_ms, attempt.saved_at_ms, attempt.value_done_at_ms, saved_at_ms)
-        work.state.unconfirmed[attempt_id] = max(times_ms)
+        context.state.unconfirmed[attempt_id] = max(times_ms)
 
 
-def confirm_running(work: StepContext, report: reports.ReplicaStarted) -> None:
+def confirm_running(context: StepContext, report: reports.ReplicaStarted) -> None:
     """Count an attempt's time up to the present again, because one of its replicas is alive."""
-    if work.state.unconfirmed.pop(report.attempt, None) is not None:
-        work.state.tenancy.budget_schedule.due_at_ms = 0
+    if context.state.unconfirmed.pop(report.attempt, None) is not None:
+        context.state.tenancy.budget_schedule.due_at_ms = 0
 
 
-def exit_time_ms(work: StepContext, report: reports.ReplicaExited | reports.LaunchFailed, attempt: Attempt) -> int:
+def exit_time_ms(context: StepContext, report: reports.ReplicaExited | reports.LaunchFailed, attempt: Attempt) -> int:
     """Return when a replica ended, by the leader's clock. The result is between the attempt's admission and now."""
     has_status = isinstance(report, reports.ReplicaExited) and (report.exit_code >= 0 or report.signal > 0)
-    if not has_status and report.attempt in work.state.unconfirmed:
-        return min(work.state.unconfirmed[report.attempt], work.now_ms)  # `at_ms` is only when the loss was noticed.
+    if not has_status and report.attempt in context.state.unconfirmed:
+        return min(
+            context.state.unconfirmed[report.attempt], context.now_ms
+        )  # `at_ms` is only when the loss was noticed.
 
-    at_ms = report.at_ms + max(0, work.state.clock_steps_ms)  # The runtime's clock may not have followed the steps.
+    at_ms = report.at_ms + max(0, context.state.clock_steps_ms)  # The runtime's clock may not have followed the steps.
     is_plausible = report.at_ms > 0 and at_ms >= attempt.admitted_at_ms - TOLERANCE_MS
-    if not is_plausible or at_ms >= work.now_ms - TOLERANCE_MS:
-        return work.now_ms
+    if not is_plausible or at_ms >= context.now_ms - TOLERANCE_MS:
+        return context.now_ms
     return max(at_ms, attempt.admitted_at_ms)
 
 
-def late_exit_ms(work: StepContext, exited_at_ms: int) -> int:
+def late_exit_ms(context: StepContext, exited_at_ms: int) -> int:
     """Return the value for `AttemptEnded.exited_at_ms`, which is 0 unless the leader learned of the exit late."""
-    return exited_at_ms if exited_at_ms < work.now_ms - TOLERANCE_MS else 0
+    return exited_at_ms if exited_at_ms < context.now_ms - TOLERANCE_MS else 0
 
 
-def clock_stepped(work: StepContext, report: reports._ClockStepped) -> None:
+def clock_stepped(context: StepContext, report: reports._ClockStepped) -> None:
     """Move the timestamps of all unfinished workflows by the clock's step."""
-    state = work.state
-    work.answer(None)
+    state = context.state
+    context.answer(None)
     state.clock_steps_ms += report.by_ms
     state.unconfirmed = {attempt: at_ms + report.by_ms for attempt, at_ms in state.unconfirmed.items()}
     for workflow, live in state.workflows.items():
         if not live.row.ended_at_ms:
-            work.emit(ev.ClockStepped(workflow, report.by_ms))
+            context.emit(ev.ClockStepped(workflow, report.by_ms))

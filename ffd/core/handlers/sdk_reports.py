@@ -10,21 +10,21 @@ from ffd.core.workflow.outputs import FIRST_RANK, is_set_by_lower_rank, read_out
 from ffd.errors import Refusal
 
 
-def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None:
+def outputs_reported(context: StepContext, report: reports.OutputsReported) -> None:
     """Record the outputs that a running attempt set through the SDK. Respond with an error, or None on success."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
-        work.refuse_stale()
+        context.refuse_stale()
         return
 
     live, _, _, attempt = current
     spec = live.dag.tasks[report.attempt.task]
     rank = (report.rank, report.process)
     pairs = [pair for pair in report.outputs.items() if not is_set_by_lower_rank(spec, attempt, pair[0], rank)]
-    outputs, errors = read_outputs(spec, pairs, attempt.outputs, work.state.limits, is_text=report.is_text)
+    outputs, errors = read_outputs(spec, pairs, attempt.outputs, context.state.limits, is_text=report.is_text)
     fatal = next((error for error in errors.values() if not error.is_warning), None)
     if fatal is not None:
-        work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
+        context.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
         return
 
     warnings = warnings_of_outputs(errors)
@@ -36,37 +36,39 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
     has_new_rank = any(old_ranks.get(name, FIRST_RANK) != rank for name, _ in pairs)
     corrects_value = any(name in old_warnings and name not in warnings for name in outputs)
     if has_new_output or has_new_warning or has_new_rank or corrects_value:  # A repeated call emits no event.
-        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None, rank=None if rank == FIRST_RANK else rank))
-    work.answer(None)
+        context.emit(
+            ev.OutputsSet(report.attempt, outputs, warnings or None, rank=None if rank == FIRST_RANK else rank)
+        )
+    context.answer(None)
 
 
-def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -> None:
+def checkpoint_reported(context: StepContext, report: reports.CheckpointReported) -> None:
     """Save a checkpoint. The next attempt receives the last acknowledged checkpoint (invariant S25)."""
-    if not work.state.is_live(report.attempt):
-        work.refuse_stale()
+    if not context.state.is_live(report.attempt):
+        context.refuse_stale()
         return
     try:
         size = size_bytes(report.value)
     except ValueError as error:
-        work.answer(Refusal(f"the checkpoint {error}", field="checkpoint"))
+        context.answer(Refusal(f"the checkpoint {error}", field="checkpoint"))
         return
-    limit = work.state.limits.checkpoint_bytes
+    limit = context.state.limits.checkpoint_bytes
     if size > limit:
         message = f"the checkpoint is {size} bytes of JSON, which exceeds limits.checkpoint_bytes ({limit})"
         hint = "write large data to FFD_CHECKPOINT_DIR, and save its path"
-        work.answer(Refusal(message, code="limit", field="limits.checkpoint_bytes", hint=hint))
+        context.answer(Refusal(message, code="limit", field="limits.checkpoint_bytes", hint=hint))
         return
-    work.emit(ev.CheckpointSaved(report.attempt, report.value))
-    work.answer(None)
+    context.emit(ev.CheckpointSaved(report.attempt, report.value))
+    context.answer(None)
 
 
-def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
+def inputs_read(context: StepContext, report: reports.InputsRead) -> None:
     """Record that the program read its parameters and upstream outputs through the SDK, which affects its cache key."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
-        work.refuse_stale()
+        context.refuse_stale()
         return
     _, _, item, _ = current
     if not item.has_inputs:  # Only the first read is recorded.
-        work.emit(ev.InputsRead(report.attempt))
-    work.answer(None)
+        context.emit(ev.InputsRead(report.attempt))
+    context.answer(None)

@@ -26,7 +26,7 @@ from ffd.core.handlers.waits import awaited_runs
 from ffd.core.quota.admission import permanent_quota_block
 from ffd.core.quota.tenant_rules import max_priority, nearest, user_tenant
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.role_request import gang_ask
+from ffd.core.role_request import gang_request
 from ffd.core.scheduler.fit.feasibility import infeasible_reason, missing_gpus_reason, refuse_roles
 from ffd.core.spec import _SBATCH_RESOURCES, WHOLE_MILLIS, Resources, Spec, Task
 from ffd.core.state.apply import State
@@ -40,40 +40,42 @@ NOTHING = Resources()
 WARNINGS_COUNT = 20  # maximum number of distinct resource requests checked for feasibility
 
 
-def submit(work: StepContext, command: Submit) -> None:
+def submit(context: StepContext, command: Submit) -> None:
     """Create a workflow and respond with `Accepted`, or respond with a `Refusal` and change nothing.
 
     If the command repeats an earlier submission's idempotency key, respond with the earlier workflow instead.
     """
-    state = work.state
+    state = context.state
     idempotency_key = key_scope(command)  # empty if the command has none
     if idempotency_key in state.keys:
-        work.answer(_duplicate_response(state, command, idempotency_key))
+        context.answer(_duplicate_response(state, command, idempotency_key))
         return
 
     refusal = _first_refusal(state, command) or awaited_runs.refuse_if_outdated(state, command)
     if refusal is not None:
-        work.answer(refusal)
+        context.answer(refusal)
         return
     run_number = next_number(state, command)
     if isinstance(run_number, Refusal):
-        work.answer(run_number)
+        context.answer(run_number)
         return
     try:
-        shared = _claim_checkpoints(work, command, run_number)
+        shared = _claim_checkpoints(context, command, run_number)
     except Refusal as error:
-        work.answer(error)
+        context.answer(error)
         return
 
     requested_priority = command.spec.priority if command.priority is None else command.priority
     tenant = nearest(state.tenancy, command.project)  # for a new project, its closest existing ancestor
-    workflow = _create_workflow(work, command, run_number, priority=min(requested_priority, max_priority(tenant)))
+    workflow = _create_workflow(context, command, run_number, priority=min(requested_priority, max_priority(tenant)))
     if idempotency_key:
-        work.emit(KeyRemembered(idempotency_key, command.payload_digest, workflow, state.key_slot_for(idempotency_key)))
+        context.emit(
+            KeyRemembered(idempotency_key, command.payload_digest, workflow, state.key_slot_for(idempotency_key))
+        )
     live = state.workflows[workflow]
-    raise_for_submission(work, live, command.doubts)
-    raise_for_submission(work, live, shared)
-    work.emit(WorkflowStarted(workflow, notes_first_attempt=True))
+    raise_for_submission(context, live, command.doubts)
+    raise_for_submission(context, live, shared)
+    context.emit(WorkflowStarted(workflow, notes_first_attempt=True))
 
     dag = state.dags[command.spec_digest]
     fit_warnings, unfit = _fit_warnings(state, dag, command.project, ())
@@ -81,37 +83,37 @@ def submit(work: StepContext, command: Submit) -> None:
     warnings += tuple([doubt.text for doubt in shared])
     warnings += _budget_warnings(tenant, dag.tasks.values())
     warnings += awaited_runs.submission_warnings(live)
-    work.answer(
+    context.answer(
         Accepted(workflow, f"{command.spec.name}.{run_number}", command.project, warnings=warnings, unfit=unfit)
     )
 
 
-def _claim_checkpoints(work: StepContext, command: Submit, run_number: int) -> Doubts:
+def _claim_checkpoints(context: StepContext, command: Submit, run_number: int) -> Doubts:
     """Call `claim_directories` for a workflow that is about to be created."""
     if not has_checkpoint_paths(command.spec):
         return ()
-    state = work.state
+    state = context.state
     dag = state.dags.get(command.spec_digest) if command.draft is None else command.draft.dag
     if dag is None:
         dag = Dag(command.spec)
-    row = planned_row(command, work.now_ms, state.next_workflow, run_number)
+    row = planned_row(command, context.now_ms, state.next_workflow, run_number)
     return claim_directories(state, row, dag, dag.tasks, command.checkpoint_aliases, is_new=True)
 
 
-def _create_workflow(work: StepContext, command: Submit, run_number: int, priority: int) -> int:
+def _create_workflow(context: StepContext, command: Submit, run_number: int, priority: int) -> int:
     """Emit the events that add the submitted workflow to the state, and return its ID.
 
     A large workflow arrives with its DAG and tasks already built (`command.draft`), which keeps this step short.
     `emit` applies each event at once, and takes these objects from `state.prebuilt` instead of building them.
     """
-    state = work.state
+    state = context.state
     spec = command.spec
     state.prebuilt = command.draft
     if command.spec_digest not in state.dags:  # Workflows with the same definition share one stored copy.
-        work.emit(SpecAdded(command.spec_digest, spec))
+        context.emit(SpecAdded(command.spec_digest, spec))
 
     workflow = state.next_workflow
-    work.emit(
+    context.emit(
         WorkflowAccepted(
             workflow=workflow,
             name=spec.name,
@@ -193,7 +195,7 @@ def _fit_warnings(state: State, dag: Dag, project: str, finished: Container[str]
         if not reason and state.nodes:  # Before any nodes are known, it is too early to tell.
             reason = infeasible_reason(state, tasks[0])
             if reason and not unfit:
-                unfit = "gpu-task" if gang_ask(resources, gang).has_gpus else "cpu-task"
+                unfit = "gpu-task" if gang_request(resources, gang).has_gpus else "cpu-task"
         if reason:
             names = some([task.name for task in tasks])
             noun = "tasks" if len(tasks) > 1 else "task"
@@ -214,7 +216,7 @@ def _budget_warnings(tenant: Tenant, tasks: Collection[Task]) -> tuple[str, ...]
     if spent is None:
         return ()
     warnings = []
-    if any(gang_ask(task.resources, task.gang).has_gpus or task.request_fields for task in tasks):
+    if any(gang_request(task.resources, task.gang).has_gpus or task.request_fields for task in tasks):
         warnings.append(spent.warning())
     if any(task.resources == _SBATCH_RESOURCES for task in tasks):
         warnings.append(f"{spent.text()}, but `sbatch` tasks still run, because only Slurm can limit their GPUs")
@@ -223,7 +225,7 @@ def _budget_warnings(tenant: Tenant, tasks: Collection[Task]) -> tuple[str, ...]
 
 def _quota_problem(state: State, tenant: Tenant, task: Task) -> str:
     """Explain why the quotas rule out the task even on an idle cluster. Return "" if they do not."""
-    request = gang_ask(task.resources, task.gang)
+    request = gang_request(task.resources, task.gang)
     fewest_replicas = task.gang.min_replicas or task.gang.replicas
     blocking_quota = permanent_quota_block(state.tenancy, tenant, request, fewest_replicas)
     return "" if blocking_quota is None else blocking_quota.text()

@@ -18,36 +18,36 @@ from ffd.errors import Refusal
 MAX_TAGS = 20  # of one run
 
 
-def set_tag(work: StepContext, command: SetTag) -> None:
+def set_tag(context: StepContext, command: SetTag) -> None:
     """Tag a run and take the tag from the run that had it, in one step, or remove a tag."""
-    live = load_target(work, command)
+    live = load_target(context, command)
     if live is None:
         return
     if refusal := _refuse_change(live.row, command):
-        refuse(work, live, refusal)
+        refuse(context, live, refusal)
         return
     row = live.row
     if command.tag in row.tags and not command.remove:
-        remember_key(work, command, live)
-        work.answer(Tagged(row.id, row.handle, row.state))
-        unload_if_ended(work, live)
+        remember_key(context, command, live)
+        context.answer(Tagged(row.id, row.handle, row.state))
+        unload_if_ended(context, live)
         return
     previous_handle = ""
     if command.holder:
-        previous = load_run(work, command.holder, command.holder_rows)
+        previous = load_run(context, command.holder, command.holder_rows)
         if previous is None:
-            unload_if_ended(work, live)
+            unload_if_ended(context, live)
             return
         previous_handle = previous.handle
-        _remove(work, previous, command)
-        _forget_if_ended(work, previous)
+        _remove(context, previous, command)
+        _forget_if_ended(context, previous)
     if command.remove:
-        _remove(work, live, command)
+        _remove(context, live, command)
     else:
-        work.emit(TagAdded(row.id, command.tag, command.by, previous_handle))
-    remember_key(work, command, live)
-    work.answer(Tagged(row.id, row.handle, row.state, previous=previous_handle))
-    _forget_if_ended(work, live)
+        context.emit(TagAdded(row.id, command.tag, command.by, previous_handle))
+    remember_key(context, command, live)
+    context.answer(Tagged(row.id, row.handle, row.state, previous=previous_handle))
+    _forget_if_ended(context, live)
 
 
 def _refuse_change(row: Workflow, command: SetTag) -> Refusal | None:
@@ -62,13 +62,13 @@ def _refuse_change(row: Workflow, command: SetTag) -> Refusal | None:
     return None
 
 
-def _remove(work: StepContext, live: LiveWorkflow, command: SetTag) -> None:
-    work.emit(TagRemoved(live.row.id, command.tag, command.by))
-    if extension := after_last_tag(live, command, work.now_ms):
+def _remove(context: StepContext, live: LiveWorkflow, command: SetTag) -> None:
+    context.emit(TagRemoved(live.row.id, command.tag, command.by))
+    if extension := after_last_tag(live, command, context.now_ms):
         ttl_ms, periods = extension
-        work.emit(TtlChanged(live.row.id, ttl_ms, command.by, periods))
+        context.emit(TtlChanged(live.row.id, ttl_ms, command.by, periods))
 
 
-def _forget_if_ended(work: StepContext, live: LiveWorkflow) -> None:
+def _forget_if_ended(context: StepContext, live: LiveWorkflow) -> None:
     if live.row.state in TERMINAL:
-        work.emit(WorkflowForgotten(live.row.id))
+        context.emit(WorkflowForgotten(live.row.id))

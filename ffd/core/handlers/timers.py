@@ -26,14 +26,14 @@ from ffd.core.workflow.files.staging import needs_staging
 from ffd.core.workflow.live import LiveWorkflow
 
 
-def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
-    TIMERS[report.timer.kind](work, report)
+def timer_fired(context: StepContext, report: reports.TimerFired) -> None:
+    TIMERS[report.timer.kind](context, report)
 
 
-def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _queue_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Fail an item that is still pending after `timeout.queue`, unless it only waits for other gangs to stop."""
     attempt = report.timer.attempt
-    current = work.state.find(attempt)
+    current = context.state.find(attempt)
     if current is None:
         return
     live, _, item = current
@@ -44,30 +44,30 @@ def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is None:
         return
-    due_at_ms = since_ms + queue_ms + excused_ms(work, live, since_ms)
-    if due_at_ms <= work.now_ms and awaits_victims(work.state, live, attempt):
-        due_at_ms = work.now_ms + VICTIMS_CHECK_MS
-    if _due_or_rearm(work, report.timer, due_at_ms):
+    due_at_ms = since_ms + queue_ms + excused_ms(context, live, since_ms)
+    if due_at_ms <= context.now_ms and awaits_victims(context.state, live, attempt):
+        due_at_ms = context.now_ms + VICTIMS_CHECK_MS
+    if _due_or_rearm(context, report.timer, due_at_ms):
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
-        work.emit(ev.ItemEnded(attempt, "failed", cause))
+        context.emit(ev.ItemEnded(attempt, "failed", cause))
 
 
-def _due_or_rearm(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
+def _due_or_rearm(context: StepContext, timer: Timer, due_at_ms: int) -> bool:
     """Return whether a fired timer's deadline has really passed. If it has not, set the timer again.
 
     The deadline can move after a timer is set. For example, a manual retry restarts the workflow's timeout, but the old
     timer may still fire.
     """
-    if due_at_ms > work.now_ms:
-        work.effect(effects.SetTimer(timer, due_at_ms))
+    if due_at_ms > context.now_ms:
+        context.effect(effects.SetTimer(timer, due_at_ms))
         return False
     return True
 
 
-def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _wait_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Let an elastic gang start with fewer replicas once its `gang.wait` period has elapsed."""
     attempt = report.timer.attempt
-    current = work.state.find(attempt)
+    current = context.state.find(attempt)
     if current is None:
         return
     live, _, item = current
@@ -76,13 +76,13 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
     wait_ms = live.dag.tasks[attempt.task].gang.wait_ms
     # This is None while the wait does not count: during a suspension, or while `max_parallel` blocks the item.
     since_ms = live.waits_since_ms(attempt.task, attempt.item)
-    if since_ms is not None and _due_or_rearm(work, report.timer, since_ms + wait_ms):
-        work.state.allow_smaller_gang(live, attempt.task, attempt.item)
+    if since_ms is not None and _due_or_rearm(context, report.timer, since_ms + wait_ms):
+        context.state.allow_smaller_gang(live, attempt.task, attempt.item)
 
 
-def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _run_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Stop an attempt that has exceeded its run timeout or its project's maximum run time."""
-    current = work.state.current(report.timer.attempt)
+    current = context.state.current(report.timer.attempt)
     if current is None:
         return
     live, task, item, running = current
@@ -96,12 +96,12 @@ def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
         cause = Cause("timeout", text, reason="run-time")
     else:
         cause = Cause("timeout", f"{text}, the project's maximum run time", reason="max-run-time")
-    _time_out(work, report.timer.attempt, live, cause)
+    _time_out(context, report.timer.attempt, live, cause)
 
 
-def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _start_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Stop an attempt whose replicas have not all started within the start timeout."""
-    current = work.state.current(report.timer.attempt)
+    current = context.state.current(report.timer.attempt)
     if current is None:
         return
     live, task, item, attempt = current
@@ -115,12 +115,12 @@ def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
         cause = Cause("launch", "not all replicas were set up in time", reason="start")
     else:
         cause = Cause("launch", "not all replicas started in time", reason="start")
-    _time_out(work, report.timer.attempt, live, cause)
+    _time_out(context, report.timer.attempt, live, cause)
 
 
-def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _idle_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Stop a running attempt that has shown no activity for `timeout.idle`."""
-    current = work.state.current(report.timer.attempt)
+    current = context.state.current(report.timer.attempt)
     if current is None:
         return
     live, _, item, running = current
@@ -128,18 +128,18 @@ def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
         return
     idle_ms = live.dag.tasks[report.timer.attempt.task].timeouts.idle_ms
     idle_since_ms = max(report.active_at_ms, running.running_at_ms)  # its last activity, or else its start
-    if _due_or_rearm(work, report.timer, idle_since_ms + idle_ms):
+    if _due_or_rearm(context, report.timer, idle_since_ms + idle_ms):
         cause = Cause("timeout", f"{IDLE_TIMEOUT} for {duration_text(idle_ms)}", reason="idle")
-        _time_out(work, report.timer.attempt, live, cause)
+        _time_out(context, report.timer.attempt, live, cause)
 
 
-def _step_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _step_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Stop an attempt whose program has reported no new training step for `timeout.step`.
 
     `report.active_at_ms` is when the training step last changed, or 0 if the program has not reported any. In that
     case, the attempt keeps running and the timer is set again.
     """
-    current = work.state.current(report.timer.attempt)
+    current = context.state.current(report.timer.attempt)
     if current is None:
         return
     live, task, item, _ = current
@@ -150,20 +150,20 @@ def _step_timer(work: StepContext, report: reports.TimerFired) -> None:
     if report.active_at_ms:
         due_at_ms = report.active_at_ms + step_ms
     else:
-        check_first_step(work, report.timer.attempt, item, step_ms)  # Only warns if the first step is late.
-        due_at_ms = work.now_ms + step_ms
-    if _due_or_rearm(work, report.timer, due_at_ms):
+        check_first_step(context, report.timer.attempt, item, step_ms)  # Only warns if the first step is late.
+        due_at_ms = context.now_ms + step_ms
+    if _due_or_rearm(context, report.timer, due_at_ms):
         cause = Cause("timeout", f"no new step for {duration_text(step_ms)}", reason="step")
-        _time_out(work, report.timer.attempt, live, cause)
+        _time_out(context, report.timer.attempt, live, cause)
 
 
-def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: Cause) -> None:
-    work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(live.dag.tasks[attempt.task])))
+def _time_out(context: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: Cause) -> None:
+    context.emit(ev.AttemptStopping(attempt, cause, context.stop_grace_ms(live.dag.tasks[attempt.task])))
 
 
-def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _workflow_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Fail a workflow that has exceeded its timeout. Its `finally` tasks still run."""
-    live = work.state.workflows.get(report.timer.attempt.workflow)
+    live = context.state.workflows.get(report.timer.attempt.workflow)
     if live is None:
         return
     if live.row._awaited is not None:
@@ -174,7 +174,7 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
         return  # Its result is already decided, and it has no tasks that are meant to run after a failure.
 
     since_ms = live.row.started_at_ms
-    if _due_or_rearm(work, report.timer, since_ms + live.dag.spec.timeout_ms + excused_ms(work, live, since_ms)):
+    if _due_or_rearm(context, report.timer, since_ms + live.dag.spec.timeout_ms + excused_ms(context, live, since_ms)):
         limit = duration_text(live.dag.spec.timeout_ms)
         text = f"the workflow ran longer than {limit}"
         if live.row.first_attempt_at_ms == 0:
@@ -183,36 +183,36 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
         if live.row.cause:
             text += f", after {live.row.cause.task} had failed"
         cause = Cause("workflow-timeout", text)
-        work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=cause, by=""))
+        context.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=cause, by=""))
 
 
-def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _backoff_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Put an item back in the queue when the delay before its retry is over."""
-    current = work.state.find(report.timer.attempt)
+    current = context.state.find(report.timer.attempt)
     if current is None:
         return
     _, _, item = current
     if item.state == "backoff" and item.number == report.timer.attempt.attempt:
-        work.emit(ev.ItemReady(report.timer.attempt))
+        context.emit(ev.ItemReady(report.timer.attempt))
 
 
-def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _quarantine_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Let a node take work again when its quarantine is over.
 
     A quarantine closes a node to new work after failures. Afterwards the node is on probation: its next failure
     quarantines it again, and its next success clears it.
     """
     node = report.timer.attempt.task  # A node's timer stores the node name in this field.
-    mark = work.state.health.mark(node)  # the node's health record
+    mark = context.state.health.mark(node)  # the node's health record
     if mark.quarantine != "closed":
         return  # The quarantine has already ended, for example through an uncordon.
-    if _due_or_rearm(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
-        work.emit(ev.NodeOnProbation(node))
+    if _due_or_rearm(context, report.timer, end_at_ms(mark, context.state.policy, context.now_ms)):
+        context.emit(ev.NodeOnProbation(node))
 
 
-def _schedule_timer(work: StepContext, report: reports.TimerFired) -> None:
+def _schedule_timer(context: StepContext, report: reports.TimerFired) -> None:
     """Note that the scheduler's timer has fired. The scheduler runs at the end of the step and sets it again."""
-    work.state.ready_queue.timer_at_ms = NEVER
+    context.state.ready_queue.timer_at_ms = NEVER
 
 
 TIMERS = {

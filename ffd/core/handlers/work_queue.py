@@ -31,15 +31,15 @@ from ffd.core.workflow.work_queue.owners import NO_VALUE
 from ffd.errors import Refusal
 
 
-def value_requested(work: StepContext, report: _ValueRequested) -> None:
+def value_requested(context: StepContext, report: _ValueRequested) -> None:
     """Record that a worker's value is done or has failed, and give the worker its next one."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None:
-        work.refuse_stale()
+        context.refuse_stale()
         return
     live, task, item, attempt = current
     if attempt.stop_cause is not None:  # The stop may have cut the function short, so its value is not done.
-        work.answer(None)
+        context.answer(None)
         return
 
     worker = item.worker or Worker()
@@ -48,15 +48,15 @@ def value_requested(work: StepContext, report: _ValueRequested) -> None:
         refusal = _trials_refusal(live, task)
     if refusal is not None:
         if not worker.error:  # The attempt must fail even if the program ignores the refusal.
-            work.emit(ev.WorkerFailed(report.attempt, refusal.message, has_other_values=refusal.field == "values"))
+            context.emit(ev.WorkerFailed(report.attempt, refusal.message, has_other_values=refusal.field == "values"))
     elif report.error:
         if not worker.error:
-            work.emit(ev.WorkerFailed(report.attempt, report.error))
-        elif worker.error == _reason_to_give_up(work, item):  # The worker adds its last exception, once.
-            work.emit(ev.WorkerFailed(report.attempt, f"{worker.error}; {report.error}"))
+            context.emit(ev.WorkerFailed(report.attempt, report.error))
+        elif worker.error == _reason_to_give_up(context, item):  # The worker adds its last exception, once.
+            context.emit(ev.WorkerFailed(report.attempt, f"{worker.error}; {report.error}"))
     elif not worker.call:
-        raise_for_item(work, live, report.attempt, joining_doubts(live, task, worker, report))
-        work.emit(
+        raise_for_item(context, live, report.attempt, joining_doubts(live, task, worker, report))
+        context.emit(
             ev.WorkerJoined(
                 report.attempt,
                 report.call,
@@ -68,40 +68,40 @@ def value_requested(work: StepContext, report: _ValueRequested) -> None:
                 report.skips_spare_workers,
             )
         )
-        _take_next(work, task, report.attempt)
+        _take_next(context, task, report.attempt)
     elif report.current != NO_VALUE:
         if report.current == worker.current and report.label and not worker.label:
-            work.emit(ev.ValueNamed(report.attempt, report.label))
+            context.emit(ev.ValueNamed(report.attempt, report.label))
     elif report.done != NO_VALUE and report.done == worker.current:
         if report.has_failed:
-            work.emit(ev.ValueFailed(report.attempt))
-        _take_next(work, task, report.attempt)
-        _name_next(work, task, report)
-    work.answer(refusal)
+            context.emit(ev.ValueFailed(report.attempt))
+        _take_next(context, task, report.attempt)
+        _name_next(context, task, report)
+    context.answer(refusal)
 
 
-def _take_next(work: StepContext, task: LiveTask, attempt: AttemptId) -> None:
+def _take_next(context: StepContext, task: LiveTask, attempt: AttemptId) -> None:
     worker = task.items[attempt.item].worker
     assert task.value_owners is not None and worker is not None
-    if worker.current == NO_VALUE and (reason := _reason_to_give_up(work, task.items[attempt.item])):
-        work.emit(ev.WorkerFailed(attempt, reason))
+    if worker.current == NO_VALUE and (reason := _reason_to_give_up(context, task.items[attempt.item])):
+        context.emit(ev.WorkerFailed(attempt, reason))
     else:
-        work.emit(ev.ValueTaken(attempt, task.value_owners.next_position(attempt.item, worker), is_tracked=True))
+        context.emit(ev.ValueTaken(attempt, task.value_owners.next_position(attempt.item, worker), is_tracked=True))
 
 
-def _reason_to_give_up(work: StepContext, item: Item) -> str:
+def _reason_to_give_up(context: StepContext, item: Item) -> str:
     assert item.worker is not None
-    numbers = held_numbers(work.state, item)
+    numbers = held_numbers(context.state, item)
     return reason_to_give_up(item.worker, gpus_text(numbers) if numbers else "GPU")
 
 
-def _name_next(work: StepContext, task: LiveTask, report: _ValueRequested) -> None:
+def _name_next(context: StepContext, task: LiveTask, report: _ValueRequested) -> None:
     """Name the value that a worker has just taken, if its request has the label. This saves a second commit."""
     worker = task.items[report.attempt.item].worker
     assert worker is not None
     index = worker.current - report.done - 1
     if 0 <= index < len(report.next_labels):
-        work.emit(ev.ValueNamed(report.attempt, report.next_labels[index]))
+        context.emit(ev.ValueNamed(report.attempt, report.next_labels[index]))
 
 
 def _trials_refusal(live: LiveWorkflow, task: LiveTask) -> Refusal | None:
@@ -202,7 +202,7 @@ def spare_cause(failure: Cause | None) -> Cause:
     return Cause("cancelled", message)
 
 
-def skip_spare_workers(work: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
+def skip_spare_workers(context: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
     """Skip a task's unneeded items. An active one is stopped first, and skipped when its attempt ends."""
     spec = task.vertex.spec
     if task.row.state != "open" or live.is_aborted(spec.name):
@@ -212,9 +212,9 @@ def skip_spare_workers(work: StepContext, live: LiveWorkflow, task: LiveTask) ->
             continue
         attempt = AttemptId(live.row.id, spec.name, index, item.number)
         if item.state in ("launching", "running"):
-            work.emit(ev.AttemptStopping(attempt, spare_cause(None), work.stop_grace_ms(spec)))
+            context.emit(ev.AttemptStopping(attempt, spare_cause(None), context.stop_grace_ms(spec)))
         elif item.state in ("ready", "backoff", "failed", "cancelled"):
-            work.emit(ev.ItemEnded(attempt, "skipped", spare_cause(item.cause)))
+            context.emit(ev.ItemEnded(attempt, "skipped", spare_cause(item.cause)))
 
 
 def postpones_fail_fast(task: LiveTask, index: int) -> bool:

@@ -33,7 +33,7 @@ from typing import Any, Final, Literal, NamedTuple
 from ffd.core.queue.deferred_work import DeferredFrees
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import amounts
-from ffd.core.role_request import gang_ask
+from ffd.core.role_request import gang_request
 from ffd.core.spec import Gang, Resources, Task
 
 NOWHERE: Final = 1 << 62  # larger than any task index
@@ -167,8 +167,8 @@ class Shape:
     `deferred_searches` are therefore keyed by `Searcher`.
 
     Attributes:
-        ask: The resources that one replica requests, or a `RoleRequest` if the gang's roles are unequal.
-        task_resources: The field `resources` of the tasks. It differs from `ask` only for a gang with roles.
+        request: The resources that one replica requests, or a `RoleRequest` if the gang's roles are unequal.
+        task_resources: The field `resources` of the tasks. It differs from `request` only for a gang with roles.
         follows: The workflow ID if the items must run near another task (`with`), and otherwise 0.
         is_small: Whether the items are elastic gangs that have waited long enough to accept fewer replicas.
         owner: The only item of the shape, if that item has a recovery hold (see `scheduler.recovery_holds`).
@@ -187,7 +187,6 @@ class Shape:
     """
 
     __slots__ = (
-        "ask",
         "asked",
         "avoided",
         "blocked_at",
@@ -202,13 +201,14 @@ class Shape:
         "is_small",
         "kinds_count",
         "owner",
+        "request",
         "resources",
         "task_resources",
     )
 
     def __init__(
         self,
-        ask: Resources,
+        request: Resources,
         gang: Gang,
         follows: int,
         is_small: bool,
@@ -217,12 +217,12 @@ class Shape:
     ) -> None:
         self.owner = owner
         self.avoided = avoided
-        self.task_resources = ask
-        self.ask = gang_ask(ask, gang)
+        self.task_resources = request
+        self.request = gang_request(request, gang)
         self.gang = gang
         self.follows = follows
         self.is_small = is_small
-        self.asked = amounts(self.ask, self.sizes()[-1])
+        self.asked = amounts(self.request, self.sizes()[-1])
         self.resources = frozenset(self.asked)  # membership tests only
         self.blocked_at = NEVER
         self.infeasible_at = NEVER

@@ -131,7 +131,7 @@ class ReadyQueue:
 
     def lane(
         self,
-        ask: Resources,
+        request: Resources,
         gang: Gang,
         follows: int,
         is_small: bool,
@@ -144,9 +144,9 @@ class ReadyQueue:
     ) -> Lane:
         """Return the queue (lane) for gangs with this request, duration, project and user, creating it if needed.
 
-        See `Shape` for the meaning of `ask`, `follows`, `is_small`, `owner` and `avoided`.
+        See `Shape` for the meaning of `request`, `follows`, `is_small`, `owner` and `avoided`.
         """
-        shape_key = (ask, gang, follows, is_small, owner, avoided)
+        shape_key = (request, gang, follows, is_small, owner, avoided)
         key = (shape_key, duration_class(duration_ms), rerun)
         lane = self.lanes.get((key, project, user))
         if lane is not None:

@@ -21,7 +21,7 @@ import msgspec
 from ffd.core.causes.reasons import HANGS
 from ffd.core.model import REMOVED, Attempt, Cause
 from ffd.core.resources import add_amounts, amounts
-from ffd.core.role_request import ask_of, groups_of
+from ffd.core.role_request import groups_of, task_request
 from ffd.core.spec import Task
 
 HOUR_MS = 3_600_000
@@ -55,7 +55,7 @@ _decode_key = msgspec.json.Decoder(tuple[Period, Account]).decode
 def gpu_millis_by_model(task: Task, attempt: Attempt) -> dict[str, int]:
     """Return the thousandths of a GPU that an attempt holds of each model. A MIG profile counts as a model."""
     totals: dict[str, int] = {}
-    for request, ranks in groups_of(ask_of(task), len(attempt.places)):
+    for request, ranks in groups_of(task_request(task), len(attempt.places)):
         if request.gpu_count and len(attempt.models) > 1:
             for rank in ranks:
                 add_amounts(totals, {attempt.models[rank]: request.held_gpu_millis}, 1)

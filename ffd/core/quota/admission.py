@@ -14,7 +14,7 @@ This model follows Kueue's hierarchical cohorts (https://kueue.sigs.k8s.io/docs/
 The size of a pool is the parent's own quota, not the sum of its children's quotas. A parent without a quota is an
 unlimited pool.
 
-In function arguments, `ask` is the resource request of each replica. If a gang's roles need different resources
+In function arguments, `request` is the resource request of each replica. If a gang's roles need different resources
 (unequal roles), it is a `RoleRequest`, which describes all roles. GPU amounts are in thousandths of a GPU (millis).
 
 A GPU counts toward two quotas: `gpus`, and that of its model, such as `gpus/h100`. Functions that check quotas return
@@ -49,7 +49,7 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         used: The tenant's current usage.
         nominal: The amount that the tenant may use without borrowing.
         bound: The tenant's limit, including borrowing.
-        ask: The requested amount.
+        request: The requested amount.
         kept: The idle quota that the request cannot use, because the tenant's descendants do not lend it. For
             `GPUS_PER_USER`, it is what the user's other pending gangs need, and `used` is the user's own usage.
         is_pool: True if the requester is within its own limit and is blocked by an ancestor's quota.
@@ -61,7 +61,7 @@ class QuotaBlock(msgspec.Struct, frozen=True):
     used: int
     nominal: int
     bound: int
-    ask: int
+    requested: int
     kept: int = 0
     is_pool: bool = False
     budget: SpentBudget | None = None
@@ -69,33 +69,34 @@ class QuotaBlock(msgspec.Struct, frozen=True):
     @property
     def is_full(self) -> bool:
         """Whether the usage plus the request exceeds the quota, even ignoring amounts reserved for child tenants."""
-        return self.used + self.ask > self.bound
+        return self.used + self.requested > self.bound
 
     @property
     def is_permanent(self) -> bool:
         """Whether the request would exceed the quota even at zero usage."""
-        return self.ask > self.bound
+        return self.requested > self.bound
 
     def text(self) -> str:
         """Describe the blocking quota, e.g. `tenant research uses 60 of its quota of 64 gpus, and the task needs 8`."""
         if self.budget is not None:
             return self.budget.text()
-        used, bound, ask = (amount_text(self.resource, n) for n in (self.used, self.bound, self.ask))
+        used, bound, requested = (amount_text(self.resource, n) for n in (self.used, self.bound, self.requested))
         owner = f"tenant {self.tenant}" if self.tenant else "the root tenant"
+        need = f"the task needs {requested}"
         if self.resource == GPUS_PER_USER and not self.is_permanent:
             waiting = f", their earlier tasks need {amount_text(self.resource, self.kept)}" if self.kept else ""
-            return f"{owner} allows {bound} {self.resource}: this user holds {used}{waiting}, and the task needs {ask}"
+            return f"{owner} allows {bound} {self.resource}: this user holds {used}{waiting}, and {need}"
         reserved_note = ""
         if self.kept:
             reserved_note = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)"
         if self.is_permanent:
-            return f"{owner} has a quota of {bound} {self.resource}, and the task needs {ask}"
-        return f"{owner} uses {used} of its quota of {bound} {self.resource}{reserved_note}, and the task needs {ask}"
+            return f"{owner} has a quota of {bound} {self.resource}, and {need}"
+        return f"{owner} uses {used} of its quota of {bound} {self.resource}{reserved_note}, and {need}"
 
 
-def spent_budget(tenant: Tenant, ask: Resources) -> SpentBudget | None:
+def spent_budget(tenant: Tenant, request: Resources) -> SpentBudget | None:
     """Return the spent budget that keeps the tenant from starting a gang with this request, or None."""
-    return tenant.spent_budget if tenant.spent_budget is not None and ask.has_gpus else None
+    return tenant.spent_budget if tenant.spent_budget is not None and request.has_gpus else None
 
 
 def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
@@ -104,9 +105,9 @@ def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
         return None
     spent = tenant.spent_budget
     if spent is not None and asked.get("gpus"):
-        return QuotaBlock(spent.tenant, "gpus", used=0, nominal=0, bound=0, ask=asked["gpus"], budget=spent)
-    for resource, ask in asked.items():
-        block = _check_resource(tenant, resource, ask)
+        return QuotaBlock(spent.tenant, "gpus", used=0, nominal=0, bound=0, requested=asked["gpus"], budget=spent)
+    for resource, requested in asked.items():
+        block = _check_resource(tenant, resource, requested)
         if block is not None:
             return block
     return None
@@ -150,7 +151,7 @@ def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock
     return None
 
 
-def allowed_models(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> tuple[str, ...] | None:
+def allowed_models(tenancy: TenantTree, tenant: Tenant, request: Resources, replicas: int) -> tuple[str, ...] | None:
     """Return the GPU models for which the tenant has enough quota for the whole gang, in order of preference.
 
     The gang may be spread across any of these models. None means that quotas do not restrict the choice. An empty tuple
@@ -159,20 +160,22 @@ def allowed_models(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas
     Unequal roles can each use a different model, so for them every model with some quota left is listed. The tuple is
     then a `ModelLimits`, which also says how much of each model the gang may use.
     """
-    if not ask.gpu_count or not tenant.has_quota:
+    if not request.gpu_count or not tenant.has_quota:
         return None
-    if type(ask) is RoleRequest:
-        return _model_limits(tenancy, tenant, ask, replicas)
-    candidates = tenancy.models_for(ask)
-    allowed = tuple(model for model in candidates if model_block(tenant, ask, replicas, model) is None)
+    if type(request) is RoleRequest:
+        return _model_limits(tenancy, tenant, request, replicas)
+    candidates = tenancy.models_for(request)
+    allowed = tuple(model for model in candidates if model_block(tenant, request, replicas, model) is None)
     return None if allowed == candidates else allowed
 
 
-def _model_limits(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> ModelLimits | None:
+def _model_limits(tenancy: TenantTree, tenant: Tenant, request: Resources, replicas: int) -> ModelLimits | None:
     """Return how much of each GPU model a gang with roles may use, or None if no model's quota restricts it."""
-    gpu_groups = [group for group in groups_of(ask, replicas) if group.ask.gpu_count]  # replicas with equal requests
-    gang_millis = sum([group.ask.held_gpu_millis * len(group.ranks) for group in gpu_groups])
-    distinct_models = dict.fromkeys([model for group in gpu_groups for model in tenancy.models_for(group.ask)])
+    gpu_groups = [
+        group for group in groups_of(request, replicas) if group.request.gpu_count
+    ]  # replicas with equal requests
+    gang_millis = sum([group.request.held_gpu_millis * len(group.ranks) for group in gpu_groups])
+    distinct_models = dict.fromkeys([model for group in gpu_groups for model in tenancy.models_for(group.request)])
 
     limits = {model: _quota_left(tenant, MODEL_PREFIX + model, up_to=gang_millis) for model in distinct_models}
     if all(millis == gang_millis for millis in limits.values()):
@@ -189,7 +192,7 @@ def _quota_left(tenant: Tenant, resource: str, up_to: int) -> int:
 
 
 def model_combinations(
-    tenancy: TenantTree, ask: Resources, replicas: int, check: Callable[[str, int], QuotaBlock | None] | None = None
+    tenancy: TenantTree, request: Resources, replicas: int, check: Callable[[str, int], QuotaBlock | None] | None = None
 ) -> tuple[list[dict[str, int]], QuotaBlock | None]:
     """List the ways to choose one GPU model for each group of replicas that have the same resource request.
 
@@ -200,11 +203,11 @@ def model_combinations(
     """
     # Start with nothing chosen, and extend the combinations by one group at a time.
     combinations: list[dict[str, int]] = [{}]
-    for group in groups_of(ask, replicas):
-        if not group.ask.gpu_count:
+    for group in groups_of(request, replicas):
+        if not group.request.gpu_count:
             continue
-        models = tenancy.models_for(group.ask) or (_NO_MODEL,)
-        group_millis = group.ask.held_gpu_millis * len(group.ranks)
+        models = tenancy.models_for(group.request) or (_NO_MODEL,)
+        group_millis = group.request.held_gpu_millis * len(group.ranks)
         combinations, first_block = _extend_combinations(combinations, models, group_millis, check)
         if not combinations:
             return [], first_block
@@ -235,61 +238,61 @@ def _extend_combinations(
     return list(allowed.values())[:_MAX_MODEL_COMBINATIONS], first_block
 
 
-def _usage_with(ask: Resources, replicas: int, millis_by_model: dict[str, int]) -> Amounts:
+def _usage_with(request: Resources, replicas: int, millis_by_model: dict[str, int]) -> Amounts:
     """Return a gang's total resources if it uses these amounts of each GPU model."""
     by_model = {MODEL_PREFIX + model: millis for model, millis in millis_by_model.items() if model != _NO_MODEL}
-    return {**amounts(ask, replicas), **by_model}
+    return {**amounts(request, replicas), **by_model}
 
 
-def possible_usages(tenancy: TenantTree, ask: Resources, replicas: int, models: tuple[str, ...]) -> list[Amounts]:
+def possible_usages(tenancy: TenantTree, request: Resources, replicas: int, models: tuple[str, ...]) -> list[Amounts]:
     """List the total resources that a pending gang would use with each choice among the GPU `models`.
 
     For 8 GPUs and the models h100 and l4, one entry has 8000 of `gpus/h100` and the other has 8000 of `gpus/l4`.
     Both also have the amounts that do not depend on the model, such as `gpus`.
     """
     if not models:
-        return [amounts_on(ask, replicas, (_NO_MODEL,))]
-    if type(ask) is not RoleRequest:
-        return [amounts_on(ask, replicas, (model,)) for model in models]
+        return [amounts_on(request, replicas, (_NO_MODEL,))]
+    if type(request) is not RoleRequest:
+        return [amounts_on(request, replicas, (model,)) for model in models]
 
     # Unequal roles can use several models at once.
     if isinstance(models, ModelLimits):  # The caller has limited each model's amount. Assume that all of it is used.
-        return [_usage_with(ask, replicas, models.millis)]
-    combinations, _ = model_combinations(tenancy, ask, replicas)
-    return [_usage_with(ask, replicas, millis) for millis in combinations]
+        return [_usage_with(request, replicas, models.millis)]
+    combinations, _ = model_combinations(tenancy, request, replicas)
+    return [_usage_with(request, replicas, millis) for millis in combinations]
 
 
-def model_block(tenant: Tenant, ask: Resources, replicas: int, model: str) -> QuotaBlock | None:
+def model_block(tenant: Tenant, request: Resources, replicas: int, model: str) -> QuotaBlock | None:
     """Return the quota that prevents all of these equal replicas from using this GPU model, or None."""
-    return _check_resource(tenant, MODEL_PREFIX + model, amounts(ask, replicas)["gpus"])
+    return _check_resource(tenant, MODEL_PREFIX + model, amounts(request, replicas)["gpus"])
 
 
-def check_gang(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
+def check_gang(tenancy: TenantTree, tenant: Tenant, request: Resources, replicas: int) -> QuotaBlock | None:
     """Return a quota that blocks the gang regardless of its placement, or None.
 
     A gang is blocked if it exceeds a resource quota, or the quota of every GPU model that it could use.
     """
-    block = check_quota(tenant, amounts(ask, replicas))
+    block = check_quota(tenant, amounts(request, replicas))
     if block is not None:
         return block
 
-    if type(ask) is RoleRequest and tenant.has_quota:  # Unequal roles need one allowed combination of models.
-        _, block = model_combinations(tenancy, ask, replicas, lambda name, n: _check_resource(tenant, name, n))
+    if type(request) is RoleRequest and tenant.has_quota:  # Unequal roles need one allowed combination of models.
+        _, block = model_combinations(tenancy, request, replicas, lambda name, n: _check_resource(tenant, name, n))
         return block
 
     # Equal replicas need one allowed model. If there is none, report the quota of the preferred model.
-    is_every_model_blocked = allowed_models(tenancy, tenant, ask, replicas) == ()
+    is_every_model_blocked = allowed_models(tenancy, tenant, request, replicas) == ()
     if not is_every_model_blocked:
         return None
-    blocks = [model_block(tenant, ask, replicas, model) for model in tenancy.models_for(ask)]
+    blocks = [model_block(tenant, request, replicas, model) for model in tenancy.models_for(request)]
     return next((candidate for candidate in blocks if candidate is not None), None)
 
 
-def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> QuotaBlock | None:
+def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, request: Resources, replicas: int) -> QuotaBlock | None:
     """Return a quota that would block the gang even at zero usage, or None."""
     if not tenant.has_quota:
         return None
-    requested = amounts(ask, replicas)
+    requested = amounts(request, replicas)
     if "gpus" in requested:
         requested[GPUS_PER_USER] = requested["gpus"]
     for resource in requested:
@@ -298,12 +301,12 @@ def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, r
             return block
 
     # The totals fit, which leaves the quotas of the GPU models.
-    if type(ask) is RoleRequest:  # Unequal roles need one allowed combination of models.
-        _, block = model_combinations(tenancy, ask, replicas, lambda name, n: exceeded_limit(tenant, name, n))
+    if type(request) is RoleRequest:  # Unequal roles need one allowed combination of models.
+        _, block = model_combinations(tenancy, request, replicas, lambda name, n: exceeded_limit(tenant, name, n))
         return block
-    if not ask.gpu_count:
+    if not request.gpu_count:
         return None
-    blocks = [exceeded_limit(tenant, MODEL_PREFIX + model, requested["gpus"]) for model in tenancy.models_for(ask)]
+    blocks = [exceeded_limit(tenant, MODEL_PREFIX + model, requested["gpus"]) for model in tenancy.models_for(request)]
     if blocks and all(blocks):  # Every GPU model that the gang could use is blocked.
         return blocks[0]
     return None
@@ -336,7 +339,7 @@ def disabled_by(tenant: Tenant) -> Tenant | None:
 
 
 def other_models(
-    tenancy: TenantTree, ask: Resources, allowed: tuple[str, ...] | None, blocked: str
+    tenancy: TenantTree, request: Resources, allowed: tuple[str, ...] | None, blocked: str
 ) -> list[tuple[str, ...]]:
     """List the GPU models to try next for a gang that could not get quota for the model `blocked`.
 
@@ -345,13 +348,13 @@ def other_models(
 
     `allowed` names the models for which the tenant has quota, or is None for all.
     """
-    if type(ask) is not RoleRequest:
-        candidates = allowed or tenancy.models_for(ask)
+    if type(request) is not RoleRequest:
+        candidates = allowed or tenancy.models_for(request)
         return [(model,) for model in candidates if model != blocked]
 
     # Unequal roles can mix models, so a smaller amount of the blocked model may still fit. Try the smallest first.
-    replicas = sum([replica_count for _request, replica_count in ask.parts])
-    combinations, _ = model_combinations(tenancy, ask, replicas)  # each maps GPU models to amounts
+    replicas = sum([replica_count for _request, replica_count in request.parts])
+    combinations, _ = model_combinations(tenancy, request, replicas)  # each maps GPU models to amounts
     combinations.sort(key=lambda combination: combination.get(blocked, 0))
 
     quota_left = allowed.millis if isinstance(allowed, ModelLimits) else None

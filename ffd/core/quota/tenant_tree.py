@@ -589,9 +589,9 @@ class TenantTree:
         self._products = self._products.updated(gone, came)
         self._mark_all()
 
-    def models_for(self, ask: Resources) -> tuple[str, ...]:
+    def models_for(self, request: Resources) -> tuple[str, ...]:
         """Return the GPU models whose quotas a request could use, in order of preference."""
-        return self._products.models_for(ask.gpu_types) if ask.gpu_types else self.models
+        return self._products.models_for(request.gpu_types) if request.gpu_types else self.models
 
     def _mark_all(self) -> None:
         for tenant in self.nodes.values():

@@ -15,8 +15,8 @@ Start with `cycle`, which proposes the gangs to start or preempt. docs/concepts/
 
 A cycle skips most of the queue and caches failed searches, so a new preemption rule must be added to `review`.
 
-Get a gang's request from `ask_of(task)`, because `task.resources` describes only the largest role. If the roles have
-unequal resources, it is a `RoleRequest`. Functions that take a whole gang accept both kinds of request.
+Get a gang's request from `task_request(task)`, because `task.resources` describes only the largest role. If the roles
+have unequal resources, it is a `RoleRequest`. Functions that take a whole gang accept both kinds of request.
 
 Guarantees are tested for every seed. Heuristics are tested as rates: where a slow reference search finds victims, the
 scheduler may miss no fixed seed, and one in 50 fresh seeds on average.

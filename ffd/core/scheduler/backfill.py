@@ -24,7 +24,7 @@ Reservations are not stored. The scheduler recomputes them after a restart.
 Terms: an *ordinary* reservation has no victims. A reservation is *enforced* once it has taken effect, so that other
 gangs must not delay it. Changes made inside a `trial()` block are simulated, and are undone when the block ends.
 A *shape* is a gang's resource request, and a *lane* is one user's queue of similar gangs of one shape.
-`ask` is what a gang's replicas request, and `places` gives each replica's node and GPUs.
+`request` is what a gang's replicas request, and `places` gives each replica's node and GPUs.
 A reservation's `counts_on` lists the attempts that must end before its gang can start.
 """
 
@@ -58,7 +58,7 @@ class Reservation(NamedTuple):
 
     Attributes:
         entry: The gang's entry in the ready queue.
-        ask: The gang's request, as in `Shape.ask`.
+        request: The gang's request, as in `Shape.request`.
         start_at_ms: The expected start time, or `FOREVER_MS` if it is unknown.
         places: The planned placement of each replica.
         counts_on: The attempts that must end before the gang can start. Unless the reservation comes from a preemption,
@@ -77,7 +77,7 @@ class Reservation(NamedTuple):
     """
 
     entry: Entry
-    ask: Resources
+    request: Resources
     start_at_ms: int
     places: tuple[Place, ...]
     counts_on: tuple[AttemptId, ...]
@@ -113,7 +113,7 @@ def reserve(
     `entry` identifies the gang in the ready queue. `domains` are the racks or zones that it may use (empty for any),
     and `models` the GPU models (None for any).
     """
-    useful_attempts = ReleaseCandidates(state, shape.ask)  # those that hold resources which the gang needs
+    useful_attempts = ReleaseCandidates(state, shape.request)  # those that hold resources which the gang needs
     min_replicas = shape.sizes()[-1]
     expected_ends = sorted_end_times(state, now_ms, with_gpus=useful_attempts.is_gpu_only)
     end_times: dict[AttemptId, int] = {}
@@ -129,7 +129,7 @@ def reserve(
         by_end_time(),
         end=lambda attempt: state.capacity.release(*allocation_of(state, attempt)),
         trial=state.capacity.trial,
-        fits=lambda: find_places(state.capacity, shape.ask, shape.gang, min_replicas, domains, models),
+        fits=lambda: find_places(state.capacity, shape.request, shape.gang, min_replicas, domains, models),
     )
     if earliest_fit is None:
         return None
@@ -137,7 +137,7 @@ def reserve(
     ended, places = earliest_fit
     return Reservation(
         entry=entry,
-        ask=shape.ask,
+        request=shape.request,
         start_at_ms=end_times[ended[-1]],
         places=places,
         counts_on=_attempts_on_nodes(state, ended, places),
@@ -280,23 +280,23 @@ def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple
     # reserved. This reservation goes last, so that a shortage falls on it and not on another preemption.
     others = [other for other in state.reservations.values() if other.victims and other is not reservation]
     preemptions = [*others, reservation]
-    requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+    requested = amounts_on(reservation.request, len(places), state.models_of(places, reservation.request))
     tenant = state.tenancy.tenant(lane.project)
 
     # What recovering gangs hold looks free, but the next gang in the lane could not use it.
     holds = holds_against(state, lane)
     with set_aside(state, holds):
-        overrides_holds = bool(state.capacity.placement_error(places, reservation.ask))
+        overrides_holds = bool(state.capacity.placement_error(places, reservation.request))
     if overrides_holds:
         holds = []
     with set_aside(state, holds), quota_set_aside(state, holds):
         takes_reserved_quota = reserved_quota_block(state, preemptions, tenant, requested) is not None
-        is_displaced = reservation in conflicts(state, preemptions, places, reservation.ask)
+        is_displaced = reservation in conflicts(state, preemptions, places, reservation.request)
     return takes_reserved_quota or is_displaced
 
 
 def conflicts(
-    state: State, reservations: Sequence[Reservation], places: tuple[Place, ...], ask: Resources
+    state: State, reservations: Sequence[Reservation], places: tuple[Place, ...], request: Resources
 ) -> list[Reservation]:
     """Return the reservations that a new gang at `places` would delay if it ran past their start times.
 
@@ -312,14 +312,14 @@ def conflicts(
 
     conflicting: list[Reservation] = []
     for group in _alone_and_together(overlapping):
-        conflicting.extend(_displaced(state, group, places, ask, nodes))
+        conflicting.extend(_displaced(state, group, places, request, nodes))
     return conflicting
 
 
 def _displaced(
-    state: State, group: Sequence[Reservation], places: tuple[Place, ...], ask: Resources, nodes: set[str]
+    state: State, group: Sequence[Reservation], places: tuple[Place, ...], request: Resources, nodes: set[str]
 ) -> list[Reservation]:
-    """Return the reservations in `group` that no longer fit if a new gang with the request `ask` runs at `places`.
+    """Return the reservations in `group` that no longer fit if a new gang with this `request` runs at `places`.
 
     Simulate the moment when the attempts that the group waits for have ended, and its guests too.
     `nodes` names the nodes of `places`. Guests on other nodes make no difference, and there may be thousands.
@@ -330,25 +330,25 @@ def _displaced(
         awaited = {each: None for each in awaited if each not in guest_nodes or not nodes.isdisjoint(guest_nodes[each])}
         awaited.update(guests_on(state, group[0].shape, sorted(nodes)))
     active_attempts, held_nodes = _successors(state, awaited)
-    if held_nodes and not ask.has_gpus:  # A crashed gang keeps these nodes, whether or not the new one starts.
+    if held_nodes and not request.has_gpus:  # A crashed gang keeps these nodes, whether or not the new one starts.
         nodes = nodes.difference(held_nodes)
 
     displaced: list[Reservation] = []
     with state.capacity.trial() as trial:
         for attempt in active_attempts:
             trial.release(*allocation_of(state, attempt))
-        trial.allocate(places, ask)
+        trial.allocate(places, request)
 
         for reservation in group:
             # Only the reserved replicas that share a node with the new gang can be affected.
-            contested_places, contested_ask = on_nodes(reservation.ask, reservation.places, nodes)
+            contested_places, contested_request = on_nodes(reservation.request, reservation.places, nodes)
             if not contested_places:
                 continue
-            if not fits_on_same_nodes(state.capacity, contested_places, contested_ask):
+            if not fits_on_same_nodes(state.capacity, contested_places, contested_request):
                 displaced.append(reservation)
             elif reservation is not group[-1]:  # Start these replicas, because the rest of the group must fit too.
-                free_places = places_on_same_nodes(state.capacity, contested_places, contested_ask)
-                trial.allocate(free_places or (), contested_ask)
+                free_places = places_on_same_nodes(state.capacity, contested_places, contested_request)
+                trial.allocate(free_places or (), contested_request)
     return displaced
 
 
@@ -447,16 +447,16 @@ def _transfer_quota(state: State, preemptions: Sequence[Reservation]) -> None:
 
 
 def fits_beside_preemptions(
-    state: State, reservations: Sequence[Reservation], tenant: Tenant, places: tuple[Place, ...], ask: Resources
+    state: State, reservations: Sequence[Reservation], tenant: Tenant, places: tuple[Place, ...], request: Resources
 ) -> bool:
-    """Return whether a gang of `tenant`, with the request `ask`, may start at `places`.
+    """Return whether a gang of `tenant`, with this `request`, may start at `places`.
 
     It must be within quota, and leave the capacity and quota that the preemptions among `reservations` need.
     """
     preemptions = [reservation for reservation in reservations if reservation.victims]
-    if conflicts(state, preemptions, places, ask):
+    if conflicts(state, preemptions, places, request):
         return False
-    requested = amounts_on(ask, len(places), state.models_of(places, ask))
+    requested = amounts_on(request, len(places), state.models_of(places, request))
     if check_quota(tenant, requested) is not None:
         return False
     return reserved_quota_block(state, preemptions, tenant, requested) is None
@@ -466,8 +466,8 @@ def reserved_usage(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
     """Return the tenant to charge for the preemption reservation `found`, and the resources that its gang will use."""
     reservation = found
     assert reservation.lane is not None
-    gpu_models = state.models_of(reservation.places, reservation.ask)
-    usage = amounts_on(reservation.ask, len(reservation.places), gpu_models)
+    gpu_models = state.models_of(reservation.places, reservation.request)
+    usage = amounts_on(reservation.request, len(reservation.places), gpu_models)
 
     if not state.is_fair:  # Without fair share, projects share their lanes, so only the workflow knows the tenant.
         workflow = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
@@ -481,9 +481,9 @@ def reserved_places(state: State, found: Reservation) -> tuple[Place, ...] | Non
 
     The reserved GPUs are preferred, but other GPUs on the same nodes are accepted.
     """
-    if not state.capacity.placement_error(found.places, found.ask):
+    if not state.capacity.placement_error(found.places, found.request):
         return found.places
-    return places_on_same_nodes(state.capacity, found.places, found.ask)
+    return places_on_same_nodes(state.capacity, found.places, found.request)
 
 
 def find_unreserved_places(
@@ -503,7 +503,7 @@ def find_unreserved_places(
         reserved_nodes = dict.fromkeys(place.node for reservation in enforced for place in reservation.places)
         for node in reserved_nodes:
             trial.close(node, "reserved")
-        return find_places(state.capacity, shape.ask, shape.gang, size, domains, models)
+        return find_places(state.capacity, shape.request, shape.gang, size, domains, models)
 
 
 def affinity_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[str]:

@@ -268,7 +268,7 @@ class Cycle:
         record_start(state, lane, proposal.attempt, proposal.places, respected_holds)  # Ends the holds that it takes.
 
         # A pending gang that found nothing to preempt earlier may be able to preempt this one.
-        is_possible_victim = self._search_budget.failed.may_stop(workflow, shape.ask, len(proposal.places))
+        is_possible_victim = self._search_budget.failed.may_stop(workflow, shape.request, len(proposal.places))
         if is_possible_victim:
             state.ready_queue.mark_dirty()  # Requests another cycle.
 
@@ -309,7 +309,7 @@ class Cycle:
         shape = lane.kind.shape
         workflow = self._workflow_of(candidate)
         with quota_set_aside(state, self._obligations.recovery_holds(lane)):
-            block = check_gang(state.tenancy, workflow.tenant, shape.ask, smallest_size(shape))
+            block = check_gang(state.tenancy, workflow.tenant, shape.request, smallest_size(shape))
 
         with self._admitter.usable_nodes_only(candidate):
             lacks_capacity = state.capacity.version in (shape.blocked_at, lane.blocked_at)
@@ -635,7 +635,7 @@ class Cycle:
         self._work_count += len(state.allocations) // ALLOCATIONS_PER_UNIT  # The search may visit every allocation.
         domains = required_domains(state, candidate)  # racks or zones; empty for anywhere
         tenant = self._workflow_of(candidate).tenant
-        models = allowed_models(state.tenancy, tenant, shape.ask, smallest_size(shape))  # GPU models; None for any
+        models = allowed_models(state.tenancy, tenant, shape.request, smallest_size(shape))  # GPU models; None for any
         reservation = reserve_before_expiry(state, candidate.entry, shape, domains, models, self._now_ms)
         if reservation is not None:
             return reservation

@@ -34,7 +34,7 @@ from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Entry,
 from ffd.core.quota.admission import check_gang, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import add_amounts, amounts_on
-from ffd.core.role_request import RoleRequest, ask_of, groups_of, parts_of
+from ffd.core.role_request import RoleRequest, groups_of, parts_of, task_request
 from ffd.core.roles import role_tasks
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.fit.role_pools import PoolLayout, PoolPart, layout_on
@@ -123,7 +123,9 @@ def demand(state: State) -> tuple[Waiting, ...]:
             shape = lane.kind.shape
             count = _allowed_count(state, tenant, shape, len(entries))
             if count:
-                waiting += [Waiting(ask, gang, count, lane.kind.duration_ms) for ask, gang in _equal_gangs(shape)]
+                waiting += [
+                    Waiting(request, gang, count, lane.kind.duration_ms) for request, gang in _equal_gangs(shape)
+                ]
     return tuple(waiting)
 
 
@@ -163,7 +165,7 @@ def _waiting_for(state: State, live: LiveWorkflow, task: Task, count: int, is_sm
         return None
     back_soon = set(nodes_of_resting_hosts(state, BRIEF_KINDS))  # A gang that needs more nodes still counts on these.
     return _BatchWaiting(
-        ask_of(task),
+        task_request(task),
         replace(fit.gang, min_replicas=task.gang.min_replicas) if is_small else fit.gang,
         count,
         estimate_ms(state, live, task),
@@ -206,9 +208,12 @@ def _hold_demand(state: State, hold: RecoveryHold, pending: _BatchWaiting | None
 def _equal_gangs(shape: Shape) -> list[tuple[Resources, Gang]]:
     """Describe a gang as gangs of equal replicas. Only unequal roles that must share a node stay together."""
     gang = shape.gang
-    if not gang.roles or (type(shape.ask) is RoleRequest and gang.topology_required and gang.topology == SAME_NODE):
+    if not gang.roles or (type(shape.request) is RoleRequest and gang.topology_required and gang.topology == SAME_NODE):
         return [(shape.task_resources, gang)]
-    return [(ask, replace(gang, replicas=len(ranks), roles=())) for ask, ranks in groups_of(shape.ask, gang.replicas)]
+    return [
+        (request, replace(gang, replicas=len(ranks), roles=()))
+        for request, ranks in groups_of(shape.request, gang.replicas)
+    ]
 
 
 def scale_up_text(state: State, pending: PendingItem) -> str:
@@ -216,21 +221,25 @@ def scale_up_text(state: State, pending: PendingItem) -> str:
     task, live = pending.task, pending.live
     if state.capacity.batch_pools:
         return state.capacity.batch_note
-    ask, size = ask_of(task), task.gang.min_replicas or task.gang.replicas
-    names = [part.fit.pool.name for layout in _layouts(state.capacity, ask, task.gang, size) for part in layout.parts]
+    request, size = task_request(task), task.gang.min_replicas or task.gang.replicas
+    names = [
+        part.fit.pool.name for layout in _layouts(state.capacity, request, task.gang, size) for part in layout.parts
+    ]
     if not names:
         return ""
     requested: dict[str, Fraction] = {}
-    for request, _ in _pool_requests(state):
-        if pending.key in map(item_key, request.entries):
-            requested[request.fit.pool.name] = requested.get(request.fit.pool.name, 0) + request.fit.nodes_count
+    for pool_request, _ in _pool_requests(state):
+        if pending.key in map(item_key, pool_request.entries):
+            requested[pool_request.fit.pool.name] = (
+                requested.get(pool_request.fit.pool.name, 0) + pool_request.fit.nodes_count
+            )
     if requested:
         clauses = (
             f"{counted(math.ceil(count), 'node')} from the node pool {name}" for name, count in requested.items()
         )
         return f"requested {' and '.join(clauses)}"
     for quota in _quotas_of(state.capacity.runtime_quotas, live.row.project):
-        if not _admitted_count([quota], _usage(ask, size), 1):
+        if not _admitted_count([quota], _usage(request, size), 1):
             return f"no nodes are requested yet: {quota.name} has no room for it"
     pools = some(list(dict.fromkeys(names)))
     return f"no nodes are requested yet: it would exceed the quota or the maximum size of the node pool {pools}"
@@ -254,10 +263,10 @@ def _groups_without_room(state: State) -> tuple[list[Group], list[_Postponed]]:
                 live = state.workflows[entries[0][ENTRY_WORKFLOW]]
                 task = live.spec_of(live.dag.names[entries[0][ENTRY_TASK]], entries[0][ENTRY_ITEM])
                 with exclude_expiring_nodes(state, live, task, state.now_ms):
-                    places = find_places(state.capacity, shape.ask, shape.gang, shape.sizes()[-1])
+                    places = find_places(state.capacity, shape.request, shape.gang, shape.sizes()[-1])
                 if places is None or not (state.is_paced or rests_at(state, places)):
                     break
-                state.capacity.allocate(places, shape.ask)
+                state.capacity.allocate(places, shape.request)
                 nodes = tuple(dict.fromkeys([place.node for place in places]))
                 postponed.append(_Postponed(Group(lane, tenant, [entries.pop(0)]), nodes))
     return groups, postponed
@@ -299,8 +308,8 @@ def _pool_requests(state: State) -> list[tuple[PoolRequest, PoolPart]]:
                 shape.sizes()[-1],
                 state.workflows[entries[0][ENTRY_WORKFLOW]].row.project if entries else "",
             )
-            quotas, usage = _quotas_of(runtime_quotas, project), _usage(shape.ask, size)
-            for parts, asked in _layouts(capacity, shape.ask, shape.gang, size):
+            quotas, usage = _quotas_of(runtime_quotas, project), _usage(shape.request, size)
+            for parts, asked in _layouts(capacity, shape.request, shape.gang, size):
                 if not entries or parts_count >= MAX_REQUESTED_PARTS:
                     break
                 if check_quota(tenant, asked):
@@ -319,11 +328,13 @@ def _pool_requests(state: State) -> list[tuple[PoolRequest, PoolPart]]:
     return requests
 
 
-def _layouts(capacity: ClusterCapacity, ask: Resources, gang: Gang, size: int) -> Iterator[PoolLayout]:
+def _layouts(capacity: ClusterCapacity, request: Resources, gang: Gang, size: int) -> Iterator[PoolLayout]:
     """Yield the ways in which the pools could hold a gang, in order of preference."""
-    if type(ask) is not RoleRequest:
-        for fit in pool_fits(capacity, ask, gang, size):
-            yield PoolLayout([PoolPart(fit, ask, ask, part_of(fit))], amounts_on(ask, size, (fit.pool.node.gpu_type,)))
+    if type(request) is not RoleRequest:
+        for fit in pool_fits(capacity, request, gang, size):
+            yield PoolLayout(
+                [PoolPart(fit, request, request, part_of(fit))], amounts_on(request, size, (fit.pool.node.gpu_type,))
+            )
         return
     # After the best layout, try those without one of the pools that it uses, and so on.
     choices = [capacity.pools]
@@ -353,15 +364,15 @@ def _quotas_of(quotas: Sequence[RuntimeQuota], project: str) -> list[RuntimeQuot
     return [quota for quota in quotas if not quota.projects or project in quota.projects]
 
 
-def _usage(ask: Resources, size: int) -> dict[str, int]:
+def _usage(request: Resources, size: int) -> dict[str, int]:
     """Return the amounts that a gang of `size` replicas takes from a `RuntimeQuota`, omitting zeros."""
     totals: dict[str, int] = {}
-    for request, count in parts_of(ask, size):
+    for part, count in parts_of(request, size):
         one = {
             "replicas": 1,
-            "gpu_count": request.gpu_count,
-            "cpu_millis": request.cpu_millis,
-            "memory_bytes": request.held_memory_bytes,
+            "gpu_count": part.gpu_count,
+            "cpu_millis": part.cpu_millis,
+            "memory_bytes": part.held_memory_bytes,
         }
         add_amounts(totals, {resource: amount * count for resource, amount in one.items()}, 1)
     return totals
@@ -382,7 +393,7 @@ def _allowed_count(state: State, tenant: Tenant, shape: Shape, max_count: int) -
     if not tenant.may_be_limited(shape.resources):
         return max_count
     count, size = 0, shape.sizes()[-1]
-    while count < max_count and check_gang(state.tenancy, tenant, shape.ask, size) is None:
+    while count < max_count and check_gang(state.tenancy, tenant, shape.request, size) is None:
         state.tenancy.charge(tenant, shape.asked)
         count += 1
     return count

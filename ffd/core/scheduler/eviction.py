@@ -70,7 +70,7 @@ class SimulatedEviction:
         for reservation in state.reservations.values():
             places = reserved_places(state, reservation) if reservation.victims else None
             if places is not None:
-                state.capacity.allocate(places, reservation.ask)
+                state.capacity.allocate(places, reservation.request)
                 state.tenancy.charge(*reserved_usage(state, reservation))
 
     def __exit__(self, *error: Any) -> None:
@@ -99,13 +99,13 @@ class SimulatedEviction:
 
     def quota_block(self) -> QuotaBlock | None:
         """Return a quota that blocks the gang at its smallest acceptable size, or None."""
-        ask, size, models = self.shape.ask, self.shape.sizes()[-1], self.models
-        if type(ask) is RoleRequest:
+        request, size, models = self.shape.request, self.shape.sizes()[-1], self.models
+        if type(request) is RoleRequest:
             is_fixed = isinstance(models, ModelLimits)
-            usage = possible_usages(self.state.tenancy, ask, size, models if models and is_fixed else ())[0]
-            return check_quota(self.tenant, usage) or check_gang(self.state.tenancy, self.tenant, ask, size)
-        block = model_block(self.tenant, ask, size, models[0]) if models is not None and len(models) == 1 else None
-        return block or check_gang(self.state.tenancy, self.tenant, ask, size)
+            usage = possible_usages(self.state.tenancy, request, size, models if models and is_fixed else ())[0]
+            return check_quota(self.tenant, usage) or check_gang(self.state.tenancy, self.tenant, request, size)
+        block = model_block(self.tenant, request, size, models[0]) if models is not None and len(models) == 1 else None
+        return block or check_gang(self.state.tenancy, self.tenant, request, size)
 
     def fits(self) -> tuple[Place, ...] | None:
         """Return a placement for the gang at its smallest acceptable size, or None if it lacks quota or capacity."""
@@ -113,16 +113,16 @@ class SimulatedEviction:
         size = shape.sizes()[-1]
         if self.quota_block() is not None:
             return None
-        models = allowed = allowed_models(state.tenancy, self.tenant, shape.ask, size)
+        models = allowed = allowed_models(state.tenancy, self.tenant, shape.request, size)
         if isinstance(self.models, ModelLimits):
             models = self.models  # `quota_block` has checked these amounts.
-        elif self.models is not None and type(shape.ask) is not RoleRequest:
+        elif self.models is not None and type(shape.request) is not RoleRequest:
             models = tuple(model for model in self.models if models is None or model in models)
         if shape.gang.roles and models is not allowed:
-            mixing_with = partial(mixing_of, state.capacity, shape.ask, shape.gang, self.domains)
+            mixing_with = partial(mixing_of, state.capacity, shape.request, shape.gang, self.domains)
             if mixing_with(models) > mixing_with(allowed):
                 return None  # The gang would not use this room, because other models let it mix fewer GPUs.
-        return find_places(state.capacity, shape.ask, shape.gang, size, self.domains, models)
+        return find_places(state.capacity, shape.request, shape.gang, size, self.domains, models)
 
     def fits_without(self, attempts: Iterable[AttemptId]) -> tuple[Place, ...] | None:
         """Return the placement that the gang would get if these attempts were also evicted, or None."""

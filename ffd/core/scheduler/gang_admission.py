@@ -11,8 +11,8 @@ A gang must pass these checks. If an elastic gang fails one and may already shri
 A gang that is held back may still start as a guest (see `guest_admission`).
 
 A *shape* is a resource request, a *lane* is one user's queue of similar gangs of one shape, and a *candidate* is a
-pending gang with its lane. `shape.ask` is what each replica needs. A `size` is a number of replicas. `models` lists the
-GPU models for which the tenant has enough quota, or is None if any model will do.
+pending gang with its lane. `shape.request` is what each replica needs. A `size` is a number of replicas. `models` lists
+the GPU models for which the tenant has enough quota, or is None if any model will do.
 """
 
 from __future__ import annotations
@@ -188,10 +188,10 @@ class GangAdmitter:
         if workflow.tenant.may_be_limited(shape.resources):
             exceeded_quota = user_quota_block(state, lane, candidate.entry, size)
             if exceeded_quota is None:
-                exceeded_quota = check_gang(state.tenancy, workflow.tenant, shape.ask, size)
+                exceeded_quota = check_gang(state.tenancy, workflow.tenant, shape.request, size)
             if exceeded_quota is not None:
                 return exceeded_quota
-            models = allowed_models(state.tenancy, workflow.tenant, shape.ask, size)
+            models = allowed_models(state.tenancy, workflow.tenant, shape.request, size)
 
         options = self._cached_placement(candidate, size, models)
         if options is None:
@@ -276,7 +276,7 @@ class GangAdmitter:
             return None  # The quota is not for one GPU model, so another model would not help.
 
         blocked_model = reserved_quota.resource.removeprefix(MODEL_PREFIX)
-        for alternative in other_models(self._state.tenancy, candidate.lane.kind.shape.ask, models, blocked_model):
+        for alternative in other_models(self._state.tenancy, candidate.lane.kind.shape.request, models, blocked_model):
             options = self._search_placement(candidate, size, alternative)
             if options is None or options.unreserved is None:
                 continue
@@ -327,14 +327,14 @@ class GangAdmitter:
         search_cost = len(state.capacity.nodes) // NODES_PER_UNIT
 
         self.work_count += search_cost
-        if type(shape.ask) is RoleRequest:  # Replicas with different resources are harder to place.
+        if type(shape.request) is RoleRequest:  # Replicas with different resources are harder to place.
             self.work_count += _ROLE_UNITS * len(shape.gang.roles)
-        places = find_places(state.capacity, shape.ask, shape.gang, size, domains, models)
+        places = find_places(state.capacity, shape.request, shape.gang, size, domains, models)
         if places is None:
             return None
 
         reservations = self._obligations.reservations(candidate)
-        conflicting = conflicts(state, reservations, places, shape.ask)
+        conflicting = conflicts(state, reservations, places, shape.request)
         if not conflicting:
             return BackfillPlacement(places, FOREVER_MS, places)  # The best placement is also an unreserved one.
 
@@ -361,7 +361,7 @@ class GangAdmitter:
             return None
 
         ahead = self._obligations.reservations(candidate)
-        if not fits_beside_preemptions(self._state, ahead, workflow.tenant, places, reservation.ask):
+        if not fits_beside_preemptions(self._state, ahead, workflow.tenant, places, reservation.request):
             return None
         return Proposal(next_attempt_id(workflow, name, candidate), places, lane)
 

@@ -142,7 +142,7 @@ class GuestRules:
         attempts: dict[AttemptId, None] = {}  # an ordered set
         for host in hosts:
             assert host.shape is not None  # Only a preemption has none, and its window is closed.
-            if (host.shape.ask, host.shape.gang) == (lane.kind.shape.ask, lane.kind.shape.gang):
+            if (host.shape.request, host.shape.gang) == (lane.kind.shape.request, lane.kind.shape.gang):
                 return None  # Gangs with one request share their guests, so such guests could stop each other.
             entry = reserved_for(state, host, host.shape)
             if entry is None:
@@ -160,12 +160,12 @@ class GuestRules:
             return False
         if any(place.node not in state.capacity.nodes for place in host.places):
             return False  # The GPU models are unknown until the next review plans this hold again.
-        needed = amounts_on(host.ask, len(host.places), state.models_of(host.places, host.ask))
+        needed = amounts_on(host.request, len(host.places), state.models_of(host.places, host.request))
         if check_quota(workflow.tenant, needed) is not None:
             return False  # Only a hold outlasts that, and it keeps the quota itself (`starvation.held_quota_block`).
-        ask = lane.kind.shape.ask
+        request = lane.kind.shape.request
         with state.tenancy.trial():
-            state.tenancy.charge(tenant, amounts_on(ask, len(places), state.models_of(places, ask)))
+            state.tenancy.charge(tenant, amounts_on(request, len(places), state.models_of(places, request)))
             return check_quota(workflow.tenant, needed) is not None
 
     def check_again_later(self, window: Window, duration_ms: int) -> None:

@@ -113,7 +113,7 @@ def _is_taken(state: State, reservation: Reservation) -> bool:
     capacity = state.capacity
     if any(place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places):
         return False
-    return not fits_on_same_nodes(capacity, reservation.places, reservation.ask)
+    return not fits_on_same_nodes(capacity, reservation.places, reservation.request)
 
 
 def has_outdated_mix(state: State, shape: Shape, reservation: Reservation) -> bool:
@@ -124,14 +124,16 @@ def has_outdated_mix(state: State, shape: Shape, reservation: Reservation) -> bo
     if not reservation.places or reservation.inventory_version == state.capacity.inventory_version:
         return False
     limits = _node_limits(state, shape, reservation)
-    return limits is not None and is_needless_mix(state.capacity, shape.ask, shape.gang, reservation.places, *limits)
+    return limits is not None and is_needless_mix(
+        state.capacity, shape.request, shape.gang, reservation.places, *limits
+    )
 
 
 def remove_unfunded_reservations(state: State) -> None:
     """Remove the reservations of the gangs whose budget is spent, including those of their preemptions."""
     for shape, reservation in list(state.reservations.items()):
         live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
-        if live is not None and spent_budget(live.tenant, reservation.ask) is not None:
+        if live is not None and spent_budget(live.tenant, reservation.request) is not None:
             _remove_reservation(state, shape)
             state.ready_queue.mark_dirty()
 
@@ -178,9 +180,11 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
     If the tasks that it waits for are not late, it reserves afresh, possibly on other nodes.
     """
     overdue = found
-    replicas_by_node = by_node(overdue.ask, overdue.places)
+    replicas_by_node = by_node(overdue.request, overdue.places)
     busy_nodes = [
-        node for node, (places, ask) in replicas_by_node.items() if not fits_on_same_nodes(state.capacity, places, ask)
+        node
+        for node, (places, request) in replicas_by_node.items()
+        if not fits_on_same_nodes(state.capacity, places, request)
     ]
     if not busy_nodes:
         return None  # The gang fits now, so it needs no reservation.
@@ -228,7 +232,7 @@ def _attempts_in_the_way(state: State, reservation: Reservation, now_ms: int) ->
     Simulate the end of the attempts there, earliest first, until the gang fits. The result is empty if it never does.
     """
     nodes = {place.node for place in reservation.places}  # membership tests only
-    useful_attempts = ReleaseCandidates(state, reservation.ask)  # those that hold resources which the gang needs
+    useful_attempts = ReleaseCandidates(state, reservation.request)  # those that hold resources which the gang needs
     awaited: dict[AttemptId, int] = {}
     with state.capacity.trial() as trial:
         for end_ms, _, attempt in sorted_end_times(state, now_ms, with_gpus=useful_attempts.is_gpu_only):
@@ -241,7 +245,7 @@ def _attempts_in_the_way(state: State, reservation: Reservation, now_ms: int) ->
 
             awaited[attempt] = end_ms
             trial.release(places, request)
-            if fits_on_same_nodes(state.capacity, reservation.places, reservation.ask):
+            if fits_on_same_nodes(state.capacity, reservation.places, reservation.request):
                 return awaited
     return {}
 
@@ -285,7 +289,7 @@ def _node_limits(
     task_name = workflow.dag.names[reservation.entry[ENTRY_TASK]]
     domains = affinity_domains(state, workflow, workflow.dag.tasks[task_name])
     min_replicas = shape.sizes()[-1]
-    return domains, allowed_models(state.tenancy, workflow.tenant, shape.ask, min_replicas)
+    return domains, allowed_models(state.tenancy, workflow.tenant, shape.request, min_replicas)
 
 
 def _is_overdue(state: State, attempt: AttemptId, now_ms: int) -> bool:

@@ -31,7 +31,7 @@ from ffd.core.queue.groups import (
 )
 from ffd.core.quota.tenant_rules import capped_duration_ms
 from ffd.core.resources import MODEL_PREFIX
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.scheduler.backfill import Reservation, reserve
 from ffd.core.scheduler.pending_item import time_until_text
 from ffd.core.spec import Task
@@ -66,7 +66,7 @@ def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
     duration_ms = estimate_ms(state, live, task)
     if not capacity.batch_pools:
         return NodeNeeds(duration_ms)
-    fit = batch_fit(capacity, ask_of(task), task.gang, task, duration_ms)
+    fit = batch_fit(capacity, task_request(task), task.gang, task, duration_ms)
     if fit is None:  # The task would not run in a batch pool.
         return NodeNeeds(duration_ms)
 
@@ -75,7 +75,7 @@ def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
     is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(live.tasks[task.name].items) <= 1
     gpu_limit: int | None = None
     if not must_run_near_task and not is_short:
-        gpu_limit = max_gpus_count(fit.pool, ask_of(task), fit.gang)
+        gpu_limit = max_gpus_count(fit.pool, task_request(task), fit.gang)
 
     # A task that is tied to certain nodes cannot wait for fresh ones, so it may have to accept less time.
     is_tied_to_nodes = must_run_near_task or _has_recovery_hold(state, live, task)

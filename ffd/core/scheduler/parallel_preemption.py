@@ -67,7 +67,7 @@ def _stopping_since_ms(state: State, preemptions: list[Reservation], shape: Shap
     """
     stop_times_ms: list[int] = []
     for preemption in preemptions:
-        if preemption.ask == shape.ask:
+        if preemption.request == shape.request:
             current = state.current(preemption.victims[0])
             if current is not None:
                 _, _, victim, _ = current

@@ -18,7 +18,7 @@ from ffd.core.queue.groups import (
     Shape,
 )
 from ffd.core.quota.tenant_rules import project_of
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
 from ffd.core.text import duration_text
@@ -47,8 +47,8 @@ class PendingItem(NamedTuple):
         return self.task.name
 
     @property
-    def ask(self) -> Resources:
-        return ask_of(self.task)
+    def request(self) -> Resources:
+        return task_request(self.task)
 
     @property
     def key(self) -> tuple[int, int, int]:
@@ -57,7 +57,7 @@ class PendingItem(NamedTuple):
 
     def sizes(self) -> range:
         """Return the gang sizes (numbers of replicas) at which this task instance may start now, largest first."""
-        return Shape(self.ask, self.task.gang, 0, self.is_small).sizes()
+        return Shape(self.request, self.task.gang, 0, self.is_small).sizes()
 
 
 def subject_of(state: State, live: LiveWorkflow, name: str, number: int) -> PendingItem:
@@ -151,18 +151,18 @@ def gang_of(replicas: int, inner: str) -> str:
     return f"{replicas} x ({inner})" if replicas > 1 else inner
 
 
-def request_text(ask: Resources) -> str:
+def request_text(request: Resources) -> str:
     """Format one replica's resource request, e.g. `8 H100, 4 cpus, 16.0 GiB`."""
     parts = []
-    if ask.gpu_count:
-        unit = "GPU" if ask.held_gpu_millis == 1_000 else "GPUs"
-        parts.append(f"{ask.held_gpu_millis / 1000:g} {'|'.join(ask.gpu_types) or unit}")
-    if ask.mig_count:
-        parts.append(f"{ask.mig_count} {ask.mig_profile}")
-    if ask.cpu_millis:
-        parts.append(f"{ask.cpu_millis / 1000:g} cpus")
-    if ask.memory_bytes:
-        parts.append(f"{ask.memory_bytes / 2**30:.1f} GiB")
+    if request.gpu_count:
+        unit = "GPU" if request.held_gpu_millis == 1_000 else "GPUs"
+        parts.append(f"{request.held_gpu_millis / 1000:g} {'|'.join(request.gpu_types) or unit}")
+    if request.mig_count:
+        parts.append(f"{request.mig_count} {request.mig_profile}")
+    if request.cpu_millis:
+        parts.append(f"{request.cpu_millis / 1000:g} cpus")
+    if request.memory_bytes:
+        parts.append(f"{request.memory_bytes / 2**30:.1f} GiB")
     return ", ".join(parts) or "1 slot"
 
 

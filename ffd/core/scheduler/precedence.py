@@ -101,7 +101,7 @@ class Obligations:
         if not has_holds and not any(reservation.victims for reservation in self._enforced.values()):
             return None  # No gang is starving, recovering or preempting.
 
-        requested = amounts_on(kind.shape.ask, len(places), state.models_of(places, kind.shape.ask))
+        requested = amounts_on(kind.shape.request, len(places), state.models_of(places, kind.shape.request))
         for_preempting = reserved_quota_block(state, self.reservations(candidate), live.tenant, requested)
         if for_preempting is not None:
             return for_preempting
@@ -159,7 +159,7 @@ def _tenant_and_usage(state: State, reservation: Reservation) -> tuple[Tenant, A
     places = reservation.places
     if reservation.victims or live is None or any(place.node not in state.capacity.nodes for place in places):
         return None
-    return live.tenant, amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+    return live.tenant, amounts_on(reservation.request, len(places), state.models_of(places, reservation.request))
 
 
 def _could_reclaim(state: State, lane: Lane, live: LiveWorkflow, owner: Tenant, usage: Amounts) -> bool:
@@ -204,7 +204,7 @@ def choose_victims_around_holds(
         return None
 
     # A gang that preempts may not backfill held quota, so treat it as if it never ended.
-    requested = amounts_on(plan.ask, len(plan.places), state.models_of(plan.places, plan.ask))
+    requested = amounts_on(plan.request, len(plan.places), state.models_of(plan.places, plan.request))
     if held_quota_block(state, must_respect, live.tenant, requested, ends_at_ms=FOREVER_MS) is not None:
         return None
     return plan

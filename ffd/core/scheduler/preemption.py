@@ -21,7 +21,7 @@ Terms:
 * To *reclaim* is to preempt a gang with a weaker guarantee. The rule that allows this is called `LENT`.
 * A `Solution` is (victims, placement of the pending gang).
 * A `simulation` is a dry run for one pending gang, in which running attempts can be ended to see whether it would fit.
-* `shape` is a gang's size and resource request (`ask`). A *lane* is one user's queue of similar gangs.
+* `shape` is a gang's size and resource request. A *lane* is one user's queue of similar gangs.
 * `domains` are the racks or zones that the gang must run in. An empty set allows all.
 * `runs_count` is how often the pending gang has run before.
 """
@@ -161,7 +161,7 @@ def _reservation_for(
 
     return Reservation(
         entry=candidate.entry,
-        ask=candidate.lane.kind.shape.ask,
+        request=candidate.lane.kind.shape.request,
         start_at_ms=start_at_ms,
         places=places,
         counts_on=awaited,
@@ -243,17 +243,17 @@ def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> A
     """
     state = simulation.state
     tenant = simulation.tenant
-    ask = simulation.shape.ask
+    request = simulation.shape.request
     victims, places = solution
-    models = state.models_of(places, ask)
-    if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+    models = state.models_of(places, request)
+    if not is_safe_from_reclaim(state, tenant, request, len(places), models):
         return None
 
     with simulation.trial():
         for victim in victims:
             attempt = victim[VICTIM_ATTEMPT]
             simulation.end(attempt)
-            if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+            if not is_safe_from_reclaim(state, tenant, request, len(places), models):
                 return attempt
     return None
 
@@ -267,7 +267,7 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     models = quota_models(state, shape, tenant)
     if not models:
         return [None]
-    has_unequal_roles = type(shape.ask) is RoleRequest
+    has_unequal_roles = type(shape.request) is RoleRequest
     if has_unequal_roles:
         return _model_groups_for_roles(state, shape, domains, models)
     return _model_groups_for_equal_replicas(state, shape, tenant, domains, models)
@@ -283,7 +283,7 @@ def _model_groups_for_roles(
     """
     # `is_future` includes the busy nodes, which preemption could free.
     role_options = Scopes(
-        state.capacity, shape.ask, shape.gang, domains, models=None, mixing=ANY_MIXING, is_future=True
+        state.capacity, shape.request, shape.gang, domains, models=None, mixing=ANY_MIXING, is_future=True
     )
     one_model_per_role, may_role_mix_models = role_options.model_limits()
     searches: list[Models] = list(one_model_per_role[:_MAX_MODEL_COMBINATIONS])
@@ -302,15 +302,15 @@ def _model_groups_for_equal_replicas(
     """
     min_replicas = shape.sizes()[-1]
     node_groups = fit_index_of(state.capacity).groups
-    gpus = amounts(shape.ask, min_replicas)["gpus"]
+    gpus = amounts(shape.request, min_replicas)["gpus"]
     within_limits = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
 
-    if shape.gang.roles and is_placed_by_role(state.capacity, shape.ask, shape.gang, domains, within_limits):
+    if shape.gang.roles and is_placed_by_role(state.capacity, shape.request, shape.gang, domains, within_limits):
         # No one type of GPU can hold the whole gang, so its roles may run on different models.
         return [*((model,) for model in within_limits), models]
 
     # Find the sets of nodes that could hold the whole gang. A model that is in none of them needs no search.
-    node_sets = model_choices(state.capacity, shape.ask, shape.gang, min_replicas, domains, within_limits)
+    node_sets = model_choices(state.capacity, shape.request, shape.gang, min_replicas, domains, within_limits)
     model_sets = [node_groups.models_in(nodes) for nodes in node_sets]
     searches: list[Models] = [(model,) for model in models if any(model in model_set for model_set in model_sets)]
     may_mix_models = min_replicas > 1 and any(len(model_set) > 1 for model_set in model_sets)
@@ -338,17 +338,17 @@ def _could_be_preempted_in_turn(simulation: SimulatedEviction, solution: Solutio
     """Simulate a solution, and return whether a pending gang or a victim could then preempt the gang that started."""
     state = simulation.state
     tenant = simulation.tenant
-    ask = simulation.shape.ask
+    request = simulation.shape.request
     victims, places = solution
-    models = state.models_of(places, ask)
+    models = state.models_of(places, request)
 
     with simulation.trial():
         for victim in victims:
             simulation.end(victim[VICTIM_ATTEMPT])
-        if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+        if not is_safe_from_reclaim(state, tenant, request, len(places), models):
             return True
 
-        usage = amounts_on(ask, len(places), models)
+        usage = amounts_on(request, len(places), models)
         preemptor_claims = claims_of(tenant, usage)
         state.tenancy.charge(tenant, usage)  # Simulate the gang's start.
         for victim in victims:
@@ -402,7 +402,7 @@ def _attempts_worth_ending(state: State, shape: Shape, tenant: Tenant) -> Releas
     For a GPU gang, the filter normally skips most attempts without GPUs. If the gang lacks quota for another resource,
     such as CPUs, any attempt could free that quota.
     """
-    return ReleaseCandidates(state, shape.ask, is_any=_lacks_non_gpu_quota(tenant, shape.asked))
+    return ReleaseCandidates(state, shape.request, is_any=_lacks_non_gpu_quota(tenant, shape.asked))
 
 
 def _lacks_non_gpu_quota(tenant: Tenant, requested: Amounts) -> bool:
@@ -430,7 +430,7 @@ def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
     A gang can preempt by reclaim, by fair share, to replace a failed node, or by priority within its own project. It
     can also stop its guests.
     """
-    if spent_budget(live.tenant, shape.ask) is not None:
+    if spent_budget(live.tenant, shape.request) is not None:
         return False
     if may_preempt_other_projects(state, shape, live.tenant) or has_stoppable_guests(state, shape):
         return True
@@ -461,7 +461,7 @@ def _may_find_weaker_guarantee(state: State, shape: Shape, tenant: Tenant) -> bo
         return True
     # Even if nobody borrows, work with a weaker guarantee may hold CPUs or memory. That matters only to a gang that
     # is waiting for those resources.
-    return not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)
+    return not shape.request.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)
 
 
 def _has_borrower(state: State, parent: Tenant) -> bool:
@@ -521,7 +521,7 @@ def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
 
     versions = state.allocations.version, state.capacity.version
     if shape.bottleneck_at != versions:
-        shape.has_bottleneck = has_non_gpu_bottleneck(state.capacity, shape.ask)
+        shape.has_bottleneck = has_non_gpu_bottleneck(state.capacity, shape.request)
         shape.bottleneck_at = versions
     return shape.has_bottleneck
 
@@ -681,7 +681,7 @@ def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
     models = quota_models(state, shape, tenant) or (_ANY_MODEL,)
 
     def is_unsafe(size: int) -> bool:
-        return not all(is_safe_from_reclaim(state, tenant, shape.ask, size, (model,)) for model in models)
+        return not all(is_safe_from_reclaim(state, tenant, shape.request, size, (model,)) for model in models)
 
     # All safe sizes come before all unsafe ones, so a binary search finds the first unsafe size.
     safe_sizes_count = bisect_left(larger_sizes, True, key=is_unsafe)
@@ -689,38 +689,42 @@ def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
 
 
 def is_safe_from_reclaim(
-    state: State, tenant: Tenant, ask: Resources, replicas: int, models: tuple[str, ...] = ()
+    state: State, tenant: Tenant, request: Resources, replicas: int, models: tuple[str, ...] = ()
 ) -> bool:
     """Return whether a tenant could start these replicas without any pending gang being entitled to reclaim from them.
 
     Look for such a rival at each level of the tenant tree. For `lab/a`, look in its own sub-projects, then in the other
     projects of `lab`, and then outside `lab`.
 
-    `ask` is the replicas' resource request. `models` has each replica's GPU model, or one model for all of them.
+    `request` is the replicas' resource request. `models` has each replica's GPU model, or one model for all of them.
     """
     if not state.tenancy.has_quotas:
         return True
 
-    claims = claims_of(tenant, amounts_on(ask, replicas, models))
+    claims = claims_of(tenant, amounts_on(request, replicas, models))
     own_side = tenant  # the subtree that the walk has come up from
     for ancestor in tenant.chain():
         guarantee = claims.get(ancestor, NONE)
-        if guarantee < FULL and _has_stronger_rival(state, ancestor, own_side, ask, guarantee):
+        if guarantee < FULL and _has_stronger_rival(state, ancestor, own_side, request, guarantee):
             return False
         own_side = ancestor
     return True
 
 
-def _has_stronger_rival(state: State, ancestor: Tenant, own_side: Tenant, ask: Resources, guarantee: int) -> bool:
+def _has_stronger_rival(state: State, ancestor: Tenant, own_side: Tenant, request: Resources, guarantee: int) -> bool:
     """Return whether a pending gang could reclaim from a gang that is about to start, at one level of the tenant tree.
 
     If `ancestor` is `lab` and the starting gang is in `lab/a` (`own_side`), the rivals are in `lab/b`, `lab/c` and so
-    on. `ask` is the starting gang's request, and `guarantee` says how firmly quotas cover it under `lab`.
+    on. `request` is the starting gang's request, and `guarantee` says how firmly quotas cover it under `lab`.
     """
     # The queue groups the pending gangs below a tenant by their request, and then by child tenant.
     for similar_gangs in state.ready_queue.branches.get(ancestor.path, {}).values():
-        rival_ask = similar_gangs.kind.shape.ask
-        if rival_ask.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, rival_ask):
+        rival_request = similar_gangs.kind.shape.request
+        if (
+            rival_request.has_gpus
+            and not request.has_gpus
+            and not has_non_gpu_bottleneck(state.capacity, rival_request)
+        ):
             continue  # These rivals lack only GPUs, and the gang at risk has none.
         for rivals in similar_gangs.children.values():
             if rivals.tenant is not own_side and _has_stronger_claim(state, rivals, ancestor, guarantee):

@@ -337,7 +337,7 @@ class VictimSearchBudget:
         """
         state = self._state
         self.failed.add(live.tenant, shape, live.row.priority)
-        if shape.ask.has_gpus and not self._is_dry_run:
+        if shape.request.has_gpus and not self._is_dry_run:
             cpu_tasks_matter = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=has_searched)
             # The cached failure expires when `allocations.version` changes, which is when any task starts or ends.
             # `ANY_STAMP` matches every version, so only `_change_counters` can then make the failure expire.
@@ -381,11 +381,11 @@ class FailedVictimSearches:
             for ancestor, strength in best_claims(self._state, shape, tenant).items():
                 self._strongest_claims[ancestor] = max(strength, self._strongest_claims.get(ancestor, NONE))
 
-    def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
+    def may_stop(self, live: LiveWorkflow, request: Resources, replicas: int) -> bool:
         """Return whether a gang that is starting could be a victim for a gang that found none earlier in this cycle.
 
         If so, the scheduler must run again. The starting gang belongs to the workflow `live`, and has `replicas`
-        replicas with the request `ask`.
+        replicas with this `request`.
         """
         priority = live.row.priority
         highest_waiting_priority = self._highest_priorities.get(live.tenant, priority)
@@ -398,18 +398,18 @@ class FailedVictimSearches:
             return True  # The start may put the tenant above its fair share.
         if not self._strongest_claims:
             return False  # No waiting gang has quota to reclaim.
-        return self._may_reclaim_from(live.tenant, ask, replicas)
+        return self._may_reclaim_from(live.tenant, request, replicas)
 
-    def _may_reclaim_from(self, tenant: Tenant, ask: Resources, replicas: int) -> bool:
+    def _may_reclaim_from(self, tenant: Tenant, request: Resources, replicas: int) -> bool:
         """Return whether a gang that found no victims could reclaim quota from a gang that `tenant` is starting.
 
         That takes a stronger claim under a common ancestor. For example, under `research`, a gang within the nominal
         quota of `research/llm` beats a gang for which `research/vision` borrows.
 
-        The starting gang has `replicas` replicas with the request `ask`. Consider every GPU model that it could get.
+        The starting gang has `replicas` replicas with this `request`. Consider every GPU model that it could get.
         """
         tenancy = self._state.tenancy
-        for usage in possible_usages(tenancy, ask, replicas, tenancy.models_for(ask)):
+        for usage in possible_usages(tenancy, request, replicas, tenancy.models_for(request)):
             starting_claims = claims_of(tenant, usage)
             for ancestor in tenant.chain():
                 if starting_claims.get(ancestor, NONE) < self._strongest_claims.get(ancestor, NONE):
@@ -439,4 +439,4 @@ def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *
         return False  # It does not matter where the gang would fit.
 
     must_run_near_another_task = bool(shape.follows)  # That task may have no GPUs.
-    return must_run_near_another_task or has_non_gpu_bottleneck(state.capacity, shape.ask)
+    return must_run_near_another_task or has_non_gpu_bottleneck(state.capacity, shape.request)

@@ -129,7 +129,7 @@ def _makes_room_for(state: State, preemption: Reservation, reservation: Reservat
             trial.release(*allocation_of(state, victim))
         for alternative in reservation.alternatives:
             avoids_preemptor = preemptor_nodes.isdisjoint(place.node for place in alternative.places)
-            if avoids_preemptor and fits_on_same_nodes(state.capacity, alternative.places, reservation.ask):
+            if avoids_preemptor and fits_on_same_nodes(state.capacity, alternative.places, reservation.request):
                 return True
     return False
 
@@ -191,4 +191,4 @@ def _delayed_reservations(
         # Its other placements (`also_kept`) are dropped here, because they have their own entries in `ahead`.
         ended_before_start = (*reservation.counts_on, *ended)
         at_risk.append(reservation._replace(counts_on=ended_before_start, also_kept=()))
-    return conflicts(state, at_risk, places, lane.kind.shape.ask)
+    return conflicts(state, at_risk, places, lane.kind.shape.request)

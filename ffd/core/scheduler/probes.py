@@ -93,7 +93,7 @@ def _runs_that_may_overtake(state: State, waiting: Sequence[WaitingRun]) -> list
 def _first_exclusive_runs(state: State) -> dict[_Group, Entry]:
     """For each user's similar gangs in a project, find her first gang there that fits now, but never beside them."""
     shapes = state.ready_queue.shapes.values()
-    fits_now = {each: find_places(state.capacity, each.ask, each.gang, each.sizes()[-1]) for each in shapes}
+    fits_now = {each: find_places(state.capacity, each.request, each.gang, each.sizes()[-1]) for each in shapes}
     waiting = waiting_runs(state, [lane for lane in state.ready_queue.lanes.values() if fits_now[lane.kind.shape]])
     first: dict[tuple[str, Tenant], dict[Lane, Entry]] = {}  # by user and project
     for live, lane, entry in sorted(waiting, key=lambda run: run[2]):
@@ -128,8 +128,8 @@ def _fit_in_quota(state: State, tenant: Tenant, shape: Shape, other: Shape) -> b
     """Return whether the quotas of a tenant and its ancestors would allow both gangs if nothing else ran."""
 
     def usage_by_model(gang: Shape) -> list[Counter[str]]:
-        models = state.tenancy.models_for(gang.ask) if gang.ask.gpu_count else ()
-        return [Counter(amounts_on(gang.ask, gang.gang.replicas, (model,))) for model in models or ("",)]
+        models = state.tenancy.models_for(gang.request) if gang.request.gpu_count else ()
+        return [Counter(amounts_on(gang.request, gang.gang.replicas, (model,))) for model in models or ("",)]
 
     totals = (first + second for first, second in product(usage_by_model(shape), usage_by_model(other)))
     return any(not any(exceeded_limit(tenant, *each) for each in total.items()) for total in totals)
@@ -138,11 +138,11 @@ def _fit_in_quota(state: State, tenant: Tenant, shape: Shape, other: Shape) -> b
 def _fit_on_nodes(state: State, shape: Shape, other: Shape) -> bool:
     """Return whether two gangs would both fit if all hardware that is in service were idle."""
     with idle_cluster(state) as idle:
-        places = find_places(idle, shape.ask, shape.gang, shape.gang.replicas)
+        places = find_places(idle, shape.request, shape.gang, shape.gang.replicas)
         if places is None:
             return False
-        idle.allocate(places, shape.ask)
-        return find_places(idle, other.ask, other.gang, other.gang.replicas) is not None
+        idle.allocate(places, shape.request)
+        return find_places(idle, other.request, other.gang, other.gang.replicas) is not None
 
 
 class Probes:
@@ -209,7 +209,7 @@ class Probes:
         reserved = [place.node for reservation in reservations for place in reservation.places]
         for avoided in (failed + reserved, reserved):
             moved = move_retry(state, proposal, reservations, avoided)
-            if not conflicts(state, reservations, moved.places, shape.ask):
+            if not conflicts(state, reservations, moved.places, shape.request):
                 return moved
         return None
 

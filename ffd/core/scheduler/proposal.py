@@ -84,7 +84,7 @@ def verify(state: State, proposal: Proposal) -> bool:
         return all(_can_be_stopped(state, victim) for victim in proposal.victims)
 
     definition = task.vertex_of(attempt.item)  # the task's definition, as it applies to this item
-    replica_request = definition.ask
+    replica_request = definition.request
     if workflow.tenant.has_quota:
         gpu_models = state.models_of(proposal.places, replica_request)
         gang_usage = definition.held(len(proposal.places), gpu_models)

@@ -39,7 +39,7 @@ from ffd.core.quota.goodput import totals_of
 from ffd.core.quota.guarantee import is_fully_guaranteed
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
-from ffd.core.role_request import RoleRequest, ask_of
+from ffd.core.role_request import RoleRequest, task_request
 from ffd.core.row_parts.item_progress import Progress
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
@@ -65,7 +65,7 @@ class RecoveryHold(NamedTuple):
         avoided: The nodes that may be broken, on which the gang does not restart.
         usage: The quota that the gang will use.
         inventory_version: The version of the node inventory for which the hold was planned.
-        ask: The request of the replicas in `places`.
+        request: The request of the replicas in `places`.
         suspect: A node that the gang wants to replace, and to which it returns at `suspect_until_at_ms` if it cannot.
         has_grown: Whether the gang needs more replicas than it had. It then starts only after all other gangs that can.
     """
@@ -81,7 +81,7 @@ class RecoveryHold(NamedTuple):
     usage: Amounts
     until_at_ms: int
     inventory_version: int
-    ask: Resources
+    request: Resources
     suspect: str = ""
     suspect_until_at_ms: int = 0
     has_grown: bool = False
@@ -183,7 +183,7 @@ def has_full_period(state: State, live: LiveWorkflow, task: Task, item: Item, en
     min_replicas = task.gang.min_replicas or task.gang.replicas
     if not min_replicas <= replicas <= task.gang.replicas:
         return False  # It was resized.
-    usage = amounts_on(ask_of(task), replicas, models)
+    usage = amounts_on(task_request(task), replicas, models)
     return is_fully_guaranteed(live.tenant, usage, is_pending=item.live is None)
 
 
@@ -397,10 +397,10 @@ def occupy(state: State, hold: RecoveryHold) -> None:
 
     Also keep new work off the nodes that the gang may still need, such as a busy replacement for a lost node.
     """
-    if type(hold.ask) is RoleRequest:  # The replicas have different requests.
-        state.capacity.allocate(hold.places, hold.ask)
+    if type(hold.request) is RoleRequest:  # The replicas have different requests.
+        state.capacity.allocate(hold.places, hold.request)
     else:
-        state.capacity._allocate_by_node(hold.by_node, hold.ask)
+        state.capacity._allocate_by_node(hold.by_node, hold.request)
     close_nodes(state, hold.closed, HELD_REASON)
 
 

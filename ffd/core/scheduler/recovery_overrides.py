@@ -167,7 +167,7 @@ def _blocking_quota(state: State, lane: Lane, live: LiveWorkflow) -> QuotaBlock 
     """Return the quota that keeps a gang in `lane` from starting even at its smallest size, or None."""
     shape = lane.kind.shape
     smallest_size = shape.sizes()[-1]
-    return check_gang(state.tenancy, live.tenant, shape.ask, smallest_size)
+    return check_gang(state.tenancy, live.tenant, shape.request, smallest_size)
 
 
 def _check_again(state: State, at_ms: int) -> None:
@@ -235,9 +235,9 @@ def holds_ended_by(
     ended = [hold for hold in overridden if any(node in taken_nodes for node in hold.by_node)]
 
     # End further holds, last one first, until the gang has enough quota.
-    ask = candidate.lane.kind.shape.ask
+    request = candidate.lane.kind.shape.request
     tenant = state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
-    needed_quota = amounts_on(ask, len(places), state.models_of(places, ask))
+    needed_quota = amounts_on(request, len(places), state.models_of(places, request))
     for hold in reversed(overridden):
         remaining = [other for other in active_holds(state) if other not in ended]
         lacks_quota = kept_quota_block(state, remaining, tenant, needed_quota) is not None

@@ -26,7 +26,7 @@ from ffd.core.queue.groups import QueueKey
 from ffd.core.quota.guarantee import NONE, claims_of
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import GPU_MILLIS, Amounts, amounts, amounts_on
-from ffd.core.role_request import RoleRequest, ask_of, by_node, by_rank, groups_of, joined
+from ffd.core.role_request import RoleRequest, by_node, by_rank, groups_of, joined, task_request
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.fit.fit_index import FitVectors, fit_index_of
 from ffd.core.scheduler.fit.packing import ANY, COMPACT, model_choices
@@ -55,18 +55,18 @@ class _RecoveringGang:
         self.attempt = AttemptId(key[0], name, key[2], self.item.number)
         # An item's request can change between attempts.
         self.nodes = nodes = self.recovery.nodes[: self.task.gang.replicas]
-        self.ask = ask_of(self.task)
+        self.request = task_request(self.task)
         if len(nodes) < self.task.gang.replicas:
-            self.ask = joined(by_rank(self.ask, len(nodes))[: len(nodes)])
+            self.request = joined(by_rank(self.request, len(nodes))[: len(nodes)])
         self.counts = Counter(nodes)
-        self.usage: Amounts = amounts_on(self.ask, len(nodes), self.recovery.models[: len(nodes)])
+        self.usage: Amounts = amounts_on(self.request, len(nodes), self.recovery.models[: len(nodes)])
 
 
 class _Nodes(NamedTuple):
     """The fields of a `RecoveryHold` that describe its nodes."""
 
     by_node: dict[str, list[Place]]
-    ask: Resources
+    request: Resources
     awaited: list[str]
     missing_count: int
 
@@ -115,7 +115,7 @@ def _plan(state: State, gang: _RecoveringGang, avoided: tuple[str, ...], survivo
         capacity.trial(),
     ):
         close_nodes(state, avoided, AVOIDED_REASON)
-        nodes = (_plan_roles if type(gang.ask) is RoleRequest else _plan_equal)(state, gang, survivors)
+        nodes = (_plan_roles if type(gang.request) is RoleRequest else _plan_equal)(state, gang, survivors)
     suspect = gang.item.avoided.suspect if gang.item.avoided else ""
     may_return = bool(suspect) and state.now_ms < gang.recovery.suspect_until_at_ms < FOREVER_MS
     return RecoveryHold(
@@ -130,7 +130,7 @@ def _plan(state: State, gang: _RecoveringGang, avoided: tuple[str, ...], survivo
         usage=gang.usage,
         until_at_ms=hold_end_ms(state, gang.live, task, gang.item),
         inventory_version=capacity.inventory_version,
-        ask=nodes.ask,
+        request=nodes.request,
         suspect=suspect if may_return and nodes.missing_count and suspect not in nodes.by_node else "",
         suspect_until_at_ms=gang.recovery.suspect_until_at_ms if may_return else 0,
         has_grown=has_grown(task, gang.item),
@@ -140,7 +140,7 @@ def _plan(state: State, gang: _RecoveringGang, avoided: tuple[str, ...], survivo
 def _plan_equal(state: State, gang: _RecoveringGang, survivors: Container[str]) -> _Nodes:
     """Choose the nodes for a gang of equal replicas."""
     capacity = state.capacity
-    vectors = _former_group(state, gang, gang.ask, range(len(gang.nodes)))
+    vectors = _former_group(state, gang, gang.request, range(len(gang.nodes)))
     kept = {
         name: count
         for name, count in gang.counts.items()
@@ -154,66 +154,70 @@ def _plan_equal(state: State, gang: _RecoveringGang, survivors: Container[str]) 
         missing = _take_free_nodes(vectors, candidates, missing, kept)
         busy = [node for node in candidates if node.node.name not in kept]
         awaited = _nodes_to_drain(state, gang, vectors, busy, missing)
-    return _Nodes(_places_by_node(state, gang, kept), gang.ask, awaited, len(missing))
+    return _Nodes(_places_by_node(state, gang, kept), gang.request, awaited, len(missing))
 
 
 def _plan_roles(state: State, gang: _RecoveringGang, survivors: Container[str]) -> _Nodes:
     """Choose the nodes for a gang with unequal roles. The replicas that shared a node stay together."""
     capacity = state.capacity
-    on_network, groups = _on_former_network(state, gang), groups_of(gang.ask, len(gang.nodes))
+    on_network, groups = _on_former_network(state, gang), groups_of(gang.request, len(gang.nodes))
     is_equal = _with_former_gpus(state, gang)
-    fit = {ask: _former_group(state, gang, ask, ranks, on_network & is_equal) for ask, ranks in groups}
+    fit = {request: _former_group(state, gang, request, ranks, on_network & is_equal) for request, ranks in groups}
     held: dict[str, list[tuple[Place, Resources]]] = {}
 
-    def is_allowed(node: NodeCapacity, ask: Resources, count: int) -> bool:
+    def is_allowed(node: NodeCapacity, request: Resources, count: int) -> bool:
         return all(
             fit[request].hosts[node.index]
             and (not request.gpu_count or is_equal[node.index])
             and (not request.rdma or on_network[node.index])
-            for request, _ in groups_of(ask, count)
+            for request, _ in groups_of(request, count)
         )
 
-    def take(name: str, ask: Resources, count: int) -> bool:
-        is_host = name in capacity.nodes and is_allowed(capacity.nodes[name], ask, count)
-        places = places_on_same_nodes(capacity, (Place(name),) * count, ask) if is_host else None
+    def take(name: str, request: Resources, count: int) -> bool:
+        is_host = name in capacity.nodes and is_allowed(capacity.nodes[name], request, count)
+        places = places_on_same_nodes(capacity, (Place(name),) * count, request) if is_host else None
         if places is not None:
-            capacity.allocate(places, ask)
-            held.setdefault(name, []).extend(zip(places, by_rank(ask, count), strict=True))
+            capacity.allocate(places, request)
+            held.setdefault(name, []).extend(zip(places, by_rank(request, count), strict=True))
         return places is not None
 
-    former = by_node(gang.ask, [Place(name) for name in gang.nodes])
-    missing = [(ask, len(places)) for name, (places, ask) in former.items() if not take(name, ask, len(places))]
+    former = by_node(gang.request, [Place(name) for name in gang.nodes])
+    missing = [
+        (request, len(places)) for name, (places, request) in former.items() if not take(name, request, len(places))
+    ]
     awaited: list[str] = []
     missing_count = 0
-    for ask, count in sorted(missing, key=lambda each: -amounts(*each).get("gpus", 0)):
-        largest, ranks = groups_of(ask, count)[0]
+    for request, count in sorted(missing, key=lambda each: -amounts(*each).get("gpus", 0)):
+        largest, ranks = groups_of(request, count)[0]
         candidates = _eligible_nodes(state, gang, fit[largest])
-        candidates.sort(key=lambda node: (node.node.name in survivors, node.has_gpus != ask.has_gpus))
+        candidates.sort(key=lambda node: (node.node.name in survivors, node.has_gpus != request.has_gpus))
         free = (node.node.name for node in candidates if node.fit_count(largest) >= len(ranks))
-        if not any(take(name, ask, count) for name in free):
+        if not any(take(name, request, count) for name in free):
             missing_count += 1
             busy = [node for node in candidates if node.node.name not in held and node.node.name not in awaited]
-            busy = [node for node in busy if is_allowed(node, ask, count)]
-            awaited += _nodes_to_drain(state, gang, fit[largest], _large_enough(state, busy, ask, count), [len(ranks)])
+            busy = [node for node in busy if is_allowed(node, request, count)]
+            awaited += _nodes_to_drain(
+                state, gang, fit[largest], _large_enough(state, busy, request, count), [len(ranks)]
+            )
     places_by_node = {name: [place for place, _ in replicas] for name, replicas in held.items()}
-    held_ask = joined([request for replicas in held.values() for _, request in replicas])
-    return _Nodes(places_by_node, held_ask, [name for name in awaited if name not in held], missing_count)
+    held_request = joined([request for replicas in held.values() for _, request in replicas])
+    return _Nodes(places_by_node, held_request, [name for name in awaited if name not in held], missing_count)
 
 
-def _large_enough(state: State, nodes: list[NodeCapacity], ask: Resources, count: int) -> list[NodeCapacity]:
+def _large_enough(state: State, nodes: list[NodeCapacity], request: Resources, count: int) -> list[NodeCapacity]:
     """Return the nodes that could hold these replicas together if they were empty. Equal nodes are checked once."""
     empty, is_enough = state.capacity.emptied(), dict[object, bool]()
     for node in nodes:
         if node.kind not in is_enough:
-            is_enough[node.kind] = fits_on_same_nodes(empty, node.bare * count, ask)
+            is_enough[node.kind] = fits_on_same_nodes(empty, node.bare * count, request)
     return [node for node in nodes if is_enough[node.kind]]
 
 
 def _on_former_network(state: State, gang: _RecoveringGang) -> Mask:
     """Return the nodes that can reach the gang's remaining nodes through RDMA, for the gang roles that need it."""
     nodes, arrays = state.capacity.nodes, fit_index_of(state.capacity).arrays
-    pairs = zip(gang.nodes, by_rank(gang.ask, len(gang.nodes)), strict=True)
-    networks = {nodes[name].node.rdma_network for name, ask in pairs if ask.rdma and name in nodes} - {""}
+    pairs = zip(gang.nodes, by_rank(gang.request, len(gang.nodes)), strict=True)
+    networks = {nodes[name].node.rdma_network for name, request in pairs if request.rdma and name in nodes} - {""}
     by_kind = [not networks or node.rdma_network in ("", *networks) for node in arrays.kind_nodes]
     return np.array(by_kind, bool)[arrays.kinds]
 
@@ -221,17 +225,17 @@ def _on_former_network(state: State, gang: _RecoveringGang) -> Mask:
 def _with_former_gpus(state: State, gang: _RecoveringGang) -> Mask:
     """Return the nodes whose GPUs the gang may use together with those of its remaining nodes."""
     capacity, finder = state.capacity, fit_index_of(state.capacity)
-    if mixing_of(capacity, gang.ask, gang.task.gang, frozenset(), None) != TOGETHER:
+    if mixing_of(capacity, gang.request, gang.task.gang, frozenset(), None) != TOGETHER:
         return np.ones(len(capacity.order), bool)
-    pairs = zip(gang.nodes, by_rank(gang.ask, len(gang.nodes)), strict=True)
-    former = [capacity.nodes[name] for name, ask in pairs if ask.gpu_count and name in capacity.nodes]
+    pairs = zip(gang.nodes, by_rank(gang.request, len(gang.nodes)), strict=True)
+    former = [capacity.nodes[name] for name, request in pairs if request.gpu_count and name in capacity.nodes]
     by_model = {each.node.gpu_type: finder.groups.variants[finder.arrays.kind_of[each.index]] for each in former}
     kinds = zip(finder.arrays.kind_nodes, finder.groups.variants, strict=True)
     return np.array([by_model.get(node.gpu_type, own) == own for node, own in kinds], bool)[finder.arrays.kinds]
 
 
 def _former_group(
-    state: State, gang: _RecoveringGang, ask: Resources, ranks: Sequence[int], preferred: Mask | bool = False
+    state: State, gang: _RecoveringGang, request: Resources, ranks: Sequence[int], preferred: Mask | bool = False
 ) -> FitVectors:
     """Return the nodes with the GPUs and the RDMA network that some equal replicas had, which replacements need too.
 
@@ -239,27 +243,27 @@ def _former_group(
     """
     capacity, finder, known = state.capacity, fit_index_of(state.capacity), gang.recovery.models
     models = known if len(known) == 1 else tuple(dict.fromkeys(known[rank] for rank in ranks if rank < len(known)))
-    allowed = models if len(models) == 1 and ask.gpu_count else None
+    allowed = models if len(models) == 1 and request.gpu_count else None
     if finder.groups.is_uniform:
-        return finder.vectors(ask, allowed)
+        return finder.vectors(request, allowed)
     names = dict.fromkeys(gang.nodes[rank] for rank in ranks)
     former = [capacity.nodes[name].index for name in names if name in capacity.nodes]
-    choices = model_choices(capacity, ask, gang.task.gang, len(ranks), frozenset(), allowed) or [allowed]
-    groups = (finder.vectors(ask, choice) for choice in choices)
+    choices = model_choices(capacity, request, gang.task.gang, len(ranks), frozenset(), allowed) or [allowed]
+    groups = (finder.vectors(request, choice) for choice in choices)
     return max(groups, key=lambda group: (int(group.hosts[former].sum()), int((group.hosts & preferred).sum())))
 
 
 def _places_by_node(state: State, gang: _RecoveringGang, counts: dict[str, int]) -> dict[str, list[Place]]:
     """Assign GPUs to the replicas. For speed, reuse the last plan's assignment on nodes whose GPUs they all need."""
-    capacity, ask = state.capacity, gang.ask
+    capacity, request = state.capacity, gang.request
     last: RecoveryHold | None = state.ready_queue.recovery_holds.get(gang.key)
-    is_current = last is not None and (last.ask, last.inventory_version) == (ask, capacity.inventory_version)
-    reusable = last.by_node if last is not None and is_current and ask.gpu_millis == GPU_MILLIS else {}
+    is_current = last is not None and (last.request, last.inventory_version) == (request, capacity.inventory_version)
+    reusable = last.by_node if last is not None and is_current and request.gpu_millis == GPU_MILLIS else {}
     assigned = {}
     for name, count in counts.items():
         places = reusable.get(name, [])
-        if len(places) != count or not 0 < count * ask.gpu_count == capacity.nodes[name].node.gpu_count:
-            places = list(places_on(capacity, ask, {name: count}))
+        if len(places) != count or not 0 < count * request.gpu_count == capacity.nodes[name].node.gpu_count:
+            places = list(places_on(capacity, request, {name: count}))
         assigned[name] = places
     return assigned
 
@@ -324,7 +328,7 @@ def _nodes_to_drain(
         counts, spans = Counter[str](), Counter[str]()  # by node: its attempts, and the most nodes that one spans
         for _, attempt, _ in state.active_attempts():
             if attempt.stop_cause is None and (
-                not vectors.ask.gpu_count or any(place.gpus for place in attempt.places)
+                not vectors.request.gpu_count or any(place.gpus for place in attempt.places)
             ):
                 names = dict.fromkeys(place.node for place in attempt.places)
                 for name in names:

@@ -34,12 +34,12 @@ class ReleaseCandidates:
     Every attempt qualifies if `is_any` is set, if the request needs no GPUs, or if it has unequal roles.
     """
 
-    def __init__(self, state: State, ask: Resources, *, is_any: bool = False) -> None:
+    def __init__(self, state: State, request: Resources, *, is_any: bool = False) -> None:
         self._state = state
-        self._accepts_all = is_any or not ask.has_gpus or type(ask) is RoleRequest
+        self._accepts_all = is_any or not request.has_gpus or type(request) is RoleRequest
         # Use this set only for membership tests, because its order is not deterministic.
         self._bottleneck_nodes = (
-            frozenset[str]() if self._accepts_all else non_gpu_bottleneck_nodes(state.capacity, ask)
+            frozenset[str]() if self._accepts_all else non_gpu_bottleneck_nodes(state.capacity, request)
         )
 
     @property

@@ -55,7 +55,7 @@ def restore_reservations(state: State, encoded: bytes) -> None:
         if shape is not None:
             state.reservations[shape] = Reservation(
                 entry=each.entry,
-                ask=shape.ask,
+                request=shape.request,
                 start_at_ms=each.start_at_ms,
                 places=each.places,
                 counts_on=each.counts_on,

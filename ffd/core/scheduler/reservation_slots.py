@@ -24,9 +24,9 @@ def is_multi_node(state: State, shape: Shape) -> bool:
     min_replicas = shape.sizes()[-1]  # The sizes are in descending order.
     if min_replicas == 1:
         return False
-    if type(shape.ask) is RoleRequest:  # The replicas need different resources, so counting them is not enough.
-        return not fits_on_one_node(state.capacity, shape.ask, min_replicas)
-    return min_replicas > fit_index_of(state.capacity)._max_replicas_per_node(shape.ask)
+    if type(shape.request) is RoleRequest:  # The replicas need different resources, so counting them is not enough.
+        return not fits_on_one_node(state.capacity, shape.request, min_replicas)
+    return min_replicas > fit_index_of(state.capacity)._max_replicas_per_node(shape.request)
 
 
 def has_separate_slots(state: State) -> bool:

@@ -83,7 +83,7 @@ def rests_in_the_way(
 ) -> list[Device]:
     """Return the rests of these kinds whose end would let a gang start. Return [] if it would still not fit."""
     with rests_lifted(state, kinds):
-        return rests_at(state, find_places(state.capacity, shape.ask, shape.gang, size, domains, models) or ())
+        return rests_at(state, find_places(state.capacity, shape.request, shape.gang, size, domains, models) or ())
 
 
 def rests_to_end(
@@ -101,7 +101,7 @@ def rests_to_end(
     if not _is_after_error(state, live):
         return []
     with rests_lifted(state):
-        lanes = lanes_that_fit(state, in_the_way[0][0], has_gpus=bool(shape.ask.gpu_count))
+        lanes = lanes_that_fit(state, in_the_way[0][0], has_gpus=bool(shape.request.gpu_count))
     return in_the_way if are_resubmissions(state, waiting_runs(state, lanes)) else []
 
 
@@ -115,11 +115,12 @@ def lanes_that_fit(state: State, node: str, *, has_gpus: bool) -> list[Lane]:
         if shape not in fits:
             size = shape.sizes()[-1]
             fits[shape] = (
-                bool(shape.ask.gpu_count) == has_gpus
+                bool(shape.request.gpu_count) == has_gpus
                 and any(
-                    could_host(known.node, ask) and known.fit_count(ask) > 0 for ask, _ in parts_of(shape.ask, size)
+                    could_host(known.node, request) and known.fit_count(request) > 0
+                    for request, _ in parts_of(shape.request, size)
                 )
-                and (size == 1 or find_places(state.capacity, shape.ask, shape.gang, size) is not None)
+                and (size == 1 or find_places(state.capacity, shape.request, shape.gang, size) is not None)
             )
         if fits[shape]:
             lanes.append(lane)
@@ -138,7 +139,7 @@ def waiting_runs(state: State, lanes: Iterable[Lane]) -> Iterator[WaitingRun]:
         for workflow, entry in first.items():
             live = state.workflows[workflow]
             is_limited = live.tenant.may_be_limited(shape.resources)
-            if not is_limited or check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1]) is None:
+            if not is_limited or check_gang(state.tenancy, live.tenant, shape.request, shape.sizes()[-1]) is None:
                 yield live, lane, entry
 
 

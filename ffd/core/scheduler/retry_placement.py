@@ -25,7 +25,7 @@ from ffd.core.cluster.failure_history import SUSPECT_REASON, Device
 from ffd.core.cluster.node_health import gpus_text
 from ffd.core.model import Item, Place
 from ffd.core.queue.groups import Avoided, Shape
-from ffd.core.role_request import ModelLimits, RoleRequest, ask_of, by_rank
+from ffd.core.role_request import ModelLimits, RoleRequest, by_rank, task_request
 from ffd.core.scheduler.backfill import Reservation, affinity_domains, find_unreserved_places
 from ffd.core.scheduler.end_times import end_at_ms
 from ffd.core.scheduler.fit.placement import find_places
@@ -86,7 +86,9 @@ def _fits_without_device(state: State, task: Task, avoided: Device) -> bool:
     """Return whether a task's smallest gang would fit without the device `avoided` if all usable hardware were idle."""
     with idle_cluster(state) as idle:
         _exclude(idle, avoided)
-        return find_places(idle, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas) is not None
+        return (
+            find_places(idle, task_request(task), task.gang, task.gang.min_replicas or task.gang.replicas) is not None
+        )
 
 
 @contextmanager
@@ -167,7 +169,9 @@ def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
         for node, gpus in _out_of_service(state):
             if gpus or state.capacity.closed[node] != HELD_REASON:
                 _exclude(empty, (node, gpus))
-        return find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas) is not None
+        return (
+            find_places(empty, task_request(task), task.gang, task.gang.min_replicas or task.gang.replicas) is not None
+        )
 
 
 @contextmanager
@@ -294,7 +298,7 @@ def move_retry(
                 surplus = _surplus_nodes(state, item.recovery.nodes, awaited_node, places)
                 if surplus:
                     places = places_without(surplus) or places
-                if type(shape.ask) is not RoleRequest:
+                if type(shape.request) is not RoleRequest:
                     places = _in_former_order(item.recovery.nodes, awaited_node, places)
             if places != proposal.places:  # A guest that has moved is off the reserved nodes, and no longer a guest.
                 return Proposal(attempt, places, proposal.lane)
@@ -335,7 +339,7 @@ def fits_now_without(state: State, task: Task, replicas_count: int, nodes: Seque
     """Return whether a gang fits on the resources that are free now, without `nodes`."""
     with state.capacity.trial():
         close_nodes(state, nodes, LISTED_REASON)
-        return find_places(state.capacity, ask_of(task), task.gang, replicas_count) is not None
+        return find_places(state.capacity, task_request(task), task.gang, replicas_count) is not None
 
 
 def _may_move(state: State, proposal: Proposal) -> bool:
@@ -346,8 +350,8 @@ def _may_move(state: State, proposal: Proposal) -> bool:
         return False  # Other gangs were preempted to free these nodes.
 
     # A different mix of GPU models would use different quotas. Only placement by role can limit the use of each model.
-    mixes_models = len(state.models_of(proposal.places, shape.ask)) > 1
-    return not mixes_models or type(shape.ask) is RoleRequest
+    mixes_models = len(state.models_of(proposal.places, shape.request)) > 1
+    return not mixes_models or type(shape.request) is RoleRequest
 
 
 def _models_for_move(state: State, proposal: Proposal) -> tuple[str, ...] | None:
@@ -356,13 +360,13 @@ def _models_for_move(state: State, proposal: Proposal) -> tuple[str, ...] | None
     For a gang on H100s, the result is (H100,). For a gang on 8 H100s and 2 A100s, it is a `ModelLimits`: a tuple of
     both models that also carries those amounts as limits. A gang without GPUs gets None, which allows any node.
     """
-    ask = proposal.lane.kind.shape.ask
-    models = state.models_of(proposal.places, ask)  # one per replica, or a single entry if all are equal
+    request = proposal.lane.kind.shape.request
+    models = state.models_of(proposal.places, request)  # one per replica, or a single entry if all are equal
     if len(models) <= 1:
         return models or None
 
     gpu_millis_by_model = Counter[str]()  # in thousandths of a GPU
-    for model, replica_request in zip(models, by_rank(ask, len(models)), strict=True):
+    for model, replica_request in zip(models, by_rank(request, len(models)), strict=True):
         gpu_millis_by_model[model] += replica_request.held_gpu_millis
     return ModelLimits(gpu_millis_by_model) or None
 

@@ -35,7 +35,7 @@ from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, NEVER,
 from ffd.core.quota.admission import QuotaBlock, check_gang, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
-from ffd.core.role_request import ask_of, parts_of
+from ffd.core.role_request import parts_of, task_request
 from ffd.core.scheduler.backfill import Reservation, affinity_domains, allows_backfill, conflicts
 from ffd.core.scheduler.blockers import is_due_soon
 from ffd.core.scheduler.end_times import FOREVER_MS, sorted_end_times
@@ -98,7 +98,7 @@ def update_holds(state: State) -> None:
         live, task = _task_of(state, candidate)
         awaited_quota = _awaited_quota(state, lane, live.tenant, previous)
         waits_for_nodes = awaited_quota is None
-        if any(_competes(state, older, lane.kind.shape.ask, awaited_quota) for older in holds.values()):
+        if any(_competes(state, older, lane.kind.shape.request, awaited_quota) for older in holds.values()):
             continue  # A gang that has starved longer gets these resources first.
         if previous is None and waits_for_nodes and _waits_behind_own_project(state, candidate):
             continue
@@ -145,7 +145,7 @@ def _awaited_quota(state: State, lane: Lane, tenant: Tenant, hold: Hold | None) 
     """
     shape = lane.kind.shape
     min_replicas = shape.sizes()[-1]
-    block = check_gang(state.tenancy, tenant, shape.ask, min_replicas)
+    block = check_gang(state.tenancy, tenant, shape.request, min_replicas)
     if hold is not None and hold.reservation.places:
         return None
     return block
@@ -242,23 +242,23 @@ def is_outranked(state: State, lane: Lane, priority: int) -> bool:
     return False
 
 
-def _competes(state: State, older: Hold, ask: Resources, awaited_quota: QuotaBlock | None) -> bool:
-    """Return whether a gang with the request `ask` waits for something that the hold `older` has set aside.
+def _competes(state: State, older: Hold, request: Resources, awaited_quota: QuotaBlock | None) -> bool:
+    """Return whether a gang with this `request` waits for something that the hold `older` has set aside.
 
     The gang waits for `awaited_quota`, or for nodes if that is None.
     """
     if awaited_quota is not None:
         holds_resource = awaited_quota.resource in older.usage
         return holds_resource and any(level.path == awaited_quota.tenant for level in older.tenant.chain())
-    return _could_use(state, older.reservation, ask)
+    return _could_use(state, older.reservation, request)
 
 
-def _could_use(state: State, reservation: Reservation, ask: Resources) -> bool:
-    """Return whether any reserved node could host a replica of the request `ask`."""
+def _could_use(state: State, reservation: Reservation, request: Resources) -> bool:
+    """Return whether any reserved node could host a replica of this `request`."""
     nodes = state.capacity.nodes
-    for request, _ in parts_of(ask, 1):  # one request per gang role; the replica count does not matter
+    for part, _ in parts_of(request, 1):  # one request per gang role; the replica count does not matter
         for place in reservation.places:
-            if place.node in nodes and could_host(nodes[place.node].node, request):
+            if place.node in nodes and could_host(nodes[place.node].node, part):
                 return True
     return False
 
@@ -274,7 +274,7 @@ def _waits_behind_own_project(state: State, candidate: Candidate) -> bool:
             continue  # Gangs with the same request share a reservation, so this one is the gang's own.
         owner = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
         is_earlier = owner is not None and owner.tenant is live.tenant and owner.row.id < live.row.id
-        if is_earlier and _could_use(state, reservation, ask_of(task)):
+        if is_earlier and _could_use(state, reservation, task_request(task)):
             return True
     return False
 
@@ -332,7 +332,7 @@ def _plan_hold(state: State, candidate: Candidate, previous: Hold | None, *, hol
     held_places = places if holds_nodes else ()
     reservation = Reservation(
         entry=candidate.entry,
-        ask=shape.ask,
+        request=shape.request,
         start_at_ms=start_at_ms,
         places=held_places,
         counts_on=_awaited_attempts(state, live.tenant, held_places, must_end),
@@ -342,7 +342,7 @@ def _plan_hold(state: State, candidate: Candidate, previous: Hold | None, *, hol
         shape=shape,
         blocked_since_ms=blocked_since_ms,
     )
-    usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
+    usage = amounts_on(shape.request, len(places), state.models_of(places, shape.request))
     return Hold(reservation, live.tenant, usage, live.row.priority)
 
 
@@ -514,18 +514,18 @@ def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Pla
         return
     is_recovering = lane.kind.shape.owner is not None
     if is_recovering:
-        _outdate_conflicting_holds(state, places, lane.kind.shape.ask)
+        _outdate_conflicting_holds(state, places, lane.kind.shape.request)
     elif lane in queue.holds:
         _use_own_hold(state, lane, attempt)
     else:
         _release_overridden_holds(state, lane, attempt, places, binding)
 
 
-def _outdate_conflicting_holds(state: State, places: tuple[Place, ...], ask: Resources) -> None:
-    """Mark the holds that lose nodes to a gang with the request `ask` at `places`, so that they are planned again."""
+def _outdate_conflicting_holds(state: State, places: tuple[Place, ...], request: Resources) -> None:
+    """Mark the holds that lose nodes to a gang with this `request` at `places`, so that they are planned again."""
     holds = state.ready_queue.holds
     for lane, hold in holds.items():
-        if conflicts(state, [hold.reservation], places, ask):
+        if conflicts(state, [hold.reservation], places, request):
             # The next review treats a hold that waits for no attempts as outdated (`_is_outdated`).
             holds[lane] = hold._replace(
                 reservation=hold.reservation._replace(counts_on=(), blocked_since_ms=state.now_ms)
@@ -554,14 +554,14 @@ def _release_overridden_holds(
     the holds that the gang had to respect, which stay. A hold also stays if the gang should end before the held
     resources are needed, or if the starving gang could not have started soon anyway.
     """
-    ask = lane.kind.shape.ask
+    request = lane.kind.shape.request
     tenant = state.workflows[attempt.workflow].tenant
-    requested = amounts_on(ask, len(places), state.models_of(places, ask))
+    requested = amounts_on(request, len(places), state.models_of(places, request))
     ends_at_ms = state.now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
     for held_lane, hold in list(state.ready_queue.holds.items()):
         if hold in binding or allows_backfill(state, hold.reservation, ends_at_ms):
             continue
-        takes_nodes = bool(conflicts(state, [hold.reservation], places, ask))
+        takes_nodes = bool(conflicts(state, [hold.reservation], places, request))
         if not takes_nodes and held_quota_block(state, [hold], tenant, requested, ends_at_ms) is None:
             continue
         if is_due_soon(state, hold.reservation):

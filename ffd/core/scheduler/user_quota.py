@@ -37,7 +37,7 @@ def user_quota_block(
     if GPUS_PER_USER not in live.tenant.quota_resources or "gpus" not in shape.resources:
         return None
 
-    asked = amounts(shape.ask, size)["gpus"]
+    asked = amounts(shape.request, size)["gpus"]
     goes_first = has_preempted or shape.owner is not None
     for level, limit in user_limits(live.tenant):
         used = state.allocations.users.gpus_below(live.row.by, level, state.tenancy)

@@ -22,8 +22,8 @@ from ffd.core.scheduler.victim_rules import LENT, Victim
 
 def may_free_enough(simulation: SimulatedEviction, victims: list[Victim]) -> bool:
     """Return False if the gang needs more whole GPUs than are free plus the most that the victims could release."""
-    ask, size = simulation.shape.ask, simulation.shape.sizes()[-1]
-    needed = sum(part.gpu_count * count for part, count in parts_of(ask, size) if part.gpu_millis == GPU_MILLIS)
+    request, size = simulation.shape.request, simulation.shape.sizes()[-1]
+    needed = sum(part.gpu_count * count for part, count in parts_of(request, size) if part.gpu_millis == GPU_MILLIS)
     if needed <= 1:
         return True
 
@@ -32,7 +32,7 @@ def may_free_enough(simulation: SimulatedEviction, victims: list[Victim]) -> boo
     by_node: dict[Tenant | None, dict[str, int]] = {}  # the victims' GPUs on each node
     borrowers: dict[Tenant, Tenant | None] = {}  # a cache
     for rule, _, _, _, attempt in victims:
-        places, request = allocation_of(simulation.state, attempt)
+        places, victim_request = allocation_of(simulation.state, attempt)
         project = simulation.state.workflows[attempt.workflow].tenant
         if project not in borrowers:
             borrowers[project] = _borrower(simulation.tenant, project)
@@ -40,7 +40,7 @@ def may_free_enough(simulation: SimulatedEviction, victims: list[Victim]) -> boo
         on_nodes = by_node.setdefault(borrower, {})
         held = 0
         for rank, place in enumerate(places):
-            part = resources_of_rank(request, rank)
+            part = resources_of_rank(victim_request, rank)
             if part.gpu_count and part.gpu_millis != GPU_MILLIS:
                 return True  # Evicting a fraction of a GPU can free all of it.
             held += part.gpu_count
@@ -59,7 +59,7 @@ def may_free_enough(simulation: SimulatedEviction, victims: list[Victim]) -> boo
                 available[name] += min(count, most)
     if total < needed:
         return False
-    return type(ask) is RoleRequest or sum([count // ask.gpu_count for count in available.values()]) >= size
+    return type(request) is RoleRequest or sum([count // request.gpu_count for count in available.values()]) >= size
 
 
 def _most_released(borrower: Tenant | None, sizes: list[int]) -> int:

@@ -37,7 +37,7 @@ from ffd.core.quota.guarantee import FULL, NONE, Claims, claims_of, common_ances
 from ffd.core.quota.tenant_rules import project_of
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import MODEL_PREFIX, Amounts, add_amounts, amounts, amounts_on
-from ffd.core.role_request import RoleRequest, ask_of, parts_of
+from ffd.core.role_request import RoleRequest, parts_of, task_request
 from ffd.core.scheduler.fit.fit_index import Models
 from ffd.core.scheduler.guests import guests_of, why_not_stoppable
 from ffd.core.scheduler.release_search import ReleaseCandidates
@@ -181,7 +181,7 @@ class Entitlement:
             task = workflow.tasks[attempt.task]
             running = task.items[attempt.item].live
             assert running is not None
-            request = task.vertex_of(attempt.item).ask
+            request = task.vertex_of(attempt.item).request
             key = attempt.workflow, attempt.task, request, len(running.places), running.models
             if key not in may_stop:
                 may_stop[key] = self.may_stop_guest(attempt, priority)
@@ -277,7 +277,7 @@ class Entitlement:
             if running is None:
                 continue
 
-            request = task.vertex_of(attempt.item).ask
+            request = task.vertex_of(attempt.item).request
             replicas = len(running.places)
             size = request, replicas, running.models
             if size not in rule_by_size:
@@ -298,7 +298,7 @@ def _weakest_claims(state: State, shape: Shape, tenant: Tenant, models: Models) 
     counts. The result has a guarantee per ancestor of `tenant`, for the gang's smallest size.
     """
     min_replicas = shape.sizes()[-1]
-    usage_per_model = possible_usages(state.tenancy, shape.ask, min_replicas, models or ())
+    usage_per_model = possible_usages(state.tenancy, shape.request, min_replicas, models or ())
     claims_per_model = [claims_of(tenant, usage) for usage in usage_per_model]
     weakest: Claims = {}
     for ancestor in claims_per_model[0]:  # Under any other ancestor, the weakest claim is `NONE`.
@@ -412,7 +412,7 @@ def _attempts_asking_for_protection(state: State, project: Tenant) -> list[tuple
             task = workflow.spec_of(attempt.task, attempt.item)
             running = workflow.tasks[attempt.task].items[attempt.item].live
             if running is not None and not task.preemptible:
-                usage = amounts_on(ask_of(task), len(running.places), running.models)
+                usage = amounts_on(task_request(task), len(running.places), running.models)
                 attempts.append((running.admitted_at_ms, attempt, usage))
     return attempts
 
@@ -444,7 +444,7 @@ def _cost_weight(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> in
 
     GPU work thus costs far more to preempt than CPU work. The result is at least 1.
     """
-    request = live.tasks[attempt.task].vertex_of(attempt.item).ask
+    request = live.tasks[attempt.task].vertex_of(attempt.item).request
     if type(request) is RoleRequest:  # The replicas differ, so add them up.
         totals = amounts(request, len(running.places))
         return totals.get("gpus") or totals.get("cpus", 0) // 1_000 or 1
@@ -459,13 +459,13 @@ def _cost_weight(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> in
 
 def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
     """Return the GPU models that a gang could use, or nothing if its quotas treat all models alike."""
-    if not shape.ask.gpu_count:
+    if not shape.request.gpu_count:
         return ()
     has_quota_per_model = any(resource.startswith(MODEL_PREFIX) for resource in tenant.quota_resources)
     if not has_quota_per_model:
         return ()
 
-    role_requests = parts_of(shape.ask, replicas=1)  # (request, replica count) pairs; the counts do not matter here
+    role_requests = parts_of(shape.request, replicas=1)  # (request, replica count) pairs; the counts do not matter here
     models_by_role = [state.tenancy.models_for(request) for request, _ in role_requests if request.gpu_count]
     if len(models_by_role) == 1:
         return models_by_role[0]
@@ -483,7 +483,7 @@ def best_claims(state: State, shape: Shape, tenant: Tenant, replicas: int = 0) -
     """
     replicas = replicas or shape.sizes()[-1]
     best: Claims = {}
-    for usage in possible_usages(state.tenancy, shape.ask, replicas, quota_models(state, shape, tenant)):
+    for usage in possible_usages(state.tenancy, shape.request, replicas, quota_models(state, shape, tenant)):
         for ancestor, claim in claims_of(tenant, usage).items():
             best[ancestor] = max(claim, best.get(ancestor, NONE))
     return best
@@ -502,7 +502,7 @@ def weakens_claims(
     if any(place.node not in state.capacity.nodes for place in planned):
         return False  # A planned node has left the cluster, so there is no choice.
 
-    ask = shape.ask
-    planned_claims = claims_of(tenant, amounts_on(ask, len(planned), state.models_of(planned, ask)))
-    claims = claims_of(tenant, amounts_on(ask, len(places), state.models_of(places, ask)))
+    request = shape.request
+    planned_claims = claims_of(tenant, amounts_on(request, len(planned), state.models_of(planned, request)))
+    claims = claims_of(tenant, amounts_on(request, len(places), state.models_of(places, request)))
     return any(claims.get(ancestor, NONE) < planned_claim for ancestor, planned_claim in planned_claims.items())

@@ -68,7 +68,7 @@ class VictimSearch:
         state, gang = simulation.state, simulation.shape.gang
         self._simulation = simulation
         self._nodes = state.capacity.order
-        self._ask = simulation.shape.ask
+        self._request = simulation.shape.request
         self._size = simulation.shape.sizes()[-1]
         is_constrained = gang.topology_required and (self._size > 1 or bool(simulation.domains))
         self._topology = gang.topology if is_constrained else ANY
@@ -98,7 +98,7 @@ class VictimSearch:
         examined_count = 0
         simulation, gang = self._simulation, self._simulation.shape.gang
         has_roles = bool(gang.roles) and is_placed_by_role(
-            simulation.state.capacity, simulation.shape.ask, gang, simulation.domains, simulation.models
+            simulation.state.capacity, simulation.shape.request, gang, simulation.domains, simulation.models
         )
         failed_count = 0
         for parts, nodes in self._role_scopes() if has_roles else self._scopes():
@@ -134,8 +134,8 @@ class VictimSearch:
         """
         simulation, capacity = self._simulation, self._simulation.state.capacity
         gang, domains = simulation.shape.gang, simulation.domains
-        for models in model_choices(capacity, self._ask, gang, self._size, domains, simulation.models):
-            vectors = fit_index_of(capacity).vectors(self._ask, models)
+        for models in model_choices(capacity, self._request, gang, self._size, domains, simulation.models):
+            vectors = fit_index_of(capacity).vectors(self._request, models)
             usable = vectors.capacity >= (self._size if self._topology == SAME_NODE else 1)
             if domains and self._topology not in (ANY, COMPACT):
                 level = capacity.topology.level(self._topology)
@@ -158,13 +158,18 @@ class VictimSearch:
     def _role_scopes(self) -> Iterator[tuple[list[Part], list[int]]]:
         """Yield the same as `_scopes` for a gang with unequal roles, once with each group of equal replicas first."""
         simulation, capacity = self._simulation, self._simulation.state.capacity
-        ask, gang, domains, models = simulation.shape.ask, simulation.shape.gang, simulation.domains, simulation.models
+        request, gang, domains, models = (
+            simulation.shape.request,
+            simulation.shape.gang,
+            simulation.domains,
+            simulation.models,
+        )
         topology = self._topology
         self._topology = COMPACT if topology == COMPACT else ANY  # Each scope lies within one domain.
         if simulation.quota_block() is not None:
             yield [], []  # Only quota may be missing.
-        mixing = mixing_of(capacity, ask, gang, domains, models)
-        scopes = Scopes(capacity, ask, gang, domains, models, mixing, is_future=True)
+        mixing = mixing_of(capacity, request, gang, domains, models)
+        scopes = Scopes(capacity, request, gang, domains, models, mixing, is_future=True)
         positions = {index: position for position, index in enumerate(self._by_node)}
         for parts in islice(self._with_victims(scopes.of(topology)), _MAX_ROLE_SCOPES):
             usable = {index for part in parts for index in part.members.tolist() if index in positions}
@@ -240,13 +245,13 @@ class VictimSearch:
         """Make room for each group of equal replicas in turn, keeping later groups off the room of earlier ones."""
         taken: list[tuple[tuple[Place, ...], Resources]] = []
         for part in parts:
-            self._ask, self._size = part.vectors.ask, part.size
+            self._request, self._size = part.vectors.request, part.size
             members = set(part.members.tolist()) if len(parts) > 1 else None  # membership tests only
             usable = nodes if members is None else [index for index in nodes if index in members]
             if not self._free_nodes(part.vectors, part.members, usable):
                 return False
             if part is not parts[-1]:
-                taken += [(tuple(places), self._ask) for places in allocate_part(part, self._topology).values()]
+                taken += [(tuple(places), self._request) for places in allocate_part(part, self._topology).values()]
         for allocation in taken:
             self._simulation.state.capacity.release(*allocation)
         return True
@@ -287,7 +292,7 @@ class VictimSearch:
     def _target_count(self, vectors: FitVectors, index: int, missing: int) -> int:
         """Return how many replicas must fit on a node for evictions there to bring the gang closer to fitting."""
         is_all_or_nothing = self._topology in (SAME_NODE, COMPACT)
-        wanted = missing if is_all_or_nothing else self._nodes[index].fit_count(self._ask) + 1
+        wanted = missing if is_all_or_nothing else self._nodes[index].fit_count(self._request) + 1
         return min(wanted, int(vectors.capacity[index]))
 
     def _push_estimate(self, heap: list[tuple[int, float, int]], vectors: FitVectors, index: int, missing: int) -> None:
@@ -296,7 +301,7 @@ class VictimSearch:
         For speed, the estimate changes only this node and ignores the limit on what each tenant must give up.
         """
         node, target = self._nodes[index], self._target_count(vectors, index, missing)
-        before, saved = node.fit_count(self._ask), node.snapshot()
+        before, saved = node.fit_count(self._request), node.snapshot()
         rule = cost = 0
         for victim in self._candidates(self._by_node[index]) if before < target else ():
             places, request = self._allocations[victim[4]]
@@ -304,7 +309,7 @@ class VictimSearch:
                 if place.node == node.node.name:
                     node.release(place, resources_of_rank(request, rank) if type(request) is RoleRequest else request)
             rule, cost = max(rule, victim[0]), cost + (self._size_of(victim) if self._is_by_size else victim[1])
-            count = node.fit_count(self._ask)
+            count = node.fit_count(self._request)
             if count >= target:
                 gain = target if self._topology in (SAME_NODE, COMPACT) else min(count - before, missing)
                 heappush(heap, (rule, cost / gain, index))
@@ -316,14 +321,14 @@ class VictimSearch:
         taken: list[Victim] = []
         candidates = self._candidates(self._by_node[node.index])
         for victim in candidates:
-            if node.fit_count(self._ask) < target and self._evict(victim):
+            if node.fit_count(self._request) < target and self._evict(victim):
                 taken.append(victim)
-        is_enough = node.fit_count(self._ask) >= target
+        is_enough = node.fit_count(self._request) >= target
         if not is_enough and len({self._size_of(victim) for victim in candidates}) > 1:
             self._rejected += taken
         for victim in reversed(taken[:-1] if is_enough else taken):
             self._restore(victim)
-            if is_enough and node.fit_count(self._ask) < target:
+            if is_enough and node.fit_count(self._request) < target:
                 self._keep(victim)
         return is_enough
 
@@ -349,11 +354,11 @@ class VictimSearch:
     def _spare_unneeded(self, places: tuple[Place, ...]) -> None:
         """Restore each victim, most expensive first, if the gang still fits on the nodes in `places`."""
         simulation, capacity = self._simulation, self._simulation.state.capacity
-        own = by_node(simulation.shape.ask, places)
+        own = by_node(simulation.shape.request, places)
         for victim in sorted(self._evicted.values(), reverse=True):
             self._restore(victim)
             shared = {place.node: own[place.node] for place in self._allocations[victim[4]][0] if place.node in own}
-            is_needed = not all(fits_on_same_nodes(capacity, on_node, ask) for on_node, ask in shared.values())
+            is_needed = not all(fits_on_same_nodes(capacity, on_node, request) for on_node, request in shared.values())
             if is_needed or simulation.quota_block() is not None:
                 self._keep(victim)
 

@@ -5,8 +5,8 @@ state transitions and updates the indexes. These methods also run during a repla
 
 `ffd.core.events` describes each event. Putting a row into one of the `_dirty_*` dictionaries marks it to be written in
 the next commit. `live` is a workflow in memory, and `item.live` is an item's active attempt, or None. A `vertex`
-is a task in the workflow's graph: `spec` is its definition, `ask` is its resource request, and `held` returns what a
-gang of a given size and GPU models counts against quotas. A *lane* is a group of similar items in the ready queue.
+is a task in the workflow's graph: `spec` is its definition, `request` is its resource request, and `held` returns what
+a gang of a given size and GPU models counts against quotas. A *lane* is a group of similar items in the ready queue.
 `keeps_rows` is False if the caller stores nothing, so that frequent changes need not be marked.
 """
 
@@ -310,7 +310,7 @@ class State(TenantState):
         item.job_id = ""
 
         vertex = task.vertex_of(attempt_id.item)
-        request = vertex.ask
+        request = vertex.request
         if self.lane_overrides:  # A dry run is trying out other resource requests.
             request = self.resources_of(attempt_id, live)
         attempt = self._new_attempt(e, live, item, request, at_ms)
@@ -396,9 +396,9 @@ class State(TenantState):
         rank = e.rank
         live = self.workflows[e.attempt.workflow]
         vertex = live.tasks[e.attempt.task].vertex_of(e.attempt.item)
-        request = resources_of_rank(vertex.ask, rank)
+        request = resources_of_rank(vertex.request, rank)
         count = len(attempt.places)
-        models = self.models_after_move(attempt, rank, e.place, vertex.ask)
+        models = self.models_after_move(attempt, rank, e.place, vertex.request)
         self.capacity.release((attempt.places[rank],), request)
         self.capacity.allocate((e.place,), request)
         self.tenancy.discharge(live.tenant, vertex.held(count, attempt.models))
@@ -466,7 +466,7 @@ class State(TenantState):
             self.unconfirmed.pop(attempt_id, None)
 
         self.allocations.remove(attempt_id)
-        self.capacity.release(attempt.places, vertex.ask)
+        self.capacity.release(attempt.places, vertex.request)
         self.tenancy.discharge(live.tenant, vertex.held(len(attempt.places), attempt.models))
         self._release_slot(live, attempt_id.task, attempt_id.item)  # its `max_parallel` slot
 

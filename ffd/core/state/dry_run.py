@@ -149,7 +149,7 @@ class DryRun:
         self._undo.append(undo_eviction)
         item.live = None
         state.allocations.remove(attempt)
-        state.capacity.release(running.places, vertex.ask)
+        state.capacity.release(running.places, vertex.request)
         state.tenancy.discharge(live.tenant, vertex.held(len(running.places), running.models))
 
     def end_recovery_hold(self, attempt: AttemptId) -> None:

@@ -216,16 +216,16 @@ class IndexedState(EligibilitySource):
             return False
         if self.is_fair and live.row.priority != -entry[ENTRY_RANK]:  # the priority has changed
             return False
-        if live.tenant.spent_budget is not None and self.awaits_budget_outside_queue(live, lane.kind.shape.ask):
+        if live.tenant.spent_budget is not None and self.awaits_budget_outside_queue(live, lane.kind.shape.request):
             return False
         return self._belongs_in_lane(item, entry, lane)
 
-    def awaits_budget_outside_queue(self, live: LiveWorkflow, ask: Resources) -> bool:
+    def awaits_budget_outside_queue(self, live: LiveWorkflow, request: Resources) -> bool:
         """Return whether a gang leaves the queue while its budget is spent.
 
         It does without fair share or backfill, where it would otherwise block other tenants until the period ends.
         """
-        return live.tenant.spent_budget is not None and ask.has_gpus and not (self.is_fair and self.policy.backfill)
+        return live.tenant.spent_budget is not None and request.has_gpus and not (self.is_fair and self.policy.backfill)
 
     def _belongs_in_lane(self, item: Item, entry: Entry, lane: Lane) -> bool:
         """Return whether `lane`, which holds the item's `entry`, is still the right lane for the item.
@@ -443,40 +443,40 @@ class IndexedState(EligibilitySource):
             del self.team_keys[team]
 
     def resources_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
-        """Return what an attempt requests for each replica (its `ask`).
+        """Return what an attempt requests for each replica.
 
         A dry run tries another request by moving the item to another lane. That lane's request then applies.
         """
         if self.lane_overrides:
             lane = self.lane_overrides.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
             if lane is not None:
-                return lane.kind.shape.ask
-        return live.tasks[attempt.task].vertex_of(attempt.item).ask
+                return lane.kind.shape.request
+        return live.tasks[attempt.task].vertex_of(attempt.item).request
 
-    def models_of(self, places: tuple[Place, ...], ask: Resources) -> tuple[str, ...]:
+    def models_of(self, places: tuple[Place, ...], request: Resources) -> tuple[str, ...]:
         """Return the GPU model of each replica in `places`, or a single entry if all replicas use the same model.
 
-        For example, the result is ("h100",) for any gang on H100s, and () if the request `ask` has no GPUs. It is
+        For example, the result is ("h100",) for any gang on H100s, and () if `request` has no GPUs. It is
         ("h100", "a100", "") for two replicas on different models and a third whose role needs no GPUs.
         """
-        if not ask.gpu_count:
+        if not request.gpu_count:
             return ()
         models = tuple(self.capacity.nodes[place.node].node.gpu_type for place in places)
-        return compact_models(models, ask)
+        return compact_models(models, request)
 
-    def models_after_move(self, attempt: Attempt, rank: int, place: Place, ask: Resources) -> tuple[str, ...]:
+    def models_after_move(self, attempt: Attempt, rank: int, place: Place, request: Resources) -> tuple[str, ...]:
         """Return the attempt's GPU models, in the form of `models_of`, after replica `rank` moves to `place`.
 
-        Nothing changes if the request `ask` gives that replica no GPUs, or if the new node is not in the inventory.
+        Nothing changes if `request` gives that replica no GPUs, or if the new node is not in the inventory.
         """
         target = self.capacity.nodes.get(place.node)
-        if not resources_of_rank(ask, rank).gpu_count or target is None:
+        if not resources_of_rank(request, rank).gpu_count or target is None:
             return attempt.models
         models = list(attempt.models)
         if len(models) == 1:  # a single entry stands for all replicas
             models = models * len(attempt.places)
         models[rank] = target.node.gpu_type
-        return compact_models(tuple(models), ask)
+        return compact_models(tuple(models), request)
 
     # ------------------------------------------------------------------------------------- ready queue and max_parallel
 

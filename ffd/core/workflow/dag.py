@@ -19,7 +19,7 @@ import msgspec
 from ffd.core.expr import Expect, Program, Scope, compile_expr, references
 from ffd.core.packed_env import entry_values
 from ffd.core.resources import Amounts, amounts_on
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.roles import role_tasks
 from ffd.core.row_parts.expansions import _Expansions
 from ffd.core.spec import (
@@ -48,7 +48,7 @@ class Vertex:
     Attributes:
         order: The task's index in the workflow file, with `finally` tasks last. Tasks that join a running workflow
             get the next indexes instead, because the scheduler refers to tasks by index.
-        ask: The request that the scheduler uses for the task's gang (see `role_request`).
+        request: The request that the scheduler uses for the task's gang (see `role_request`).
         children: The tasks that depend directly on this task, each with the outcomes that satisfy the dependency. Edges
             never connect main tasks and `finally` tasks.
         producer: The task whose checkpoints give this task its items while both run, or "".
@@ -65,7 +65,6 @@ class Vertex:
         "_models",
         "_replicas",
         "_variants",
-        "ask",
         "awaits_all_needs",
         "children",
         "has_expressions",
@@ -74,12 +73,13 @@ class Vertex:
         "is_timed",
         "order",
         "producer",
+        "request",
         "spec",
     )
 
     def __init__(self, spec: Task, order: int, children: Edges, is_final: bool) -> None:
         self.spec = spec
-        self.ask = ask_of(spec)
+        self.request = task_request(spec)
         self.order = order
         self.children = children
         self.is_final = is_final
@@ -112,7 +112,7 @@ class Vertex:
         """
         held = self._held
         if held is None or replicas != self._replicas or models != self._models:
-            held = self._held = _cached_amounts(self.ask, replicas, models)
+            held = self._held = _cached_amounts(self.request, replicas, models)
             self._replicas, self._models = replicas, models
         return held
 

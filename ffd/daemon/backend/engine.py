@@ -114,11 +114,11 @@ class DaemonEngine(TaskCalls, TenantReads):
     Hold the `sweeping` lock while deleting or changing a finished workflow, so that the two cannot overlap.
     """
 
-    def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
-        self.logs: LogStore = parts.logs
-        self.blobs = parts.blobs
-        self.lifetime = parts.lifetime
-        self.secret_keys = parts.secret_keys
+    def __init__(self, deps: Dependencies, metrics: Metrics) -> None:
+        self.logs: LogStore = deps.logs
+        self.blobs = deps.blobs
+        self.lifetime = deps.lifetime
+        self.secret_keys = deps.secret_keys
         self.sweep_requests = SweepRequests()
         # Each callback, such as the export's, returns a time. Retention deletes no workflow that expires after it.
         self.retention_holds: list[Callable[[LoadedTerm], Awaitable[int]]] = []
@@ -127,19 +127,19 @@ class DaemonEngine(TaskCalls, TenantReads):
         self.obstacle = ""  # why the lease cannot be acquired, e.g. a full disk
         self.is_stopping = False
         self.address = ""  # the address advertised to clients
-        self._deps = parts
+        self._deps = deps
         self._metrics = metrics
         self._snapshot_changes = SnapshotChanges()
         self._reader = FileReader()  # A standby also validates workflows.
-        self._sender = CommandSender(parts, self.require_leader, self.runs_dir)
+        self._sender = CommandSender(deps, self.require_leader, self.runs_dir)
         self.sweeping = self._sender.sweeping
-        self._throttling = Throttling(parts.clock, metrics)
-        self._disk_meter = DiskMeter(parts)
-        self._certificate_warnings = CertificateWarnings(parts, metrics)
-        self.disk_warnings = DiskWarnings(parts, metrics, lambda: self.term)
-        self.losses = Losses(parts, self.require_leader)
-        self._series = SeriesReader(parts.series, parts.settings.limits, self.losses) if parts.series else None
-        self._started_at_ms = parts.clock.wall_ms()
+        self._throttling = Throttling(deps.clock, metrics)
+        self._disk_meter = DiskMeter(deps)
+        self._certificate_warnings = CertificateWarnings(deps, metrics)
+        self.disk_warnings = DiskWarnings(deps, metrics, lambda: self.term)
+        self.losses = Losses(deps, self.require_leader)
+        self._series = SeriesReader(deps.series, deps.settings.limits, self.losses) if deps.series else None
+        self._started_at_ms = deps.clock.wall_ms()
         register_gauges(metrics, self._running_term, lambda: self.obstacle)
         self._gpu_gauges = GpuGauges(self._deps.clock, self._running_term)
         metrics.register(self._gpu_gauges)

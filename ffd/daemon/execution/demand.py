@@ -19,8 +19,8 @@ INTERVAL_MS = 1_000.0
 
 
 class Demand:
-    def __init__(self, parts: Dependencies, state: State, tell: TellDemand) -> None:
-        self._deps = parts
+    def __init__(self, deps: Dependencies, state: State, tell: TellDemand) -> None:
+        self._deps = deps
         self._state = state
         self._notify = tell
         self._stepped = asyncio.Event()

@@ -90,9 +90,9 @@ class _Tracked:
 class IdleGpus:
     """The idle times of the GPUs of all running attempts during one leader term."""
 
-    def __init__(self, parts: Dependencies, state: State, ephemeral: Ephemeral) -> None:
-        self._deps = parts
-        self._policy = policy = parts.settings.idle_gpus
+    def __init__(self, deps: Dependencies, state: State, ephemeral: Ephemeral) -> None:
+        self._deps = deps
+        self._policy = policy = deps.settings.idle_gpus
         self._warning_ms = min(policy.warning_ms, policy.stop_after_ms // 2)
         self._state = state
         self._ephemeral = ephemeral

@@ -44,13 +44,13 @@ class IdleStacks:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         runtime: Runtime,
         state: State,
         send: Callable[[Stop], None],
         report: Callable[[Sequence[AnyReport]], Awaitable[None]] | None = None,
     ) -> None:
-        self._deps = parts
+        self._deps = deps
         self._runtime = runtime
         self._state = state
         self._send = send

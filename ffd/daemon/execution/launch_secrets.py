@@ -37,8 +37,8 @@ def uses_secrets(launch: Launch) -> bool:
 class LaunchSecrets:
     """The source of secret values during one leader term. `obstacles` holds the reason of each waiting attempt."""
 
-    def __init__(self, parts: Dependencies, records: Records, state: State, inbox: Inbox) -> None:
-        self._deps = parts
+    def __init__(self, deps: Dependencies, records: Records, state: State, inbox: Inbox) -> None:
+        self._deps = deps
         self._records = records
         self._state = state
         self._inbox = inbox

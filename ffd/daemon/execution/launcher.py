@@ -66,14 +66,14 @@ class Launcher:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         runtime: Runtime,
         lease_guard: LeaseGuard,
         metrics: Metrics,
         address: str,
         prepare: Prepare | None = None,
     ) -> None:
-        self._deps = parts
+        self._deps = deps
         self._runtime = runtime
         self._lease_guard = lease_guard
         self._metrics = metrics
@@ -252,17 +252,17 @@ class Launcher:
                 queue.alarm.cancel()
                 self._retry_now(attempt)
 
-    async def _launch(self, request: Launch) -> None:
+    async def _launch(self, launch: Launch) -> None:
         """Ask the runtime to start an attempt, with its secrets and the submitter's environment variables added."""
         await self._deps.failpoints.reach("launch.before")
         if self._prepare is not None:
-            request = await self._prepare(request)
+            launch = await self._prepare(launch)
 
         # Only the leader may launch. Check its lease last, because it can expire while the secrets are being fetched.
         if not self._lease_guard.is_valid():
             await self._lease_guard.wait_until_valid()
         self._metrics.launches.inc()
-        await self._runtime.launch(request, partial(self._credentials, request.attempt))
+        await self._runtime.launch(launch, partial(self._credentials, launch.attempt))
 
         if self._is_disk_full:  # This launch succeeded, so the disk has space again.
             self._resume_after_full_disk()

@@ -32,20 +32,20 @@ class Watcher:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         runtime: Runtime,
         inbox: Inbox,
         poison: Poison,
         ephemeral: Ephemeral,
         files_check: EditedFilesCheck | None = None,
     ) -> None:
-        self._deps = parts
+        self._deps = deps
         self._runtime = runtime
         self._inbox = inbox
         self._poison = poison
         self._ephemeral = ephemeral
         self._files_check = files_check
-        self._backoff = Backoff(parts.entropy, 100.0, 10_000.0)
+        self._backoff = Backoff(deps.entropy, 100.0, 10_000.0)
 
     async def run(self) -> None:
         """Forward the runtime's status reports to the controller until cancelled.

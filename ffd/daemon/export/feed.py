@@ -79,7 +79,7 @@ class Feed:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         settings: SinkSettings,
         cursor: Cursor,
         reader: EventReader,
@@ -88,7 +88,7 @@ class Feed:
     ) -> None:
         self.settings = settings
         self.cursor = cursor
-        self.traits = parts.sink_types[settings.kind].traits(settings)
+        self.traits = deps.sink_types[settings.kind].traits(settings)
         self.selection = EventFilter(settings.projects, settings.types or self.traits.default_types)
         self.pending_since_ms: int | None = 0
         self.is_failing = False
@@ -98,10 +98,10 @@ class Feed:
         self.paced: PacedSink | None = None
         self.scope = anyio.CancelScope()
         self.resolved = settings  # with the URL from `url_file`, once that was read
-        self._deps = parts
+        self._deps = deps
         self._reader = reader
         self._on_ahead = on_ahead
-        self._backoff = Backoff(parts.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
+        self._backoff = Backoff(deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         self._has_backlog = False  # whether a selected event is known to follow the cursor
         self._unread_since_ms: int | None = None  # the time of the first commit since the latest read began
         self._woken, self._hurried = asyncio.Event(), asyncio.Event()

@@ -40,7 +40,7 @@ class Relay:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         records: Records,
         names: RefResolver,
         head: int,
@@ -50,11 +50,11 @@ class Relay:
     ) -> None:
         self._on_ahead = on_ahead
         self.periods = periods or Periods()  # the retention periods that are in effect
-        self._deps = parts
-        self._settings: ExportSettings = parts.settings.plugins["export"]
+        self._deps = deps
+        self._settings: ExportSettings = deps.settings.plugins["export"]
         self._records = records
         self._metrics = metrics
-        self._reader = EventReader(parts.store, names, head)
+        self._reader = EventReader(deps.store, names, head)
         self._feeds: dict[str, Feed] = {}
         self._stored: dict[str, bytes | None] = {}  # the durable cursor of each sink, by record key
         self._saving = asyncio.Lock()

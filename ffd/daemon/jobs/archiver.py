@@ -42,9 +42,9 @@ PACK_PERIOD_MS = 3_600_000  # a pack's workflows ended within this period, so no
 class Archiver:
     """The part of retention that writes to the archive during one leader term."""
 
-    def __init__(self, parts: Dependencies, engine: DaemonEngine, term: LoadedTerm, archive: Archive) -> None:
-        self._deps = parts
-        self._store = optional.require_archivable(parts.store, parts.settings.daemon.store)
+    def __init__(self, deps: Dependencies, engine: DaemonEngine, term: LoadedTerm, archive: Archive) -> None:
+        self._deps = deps
+        self._store = optional.require_archivable(deps.store, deps.settings.daemon.store)
         self._engine = engine
         self._term = term
         self._archive = archive

@@ -86,14 +86,14 @@ async def _read_record(store: Store, key: str) -> bytes:
 class LogShipper:
     """The background job that moves logs from the local disk to the cold store."""
 
-    def __init__(self, parts: Dependencies, engine: DaemonEngine, logs: TieredLogs, metrics: Metrics) -> None:
-        self._deps = parts
+    def __init__(self, deps: Dependencies, engine: DaemonEngine, logs: TieredLogs, metrics: Metrics) -> None:
+        self._deps = deps
         self._engine = engine
         self._logs = logs
-        self._series = parts.series if isinstance(parts.series, ShippedSeries) else None
-        logs.sizes = self._sizes = log_sizes.RecordedSizes(parts.store, engine)
+        self._series = deps.series if isinstance(deps.series, ShippedSeries) else None
+        logs.sizes = self._sizes = log_sizes.RecordedSizes(deps.store, engine)
         logs.journal = self._new_journal()
-        self._settings: ColdLogSettings = parts.settings.plugins.get("cold_logs") or ColdLogSettings()
+        self._settings: ColdLogSettings = deps.settings.plugins.get("cold_logs") or ColdLogSettings()
         self._scope = anyio.CancelScope()
         self._creating_id = asyncio.Lock()
         self._in_round = asyncio.Lock()
@@ -102,7 +102,7 @@ class LogShipper:
         self._ended: set[AttemptId] = set()  # attempts whose local logs are still to be shipped and deleted
         self._unscanned: deque[int] | None = None  # workflow directories; None until they have been listed
         self._registered: set[int] = set()  # workflows that are known to have their `logs/workflow/ID` record
-        self._use_due_ms = parts.clock.monotonic_ms() + USE_INTERVAL_MS
+        self._use_due_ms = deps.clock.monotonic_ms() + USE_INTERVAL_MS
         self._expiry_due_ms = 0.0
         self._expiry_cursor = ""
         metrics.gauge("ffd_log_shipping_failing", "1 while logs cannot be shipped", lambda: int(logs.is_failing))

@@ -59,6 +59,6 @@ def open_series(settings: Settings, logs: LogStore, log: Any) -> ShippedSeries |
     return ShippedSeries(logs, settings.limits, log) if isinstance(logs, TieredLogs) else None
 
 
-def make_shipper(parts: Dependencies, engine: DaemonEngine, metrics: Metrics) -> LogShipper | None:
+def make_shipper(deps: Dependencies, engine: DaemonEngine, metrics: Metrics) -> LogShipper | None:
     """Return the job that ships logs, or None if there is no cold store."""
-    return LogShipper(parts, engine, parts.logs, metrics) if isinstance(parts.logs, TieredLogs) else None
+    return LogShipper(deps, engine, deps.logs, metrics) if isinstance(deps.logs, TieredLogs) else None

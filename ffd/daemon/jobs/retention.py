@@ -49,15 +49,15 @@ LOG_REMOVERS_COUNT = 16  # workflows whose files are deleted concurrently
 class Retention:
     """The background job that deletes expired workflows and their logs."""
 
-    def __init__(self, parts: Dependencies, engine: DaemonEngine, shipper: LogShipper | None = None) -> None:
+    def __init__(self, deps: Dependencies, engine: DaemonEngine, shipper: LogShipper | None = None) -> None:
         self._shipper = shipper
-        self._deps = parts
+        self._deps = deps
         self._engine = engine
         self._orphans: Orphans | None = None
         self._removed = 0  # by the current sweep
         self._has_unused_secrets = True  # whether a run may have left the store without its keys
         self._last_removed = 0  # under a steady load, the next sweep has as much to do
-        archive = parts.settings.plugins.get("archive")
+        archive = deps.settings.plugins.get("archive")
         self._archive_ttl_ms: int = archive.ttl_ms if archive else 0
 
     async def run(self) -> None:

@@ -31,8 +31,8 @@ class ScheduleRunner:
     It writes nothing unless a run is due.
     """
 
-    def __init__(self, parts: Dependencies, engine: DaemonEngine, schedules: Schedules) -> None:
-        self._deps = parts
+    def __init__(self, deps: Dependencies, engine: DaemonEngine, schedules: Schedules) -> None:
+        self._deps = deps
         self._engine = engine
         self._schedules = schedules
         schedules.find_obstacle = self._find_obstacle

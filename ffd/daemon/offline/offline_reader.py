@@ -15,15 +15,15 @@ from ffd.daemon.write_path import recovery
 from ffd.plugins.support.runtime_history import read_periods
 
 
-async def engine(parts: Dependencies) -> DaemonEngine:
+async def engine(deps: Dependencies) -> DaemonEngine:
     """Load the stored state and return a read-only engine for it."""
     metrics = NoMetrics()
-    state, head = await recovery.load(parts, None)
-    term = LoadedTerm(parts, state, head.number, metrics)
+    state, head = await recovery.load(deps, None)
+    term = LoadedTerm(deps, state, head.number, metrics)
     if (await read_periods(term.records.get))[-1].work_dir:  # Only a daemon knows which nodes Slurm offers.
         state.capacity.batch_note = "no daemon is running"
     await term.cleanup.adopt_policy(term.records, is_new_database=not head.number)  # to show when workflows expire
     term.inbox.refuse_commands(NO_DAEMON_ERROR)
-    reader = DaemonEngine(parts, metrics)
+    reader = DaemonEngine(deps, metrics)
     reader.term = term
     return reader

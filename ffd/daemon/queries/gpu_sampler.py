@@ -44,16 +44,16 @@ class GpuSampler:
         stalled_since_ms: Since when `STALLED_FRACTION` of the GPUs have been stalled in every sample, or 0.
     """
 
-    def __init__(self, parts: Dependencies, state: State, commits: Commits, ledger: ClusterLedger) -> None:
+    def __init__(self, deps: Dependencies, state: State, commits: Commits, ledger: ClusterLedger) -> None:
         self.gpu_time = list(GpuLevels())
         self.stalled_since_ms = 0
-        self._deps = parts
+        self._deps = deps
         self._state = state
         self._commits = commits
         self._ledger = ledger
         self._levels = GpuLevels()  # the latest sample
         self._counted_until_ms = 0  # 0 before the first sample
-        self._saved_at_ms = parts.clock.wall_ms()
+        self._saved_at_ms = deps.clock.wall_ms()
         self._has_unsaved_work = False  # whether a task has held or waited for a GPU since the last save
         self._is_due = asyncio.Event()
         self._counting = asyncio.Lock()

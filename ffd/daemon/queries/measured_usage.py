@@ -46,8 +46,8 @@ Hours = dict[int, Totals]
 class MeasuredLedger:
     """The measured use of all replicas that have GPUs."""
 
-    def __init__(self, parts: Dependencies, state: State, records: Records) -> None:
-        self._deps = parts
+    def __init__(self, deps: Dependencies, state: State, records: Records) -> None:
+        self._deps = deps
         self._state = state
         self._records = records
         self._unsaved: dict[tuple[int, Account], Totals] = {}  # by the start of the hour

@@ -131,7 +131,7 @@ class TenantMetrics:
         at_ms = self._funded_at_ms.get(live.tenant.path, 0)
         if not at_ms or item >= len(live.tasks[task].items):  # A later input of the commit can reset the task.
             return 0
-        return at_ms if live.tasks[task].vertex_of(item).ask.has_gpus else 0
+        return at_ms if live.tasks[task].vertex_of(item).request.has_gpus else 0
 
     def _workflow_ended(self, event: ev.WorkflowEnded, at_ms: int) -> None:
         self._counters(event.workflow).ended[event.state] += 1
@@ -282,7 +282,7 @@ class TenantMetrics:
             spec = task.vertex.spec
             is_long_run = spec.checkpoint is not None and (spec.gang.replicas > 1 or spec.retry.window_ms)
             for number, item in enumerate(task.items) if is_long_run else ():
-                if item.live is None and spent_budget(live.tenant, task.vertex_of(number).ask):
+                if item.live is None and spent_budget(live.tenant, task.vertex_of(number).request):
                     continue  # This wait is intended, like a suspension.
                 if item.live or item.recovery or (live.row.state == "running" and item.state not in TERMINAL):
                     stall_ms = stalled_ms(item, self._now_ms)

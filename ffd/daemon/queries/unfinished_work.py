@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from ffd.core.model import TERMINAL, Item
 from ffd.core.quota.admission import spent_budget
-from ffd.core.role_request import ask_of
+from ffd.core.role_request import task_request
 from ffd.core.scheduler.fit.feasibility import (
     infeasible_reason_on_open_nodes,
     missing_gpus_reason,
@@ -49,7 +49,7 @@ def _will_start(state: State, live: LiveWorkflow, task: LiveTask) -> bool:
         checked = spec
         if missing_gpus_reason(state, spec):  # The GPU driver may only be slow.
             return True
-        spent = spent_budget(live.tenant, ask_of(spec))
+        spent = spent_budget(live.tenant, task_request(spec))
         is_renewed = spent is not None and spent.limit_millis > 0  # when the period ends
         if unschedulable_reason(state, live.tenant, spec, ignores_budget=is_renewed):
             continue

@@ -61,8 +61,8 @@ class _Window:
 class UseRecorder:
     """The entry point for all samples in one leader term."""
 
-    def __init__(self, parts: Dependencies, state: State, use: MeasuredUse) -> None:
-        self._deps = parts
+    def __init__(self, deps: Dependencies, state: State, use: MeasuredUse) -> None:
+        self._deps = deps
         self._state = state
         self._use = use
         self._windows: dict[AttemptId, _Window] = {}

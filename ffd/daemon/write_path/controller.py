@@ -184,7 +184,7 @@ class Controller:
 
     def __init__(
         self,
-        parts: Dependencies,
+        deps: Dependencies,
         epoch: int,
         state: State,
         commits: Commits,
@@ -195,26 +195,26 @@ class Controller:
     ) -> None:
         """Create the controller for the leader term `epoch`.
 
-        `parts` has the daemon's store, clock and settings. `release` is called to execute each decision once it is
+        `deps` has the daemon's store, clock and settings. `release` is called to execute each decision once it is
         durable. `on_silent_step` is called instead after a step with nothing to store, execute or answer.
         """
         self.state = state
         self.degraded = ""  # why commits are failing, if they are
         self.suspects: list[Entry] = []  # the inputs of the current step, which stay here if the core raises
-        self.clock_watch = ClockWatch(parts.clock)
+        self.clock_watch = ClockWatch(deps.clock)
         self.triggers: Mapping[str, bytes] = {}  # the records of the schedules that start on a success
         self._is_storage_full = False
 
-        self._deps = parts
+        self._deps = deps
         self._epoch = epoch
         self._commits = commits
         self._inbox = inbox
         self._metrics = metrics
         self._execute_decision = release
         self._on_silent_step = on_silent_step
-        self._batch_sizer = BatchSizer(parts.settings.limits.batch_count)
-        self._cpu_ms = cpu_clock(parts.clock)
-        self._backoff = Backoff(parts.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
+        self._batch_sizer = BatchSizer(deps.settings.limits.batch_count)
+        self._cpu_ms = cpu_clock(deps.clock)
+        self._backoff = Backoff(deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
 
         self._unfinished: list[Prepared] = []  # not yet executed or answered: at most one in flight, one in the slot
         self._slot: Prepared | None = None  # the next decision for `commit_all`

@@ -27,7 +27,7 @@ from ffd.plugins.ports import Head, Lease, Runtime, StoreIdentity
 LOCATIONS_RECORD = "runtime/locations"  # one location per line (see `optional.RemembersLocations`)
 
 
-async def load(parts: Dependencies, lease: Lease | None, is_first_load: bool = True) -> tuple[State, Head]:
+async def load(deps: Dependencies, lease: Lease | None, is_first_load: bool = True) -> tuple[State, Head]:
     """Load the daemon's state from the store, and return it with the latest commit.
 
     `lease` is the leader lease. Pass None to load the state for reading only. Raises Fenced, Unavailable or PluginError
@@ -35,19 +35,19 @@ async def load(parts: Dependencies, lease: Lease | None, is_first_load: bool = T
 
     `is_first_load` is false if this daemon has tried to lead before. See `exempt_from_gc`.
     """
-    await parts.failpoints.reach("recovery.load")
-    started_ms = parts.clock.monotonic_ms()
+    await deps.failpoints.reach("recovery.load")
+    started_ms = deps.clock.monotonic_ms()
     with exempt_from_gc(is_first_load):
-        loaded = await parts.store.load(lease)
-        state = State.load(loaded.rows, parts.settings.limits, parts.settings.scheduling)
-    parts.log.info(
+        loaded = await deps.store.load(lease)
+        state = State.load(loaded.rows, deps.settings.limits, deps.settings.scheduling)
+    deps.log.info(
         "loaded",
         commit=loaded.head.number,
         workflows=len(state.workflows),
         items=state.item_count,
-        duration_ms=round(parts.clock.monotonic_ms() - started_ms),
+        duration_ms=round(deps.clock.monotonic_ms() - started_ms),
     )
-    await parts.failpoints.reach("recovery.loaded")
+    await deps.failpoints.reach("recovery.loaded")
     return state, loaded.head
 
 
@@ -74,7 +74,7 @@ def exempt_from_gc(is_first_load: bool = True) -> Iterator[None]:
             gc.enable()
 
 
-def identify_store(parts: Dependencies, state: State, runtime: Runtime, accepts_loss: bool) -> str:
+def identify_store(deps: Dependencies, state: State, runtime: Runtime, accepts_loss: bool) -> str:
     """Give the database's ID to a runtime that marks its replicas, and return the ID. Return "" for other runtimes.
 
     A new ID is stored by the term's first commit, which precedes every launch.
@@ -82,22 +82,22 @@ def identify_store(parts: Dependencies, state: State, runtime: Runtime, accepts_
     set_store = optional.store_setter_of(runtime)
     if set_store is None:
         return ""
-    store_id, first_workflow = state.store_identity or (parts.entropy.random_bytes(8).hex(), state.next_workflow)
+    store_id, first_workflow = state.store_identity or (deps.entropy.random_bytes(8).hex(), state.next_workflow)
     set_store(StoreIdentity(store_id, first_workflow, state.store_identity is None, accepts_loss))
     return store_id
 
 
 async def initial_inputs(
-    parts: Dependencies, state: State, head: Head, runtime: Runtime, restores: Restores, is_startup: bool
+    deps: Dependencies, state: State, head: Head, runtime: Runtime, restores: Restores, is_startup: bool
 ) -> list[Entry]:
     """Return the inputs of a term's first step: the nodes, any loss of commits, and the replicas that exist."""
     # The workflow IDs of a new database may have been used by an earlier one.
-    may_follow_another = not head.number and (not optional.is_durable(parts.store) or optional.outlives_store(runtime))
-    store_id = identify_store(parts, state, runtime, restores.is_accepted)
-    changes, stored = dict(await adopt_runtime(parts, state, store_id)), b""
+    may_follow_another = not head.number and (not optional.is_durable(deps.store) or optional.outlives_store(runtime))
+    store_id = identify_store(deps, state, runtime, restores.is_accepted)
+    changes, stored = dict(await adopt_runtime(deps, state, store_id)), b""
     located = runtime if optional.supports(runtime, optional.RemembersLocations) else None
     if located is not None:
-        stored = await read_record(parts.store, LOCATIONS_RECORD) or b""
+        stored = await read_record(deps.store, LOCATIONS_RECORD) or b""
         located.set_locations(stored.decode().splitlines() if state.workflows else ())
     nodes, recovered = await initial_reports(
         runtime, may_follow_another and not restores.is_accepted, is_startup, store_id
@@ -110,9 +110,9 @@ async def initial_inputs(
     if restores.is_in_doubt:  # new workflow IDs and run numbers cost nothing, but new attempt numbers cost checkpoints
         recovered = Entry(replace(recovered.given, is_after_loss=True), None)
     records = [Entry(RecordsQueued(), None, lambda answer: changes)] if changes else []
-    if parts.lifetime == "maintenance":  # It may see other nodes than the tasks' daemon did, as after --pretend.
+    if deps.lifetime == "maintenance":  # It may see other nodes than the tasks' daemon did, as after --pretend.
         return [*losses, recovered, *records]
-    commands = parts.first_commands(state) if parts.first_commands and is_startup else []
+    commands = deps.first_commands(state) if deps.first_commands and is_startup else []
     return [nodes, *losses, recovered, *(Entry(command, None) for command in commands), *records]
 
 

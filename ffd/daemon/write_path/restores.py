@@ -184,16 +184,16 @@ class Restores:
     lineage: Lineage
     first_commit: int
 
-    def __init__(self, parts: Dependencies, runtime: Runtime) -> None:
-        self._deps = parts
-        self._consent = read_consent(parts.accepted_loss) if parts.accepted_loss else None
-        if parts.accepted_loss is None and parts.settings.daemon.accept_loss:
+    def __init__(self, deps: Dependencies, runtime: Runtime) -> None:
+        self._deps = deps
+        self._consent = read_consent(deps.accepted_loss) if deps.accepted_loss else None
+        if deps.accepted_loss is None and deps.settings.daemon.accept_loss:
             self._consent = 0
         self.is_accepted = self._consent is not None
         self.is_in_doubt = False
         self._runtime: RuntimeMarks | None = getattr(runtime, "_marks", None)
-        self._storage = storage_places(parts.settings, parts.blobs, getattr(parts.logs, "cold", None))
-        places = [*self._storage, *filter(None, [self._runtime])] if optional.is_durable(parts.store) else []
+        self._storage = storage_places(deps.settings, deps.blobs, getattr(deps.logs, "cold", None))
+        places = [*self._storage, *filter(None, [self._runtime])] if optional.is_durable(deps.store) else []
         self._writers = [_MarkWriter(place) for place in places]
         self._mark = Mark()
         self._records: Records | None = None
@@ -209,8 +209,8 @@ class Restores:
         self, state: State, head: int, living: Sequence[AttemptId], store_id: str, is_startup: bool
     ) -> list[Entry]:
         """Look for a loss, and return the inputs that the core must process before `Recovered`."""
-        parts = self._deps
-        lineage, stored = await read_lineage(parts.store, parts.entropy)
+        deps = self._deps
+        lineage, stored = await read_lineage(deps.store, deps.entropy)
         self.lineage, self.first_commit, self._initial = lineage, head + 1, (head, state.next_workflow)
         run_number = max(state.first_number - 1, *state.numbers.values(), 0)
         self._mark = Mark(lineage.id, 0, 0, state.next_workflow, run_number, state.attempt_floor)
@@ -231,7 +231,7 @@ class Restores:
             entries.append(Entry(self._begin_after(loss, head, sorted(held), store_id), None))
         elif self._runtime is not None and self._runtime.may_be_copy():
             self._skip_commits(head, 0)  # clients may have saved event IDs that nothing else remembers
-            self.is_in_doubt = lacks_places and not are_given(policy_settings(parts))
+            self.is_in_doubt = lacks_places and not are_given(policy_settings(deps))
         if (encoded := msgspec.json.encode(lineage)) != stored:
             entries.append(Entry(RecordsQueued(), None, lambda answer: {RECORD: encoded}))
         return entries
@@ -287,7 +287,7 @@ class Restores:
         self.lineage.gaps = (*self.lineage.gaps, (head, self.first_commit))[-MAX_GAPS_COUNT:]
 
     def _begin_after(self, loss: Loss, head: int, held: Sequence[AttemptId], store_id: str) -> _CommitsLost:
-        parts, lineage, known = self._deps, self.lineage, self._mark
+        deps, lineage, known = self._deps, self.lineage, self._mark
         self._skip_commits(head, loss.commit)
         lineage.pending = None
         lineage.restored_below = known.next_workflow
@@ -296,7 +296,7 @@ class Restores:
         elif self.is_accepted:  # a new database has no archive, but the operator says that it replaces a lost one
             lineage.reindex = self._predecessor or "all"
         description = "; ".join(loss.describe())
-        parts.log.warning("the database has lost commits; continuing with new IDs", lost=description)
+        deps.log.warning("the database has lost commits; continuing with new IDs", lost=description)
         return _CommitsLost(
             tuple(held) if self._predecessor is None else (),  # its attempts can have the same IDs as this database's
             max(known.next_workflow, *[attempt.workflow + 1 for attempt in held], 0),

@@ -56,52 +56,54 @@ class Behaviour(msgspec.Struct, frozen=True, gc=False):
 NOOP = Behaviour()
 
 
-def is_configured(order: Launch) -> bool:
+def is_configured(launch: Launch) -> bool:
     """Return whether the task's environment variables say how its simulated replicas behave."""
-    return not _BEHAVIOR_VARIABLES.isdisjoint(order.env) or any(
-        not _BEHAVIOR_VARIABLES.isdisjoint(role.env) for role in order.roles
+    return not _BEHAVIOR_VARIABLES.isdisjoint(launch.env) or any(
+        not _BEHAVIOR_VARIABLES.isdisjoint(role.env) for role in launch.roles
     )
 
 
-def gang_behavior(order: Launch) -> Behaviour:
+def gang_behavior(launch: Launch) -> Behaviour:
     """Combine the behavior of all replicas. A gang ends when its first role fails or its last one succeeds."""
-    lead = behavior_from_env(order, order.lead_rank)
-    if not order.roles:
+    lead = behavior_from_env(launch, launch.lead_rank)
+    if not launch.roles:
         return lead
-    ranks = [role.first_rank for role in order.roles if not runs_until_stopped(order, role.first_rank)]
-    behaviors = [behavior_from_env(order, rank) for rank in ranks]
-    done_ms = max(behavior_from_env(order, role.first_rank).duration_ms for role in order.roles if not role.is_service)
+    ranks = [role.first_rank for role in launch.roles if not runs_until_stopped(launch, role.first_rank)]
+    behaviors = [behavior_from_env(launch, rank) for rank in ranks]
+    done_ms = max(
+        behavior_from_env(launch, role.first_rank).duration_ms for role in launch.roles if not role.is_service
+    )
     failed = [each for each in behaviors if (each.exit_code or each.launch_fault) and each.duration_ms <= done_ms]
     return min(failed, key=lambda each: each.duration_ms, default=msgspec.structs.replace(lead, duration_ms=done_ms))
 
 
-def runs_until_stopped(order: Launch, rank: int) -> bool:
+def runs_until_stopped(launch: Launch, rank: int) -> bool:
     """Return whether a replica is a service that does not exit by itself.
 
     A service inherits the task's variables, which are meant for the other roles. It therefore exits only if it has a
     nonzero VIRTUAL_EXIT that the lead role does not have.
     """
-    role = next((role for role in order.roles if rank in role.ranks), None)
+    role = next((role for role in launch.roles if rank in role.ranks), None)
     if role is None or not role.is_service:
         return False
-    lead = order.for_rank(order.lead_rank)
+    lead = launch.for_rank(launch.lead_rank)
     return role.env.get("VIRTUAL_EXIT", "0") in ("0", lead.env.get("VIRTUAL_EXIT"))
 
 
-def behavior_from_env(order: Launch, rank: int) -> Behaviour:
+def behavior_from_env(launch: Launch, rank: int) -> Behaviour:
     """Read a simulated replica's behavior from its environment variables.
 
     The variables are VIRTUAL_DURATION (`90s`, `500ms` or a number of seconds), VIRTUAL_EXIT (0 to 255) and
     VIRTUAL_OUTPUTS (a JSON object). An invalid value makes the launch fail. Artifacts are reported as empty files.
     """
-    order = order.for_rank(rank)
-    env = order.env
+    launch = launch.for_rank(rank)
+    env = launch.env
     artifacts = {
-        name: {"uri": uri, **({} if SCHEME.match(uri) else _EMPTY_FILE)} for name, uri in order.artifacts().items()
+        name: {"uri": uri, **({} if SCHEME.match(uri) else _EMPTY_FILE)} for name, uri in launch.artifacts().items()
     }
-    for name, destination in order.staging.stored.items() if order.staging else ():
+    for name, destination in launch.staging.stored.items() if launch.staging else ():
         artifacts[name] = {
-            "uri": destination or f"{STORED_SCHEME}{order.project}/{_EMPTY_FILE['sha256']}",
+            "uri": destination or f"{STORED_SCHEME}{launch.project}/{_EMPTY_FILE['sha256']}",
             **_EMPTY_FILE,
         }
     if not artifacts and _BEHAVIOR_VARIABLES.isdisjoint(env):
@@ -116,6 +118,6 @@ def behavior_from_env(order: Launch, rank: int) -> Behaviour:
         outputs = msgspec.json.decode(env.get("VIRTUAL_OUTPUTS", "{}"), type=dict[str, Any])
     except msgspec.DecodeError as error:
         return Behaviour(launch_fault=f"VIRTUAL_OUTPUTS is {env['VIRTUAL_OUTPUTS']!r}, expected a JSON object: {error}")
-    outputs = {**artifacts, **outputs} if order.role is None or order.role.is_lead else {}
+    outputs = {**artifacts, **outputs} if launch.role is None or launch.role.is_lead else {}
     duration_ms = float(match[1]) * _UNIT_MS[match[2] or "s"]
     return Behaviour(duration_ms, int(code), tuple(outputs.items()), outputs_are_json=bool(outputs))

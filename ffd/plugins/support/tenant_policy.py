@@ -139,12 +139,12 @@ def with_adjusted_resources(spec: Spec, project: str, capabilities: Capabilities
     def adjusted(task: Task) -> Task:
         if task.role_programs:
             return map_roles(task, adjusted)
-        ask = task.resources if task.is_workflow else adjust(task, project)
+        request = task.resources if task.is_workflow else adjust(task, project)
         if "gpus" in task.request_fields:  # the runtime's defaults can depend on the number of GPUs
             sized = (replace(task, resources=replace(task.resources, gpu_count=n)) for n in range(MAX_GPUS + 1))
             by_gpus = (adjust(each, project) for each in sized)
             task = replace(task, resources_by_gpus=tuple(shared.setdefault(each, each) for each in by_gpus))
-        return task if ask == task.resources else replace(task, resources=shared.setdefault(ask, ask))
+        return task if request == task.resources else replace(task, resources=shared.setdefault(request, request))
 
     tasks, finally_tasks = tuple(map(adjusted, spec.tasks)), tuple(map(adjusted, spec.finally_tasks))
     return replace(spec, tasks=tasks, finally_tasks=finally_tasks) if shared else spec

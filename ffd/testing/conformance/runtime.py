@@ -114,8 +114,8 @@ class Watched:
         """Wait until the runtime has sent `count` start reports for an attempt."""
         await self.until(lambda reports: len(starts_of(reports, attempt)) >= count)
 
-    async def launch(self, order: Launch) -> None:
-        await self.runtime.launch(order, lambda: dict(CREDENTIALS))
+    async def launch(self, launch: Launch) -> None:
+        await self.runtime.launch(launch, lambda: dict(CREDENTIALS))
 
 
 def exits_of(told: list[AnyReport], attempt: AttemptId) -> list[ReplicaExited]:

@@ -88,14 +88,14 @@ def quota(tenancy: TenantTree, it: PendingItem, size: int) -> tuple[Check, Quota
     Return (check result, blocking quota). The blocking quota is None unless waiting can help. It is therefore None if
     the gang is within quota now, and also if the gang is too large ever to be within quota.
     """
-    tenant, ask = it.live.tenant, it.ask
+    tenant, request = it.live.tenant, it.request
     levels = list(_levels(tenancy, tenant, it, size))
     facts = {"levels": levels} if levels else {}
-    permanent = permanent_quota_block(tenancy, tenant, ask, size)
+    permanent = permanent_quota_block(tenancy, tenant, request, size)
     if permanent is not None:
         detail = f"requests more than its quota can ever allow ({permanent.text()})"
         return Check(name="quota", verdict="fail", detail=detail, facts=facts), None
-    block = check_gang(tenancy, tenant, ask, size)
+    block = check_gang(tenancy, tenant, request, size)
     if block is not None:
         return Check(name="quota", verdict="wait", detail="; ".join(quota_notes(block, tenant)), facts=facts), block
     usage = [f"{row['tenant']} uses {row['used_text']} of its quota of {row['bound_text']}" for row in levels]
@@ -109,12 +109,12 @@ def _levels(tenancy: TenantTree, tenant: Tenant, subject: PendingItem, size: int
     A quota applies if it belongs to the tenant or an ancestor and limits a resource that the gang requests. `size` is
     the number of replicas.
     """
-    requested = amounts(subject.ask, size)
-    for request, count in parts_of(subject.ask, size):
+    requested = amounts(subject.request, size)
+    for request, count in parts_of(subject.request, size):
         for model in tenancy.models_for(request) if request.gpu_count and request.gpu_types else ():
             add_amounts(requested, {f"{MODEL_PREFIX}{model}": count * request.held_gpu_millis}, 1)
     for level in tenant.chain():
-        for resource, ask in requested.items():
+        for resource, amount in requested.items():
             quota = level.row.quotas.get(resource)
             if quota is None:
                 continue
@@ -125,7 +125,7 @@ def _levels(tenancy: TenantTree, tenant: Tenant, subject: PendingItem, size: int
                 "nominal": quota.nominal,
                 "borrowed": level.borrowed(resource),
                 "kept_for_members": level.reserve.get(resource, 0),
-                "asked": ask,
+                "asked": amount,
             }
             yield {
                 "tenant": level.label,
@@ -163,7 +163,7 @@ def quota_notes(block: QuotaBlock, tenant: Tenant) -> list[str]:
     if not block.is_pool:
         return [*notes, "this is the tenant's own limit"]
     own = tenant.row.quotas.get(block.resource)
-    lent = own is not None and tenant.usage.get(block.resource, 0) + block.ask <= own.nominal
+    lent = own is not None and tenant.usage.get(block.resource, 0) + block.requested <= own.nominal
     if own is not None and lent:
         used = amount_text(block.resource, tenant.usage.get(block.resource, 0))
         nominal = amount_text(block.resource, own.nominal)

@@ -144,7 +144,7 @@ def _run_checks(exam: Examination) -> CheckResults:
     subject = exam.subject
     checks = [suspended(exam.live), parallel(subject), enabled(exam.tenant), _quota_check(exam)]
     is_queued = all(check.verdict == "pass" for check in checks[:3])
-    is_queued = is_queued and spent_budget(exam.tenant, subject.ask) is None
+    is_queued = is_queued and spent_budget(exam.tenant, subject.request) is None
     exam.ahead = None
     if is_queued and not exam.is_cause_only:
         exam.ahead = ahead_of(state, exam.lane, subject, exam.visibility)

@@ -40,7 +40,9 @@ def cluster_check(state: State, it: PendingItem, findings: Findings, *, is_brief
         return Check(name="cluster", verdict="pass", detail="")
     parts = parts_of_task(it.task, it.sizes()[-1])
     # The census is that of the gang role with the fewest suitable nodes.
-    part, unfit = max(((part, unfit_counts(state, part.ask)) for part in parts), key=lambda pair: sum(pair[1].values()))
+    part, unfit = max(
+        ((part, unfit_counts(state, part.request)) for part in parts), key=lambda pair: sum(pair[1].values())
+    )
     owner = f" of the {part.title}" if part.roles else ""
     count = len(state.capacity.nodes)
     facts = {"node_count": count, "unfit": unfit}
@@ -52,7 +54,7 @@ def cluster_check(state: State, it: PendingItem, findings: Findings, *, is_brief
     unfit_text = ", ".join(f"{number} {why if number == 1 else _pluralize(why)}" for why, number in unfit.items())
     open_shortfall = infeasible_reason_on_open_nodes(state, it.task)
     if open_shortfall:
-        closed_nodes = some(text for each in parts for text in closed_hosts(state, each.ask))
+        closed_nodes = some(text for each in parts for text in closed_hosts(state, each.request))
         is_marked = state.capacity.unhealthy or any(state.health.mark(name).is_closed for name in state.capacity.closed)
         findings.missing_nodes = "nodes that are not accepting work" if is_marked else "nodes that expire too soon"
         if state.capacity.is_one_machine():

@@ -74,7 +74,7 @@ class Examination:
 
     def models(self, size: int) -> Models:
         """Return the GPU models that the quotas allow for `size` replicas."""
-        return allowed_models(self.state.tenancy, self.tenant, self.subject.ask, size)
+        return allowed_models(self.state.tenancy, self.tenant, self.subject.request, size)
 
     def is_held(self) -> bool:
         """Return whether the scheduler has held the item back, because starting it would delay a gang's reservation.

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ffd.core.role_request import RoleRequest, ask_of, groups_of
+from ffd.core.role_request import RoleRequest, groups_of, task_request
 from ffd.core.roles import largest_resources, with_roles
 from ffd.core.spec import Resources, Task, _GangRole
 
@@ -14,7 +14,7 @@ from ffd.core.spec import Resources, Task, _GangRole
 class Part(NamedTuple):
     """The replicas of a gang that have the same request. `roles` is empty if these are all of its replicas."""
 
-    ask: Resources
+    request: Resources
     size: int
     roles: tuple[str, ...] = ()
 
@@ -27,12 +27,16 @@ class Part(NamedTuple):
 
 def parts_of_task(task: Task, size: int) -> list[Part]:
     """Split a gang of `size` replicas by request, largest request first."""
-    ask = ask_of(task)
-    if type(ask) is not RoleRequest:
-        return [Part(ask, size)]
+    request = task_request(task)
+    if type(request) is not RoleRequest:
+        return [Part(request, size)]
     return [
-        Part(group.ask, len(group.ranks), tuple(role.name for role in task.gang.roles if role.resources == group.ask))
-        for group in groups_of(ask, size)
+        Part(
+            group.request,
+            len(group.ranks),
+            tuple(role.name for role in task.gang.roles if role.resources == group.request),
+        )
+        for group in groups_of(request, size)
     ]
 
 

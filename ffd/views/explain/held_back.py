@@ -57,11 +57,11 @@ def held_back(exam: Examination) -> Check:
     starving = [hold.reservation for hold in holds]
     others += starving
     guest_rules = GuestRules(state)
-    delayed = guest_rules.hosts(conflicts(state, others, exam.fits_on, subject.ask), exam.lane)
+    delayed = guest_rules.hosts(conflicts(state, others, exam.fits_on, subject.request), exam.lane)
     duration_ms = exam.lane.kind.duration_ms
     ends_at_ms = exam.now_ms + duration_ms if duration_ms else FOREVER_MS
     size = len(exam.fits_on)
-    requested = amounts_on(subject.ask, size, state.models_of(exam.fits_on, subject.ask))
+    requested = amounts_on(subject.request, size, state.models_of(exam.fits_on, subject.request))
     if (
         not delayed
         or guest_rules.terms(delayed, exam.lane, exam.tenant, exam.fits_on) is not None

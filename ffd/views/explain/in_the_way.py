@@ -52,7 +52,7 @@ def blocker_to_name(
 def _stoppable_guests(state: State, plan: Reservation) -> set[AttemptId]:
     if not state.allocations.guests:
         return set()
-    shapes = {kind.shape for kind in state.ready_queue.kinds.values() if kind.shape.ask == plan.ask}
+    shapes = {kind.shape for kind in state.ready_queue.kinds.values() if kind.shape.request == plan.request}
     return {guest for shape in shapes for guest, is_stoppable in guests_of(state, shape).items() if is_stoppable}
 
 

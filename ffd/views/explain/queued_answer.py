@@ -96,7 +96,7 @@ def _quota(state: State, it: PendingItem, check: Check, findings: Findings) -> B
     action = "ask for more quota, or request less (see `ffd quota ls`)"
     block = findings.quota_block
     if block is None:
-        permanent = permanent_quota_block(state.tenancy, it.live.tenant, it.ask, it.sizes()[-1])
+        permanent = permanent_quota_block(state.tenancy, it.live.tenant, it.request, it.sizes()[-1])
         assert permanent is not None
         details = [permanent.text(), *_sidecar_notes(it)]
         return Blocker(("it requests more than its whole quota",), NEEDS_ACTION, action, details)
@@ -169,10 +169,10 @@ def _cluster(state: State, it: PendingItem, check: Check, findings: Findings) ->
 def _sidecar_notes(it: PendingItem) -> list[str]:
     """Explain why a request is larger than the one in the workflow file, if a sidecar is the reason."""
     added = []
-    if it.ask.sidecar_cpu_millis:
-        added.append(f"{it.ask.sidecar_cpu_millis / 1000:g} cpus")
-    if it.ask.sidecar_memory_bytes:
-        added.append(f"{it.ask.sidecar_memory_bytes >> 20} MiB")
+    if it.request.sidecar_cpu_millis:
+        added.append(f"{it.request.sidecar_cpu_millis / 1000:g} cpus")
+    if it.request.sidecar_memory_bytes:
+        added.append(f"{it.request.sidecar_memory_bytes >> 20} MiB")
     return [f"each replica's request includes {' and '.join(added)} for ffd's sidecar"] if added else []
 
 
@@ -183,7 +183,7 @@ def _space(state: State, it: PendingItem, check: Check, findings: Findings) -> B
     where = check.facts.get("where")
     part = findings.short_part  # the part of the gang that does not fit
     details = findings.notes_of("space")
-    request = request_text(part.ask) if part else gang_text(it, size)
+    request = request_text(part.request) if part else gang_text(it, size)
     if part is None:
         cause = "no place was found for all its gang roles at once"
         details.insert(0, f"it needs {request}")
@@ -296,7 +296,7 @@ def queued_answer(
     details += stall_notes(state, it.live, it.name, it.number, now_ms)
     # For a single replica, only the first cause names the request. If the summary does not use it, add the request.
     if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
-        details.insert(0, f"it needs {request_text(it.ask)}")
+        details.insert(0, f"it needs {request_text(it.request)}")
     if results.reason == "space" and results.findings.shrinks_at_ms:
         fewest = f"as few as {counted(it.task.gang.min_replicas, 'replica')}"
         time = time_until_text(results.findings.shrinks_at_ms, now_ms)

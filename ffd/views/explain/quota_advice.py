@@ -72,7 +72,7 @@ def _plans(state: State, it: PendingItem) -> list[Plan]:
     """List the plans that cover the whole gang on one choice of GPU models. Those with the fewest changes are first."""
     project = state.tenancy.nodes[it.live.row.project]  # The workflow's own tenant can be a user's, which has no quota.
     shape = Shape(it.task.resources, it.task.gang, follows=0, is_small=False, owner=None)
-    usages = possible_usages(state.tenancy, it.ask, it.task.gang.replicas, quota_models(state, shape, project))
+    usages = possible_usages(state.tenancy, it.request, it.task.gang.replicas, quota_models(state, shape, project))
     pending: Amounts = {}
     for lane in _lanes_below(state, project):
         add_amounts(pending, {resource: amount * lane.count for resource, amount in lane.kind.shape.asked.items()}, 1)

@@ -80,7 +80,7 @@ def preemption_advice(state: State, hold: RecoveryHold | None, now_ms: int) -> s
 def _could_free_awaited(state: State, hold: RecoveryHold, setting: str, now_ms: int) -> bool:
     """Return whether the gang could preempt all that is in its way on the awaited nodes, thanks to `setting`."""
     shape = Shape(hold.task.resources, hold.task.gang, follows=0, is_small=False, owner=hold.key)
-    candidates = ReleaseCandidates(state, shape.ask)
+    candidates = ReleaseCandidates(state, shape.request)
     entitlement = Entitlement(state, shape, hold.live.tenant, assumed=setting)
     is_dirty = state.ready_queue.is_dirty
     victims = entitlement.victims(hold.live.row, candidates, now_ms, is_local=False)
@@ -149,7 +149,7 @@ def held_gpu_millis(state: State, holds: Sequence[RecoveryHold] = ()) -> dict[st
     held: dict[str, int] = {}
     holds = holds or active_holds(state)
     for hold in holds:
-        for request, places in split(hold.ask, hold.places):
+        for request, places in split(hold.request, hold.places):
             millis = amounts(request, 1).get("gpus", 0)
             for place in places:
                 held[place.node] = held.get(place.node, 0) + millis

@@ -18,7 +18,7 @@ from ffd.core.cluster.node_capacity import extended_amounts, rdma_devices
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.model import Attempt, AttemptId
 from ffd.core.pages import HolderPage
-from ffd.core.role_request import ask_of, parts_of
+from ffd.core.role_request import parts_of, task_request
 from ffd.core.scheduler import pending_item
 from ffd.core.scheduler.backfill import Reservation
 from ffd.core.scheduler.end_times import FOREVER_MS, end_at_ms
@@ -74,13 +74,13 @@ def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Mode
             return near
     gang, alone = gang if gang.topology_required else replace(gang, topology=ANY), []
     for part in parts:
-        own_models = tuple(models) if models is not None and part.ask.gpu_count else None
-        needs = f"needs {gang_of(part.size, request_text(part.ask))} for its {part.title}"
+        own_models = tuple(models) if models is not None and part.request.gpu_count else None
+        needs = f"needs {gang_of(part.size, request_text(part.request))} for its {part.title}"
         alone.append(near := _nearest(state, part, needs, gang, domains, own_models))
         if near.facts["fit_count"] != part.size:
             return near
     nodes = np.unique(np.concatenate([near.nodes for near in alone]))
-    closed = [text for part in parts for text in closed_hosts(state, part.ask)]
+    closed = [text for part in parts for text in closed_hosts(state, part.request)]
     notes: tuple[str, ...] = (_conflict_text(state, it, domains, models),)
     if closed:
         notes = (*notes, f"nodes not accepting work: {some(closed)}")
@@ -90,7 +90,7 @@ def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Mode
 
 def _conflict_text(state: State, it: PendingItem, domains: frozenset[str], models: Models) -> str:
     """Say why a gang does not fit although each of its roles does."""
-    placement = RolePlacement(state.capacity, it.ask, it.task.gang, domains, models)
+    placement = RolePlacement(state.capacity, it.request, it.task.gang, domains, models)
     if not fit_index_of(state.capacity).groups.is_uniform and placement.find_with(ANY_MIXING):
         return "the gang waits for equal GPUs, and the free ones are different or unknown"
     return "each gang role would fit without the others"
@@ -98,10 +98,10 @@ def _conflict_text(state: State, it: PendingItem, domains: frozenset[str], model
 
 def _nearest(state: State, part: Part, needs: str, gang: Gang, domains: frozenset[str], models: Models) -> Nearest:
     """Describe the shortfall of some equal replicas. The description starts with `needs`."""
-    ask, size, finder = part.ask, part.size, fit_index_of(state.capacity)
+    request, size, finder = part.request, part.size, fit_index_of(state.capacity)
     finder.arrays.sync()
-    choices = model_choices(state.capacity, ask, gang, size, domains, models)
-    by_model = [finder.vectors(ask, choice) for choice in choices or [()]]
+    choices = model_choices(state.capacity, request, gang, size, domains, models)
+    by_model = [finder.vectors(request, choice) for choice in choices or [()]]
     vectors = max(by_model, key=lambda model_fit: model_fit.total)  # ties go to the preferred model, which comes first
     hosts = np.flatnonzero(vectors.hosts & ~finder.arrays.closed)
     where, nodes = _best_domain(vectors, gang.topology, domains, hosts)
@@ -124,14 +124,14 @@ def _nearest(state: State, part: Part, needs: str, gang: Gang, domains: frozense
     spread = parts[1:]
     if fit < size:
         if size > 1:
-            gpus = f" ({(size - fit) * ask.held_gpu_millis / 1000:g} GPUs)" if ask.gpu_count else ""
+            gpus = f" ({(size - fit) * request.held_gpu_millis / 1000:g} GPUs)" if request.gpu_count else ""
             parts.append(f"short by {counted(size - fit, 'replica')}{gpus}")
         notes += _idle_gpus(state, vectors, size - fit, nodes, facts)
     closest = _closest(state, vectors, nodes)
     if closest is not None:
-        notes.append(f"closest fit: {closest.node.name} {shortage_text(closest, ask)}")
+        notes.append(f"closest fit: {closest.node.name} {shortage_text(closest, request)}")
         facts["closest"] = closest.node.name
-    closed = closed_hosts(state, ask)
+    closed = closed_hosts(state, request)
     if closed:
         notes.append(f"nodes not accepting work: {some(closed)}")
         facts["closed_count"] = len(closed)
@@ -141,14 +141,14 @@ def _nearest(state: State, part: Part, needs: str, gang: Gang, domains: frozense
 def _unusable_nodes(state: State, gang: Gang, vectors: FitVectors, models: Models) -> Iterator[str]:
     """Yield why the gang cannot use free nodes together with those in `vectors`."""
     finder = fit_index_of(state.capacity)
-    is_free = finder.vectors(vectors.ask, models).fit_counts > 0
+    is_free = finder.vectors(vectors.request, models).fit_counts > 0
     others = np.flatnonzero(is_free & ~vectors.hosts).tolist()
     kinds = np.unique(finder.arrays.kinds[vectors.hosts]).tolist()
     names = [state.capacity.order[index].node.name for index in others]
     apart = [
         name
         for name, index in zip(names, others, strict=True)
-        if vectors.ask.rdma and not finder.groups.share_network([*kinds, finder.arrays.kind_of[index]])
+        if vectors.request.rdma and not finder.groups.share_network([*kinds, finder.arrays.kind_of[index]])
     ]
     if apart:
         yield f"RDMA cannot reach the free nodes in other zones or networks: {some(apart)}"
@@ -161,7 +161,7 @@ def _unusable_nodes(state: State, gang: Gang, vectors: FitVectors, models: Model
 
 
 def gang_text(it: PendingItem, size: int) -> str:
-    return pending_item.gang_text(it.task) if it.task.gang.roles else gang_of(size, request_text(it.ask))
+    return pending_item.gang_text(it.task) if it.task.gang.roles else gang_of(size, request_text(it.request))
 
 
 def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], hosts: Ints) -> tuple[str, Ints]:
@@ -196,11 +196,11 @@ def _idle_gpus(
 
     `replicas` is the number of replicas that do not fit. The numbers are added to `facts` for machine-readable output.
     """
-    ask = vectors.ask
+    request = vectors.request
     facts["missing_replicas"] = replicas
-    if not ask.gpu_count:
+    if not request.gpu_count:
         return
-    facts["missing_gpu_millis"] = replicas * ask.held_gpu_millis
+    facts["missing_gpu_millis"] = replicas * request.held_gpu_millis
     full = nodes[vectors.fit_counts[nodes] == 0]
     idle = int(np.maximum(fit_index_of(state.capacity).arrays.gpu_millis[full], 0).sum())
     facts["idle_gpu_millis"] = idle
@@ -217,53 +217,53 @@ def _closest(state: State, vectors: FitVectors, nodes: Ints) -> NodeCapacity | N
     if not full.size:
         return None
     arrays = fit_index_of(state.capacity).arrays
-    ask = vectors.ask
-    free = arrays.whole[full] if ask.gpu_count else np.minimum(arrays.cpu[full], ask.cpu_millis)
+    request = vectors.request
+    free = arrays.whole[full] if request.gpu_count else np.minimum(arrays.cpu[full], request.cpu_millis)
     return state.capacity.order[int(full[free.argmax()])]
 
 
-def shortage_text(one: NodeCapacity, ask: Resources) -> str:
-    """Describe what the node `one` lacks for a replica that requests `ask`, e.g. `has 6 GPUs free, 8 needed`.
+def shortage_text(capacity: NodeCapacity, request: Resources) -> str:
+    """Describe what the node `capacity` lacks for a replica that requests `request`, e.g. `has 6 GPUs free, 8 needed`.
 
     The text also mentions resources used by workloads that ffd does not manage.
     """
-    others = one.node.others
-    used = [f"{others.gpu_count} GPUs"] if ask.gpu_count and others.gpu_count else []
-    if ask.gpu_count and one.usable_gpu_millis() != one.gpu_millis:
-        used.append(f"much of the memory of {counted(len(one.node.filled_gpus), 'GPU')}, which ffd uses last")
-    used += [f"{others.cpu_millis / 1000:g} cpus"] if ask.cpu_millis and others.cpu_millis else []
-    return _shortages_text(one, ask) + (f" (workloads outside ffd use {', '.join(used)})" if used else "")
+    others = capacity.node.others
+    used = [f"{others.gpu_count} GPUs"] if request.gpu_count and others.gpu_count else []
+    if request.gpu_count and capacity.usable_gpu_millis() != capacity.gpu_millis:
+        used.append(f"much of the memory of {counted(len(capacity.node.filled_gpus), 'GPU')}, which ffd uses last")
+    used += [f"{others.cpu_millis / 1000:g} cpus"] if request.cpu_millis and others.cpu_millis else []
+    return _shortages_text(capacity, request) + (f" (workloads outside ffd use {', '.join(used)})" if used else "")
 
 
-def _shortages_text(node: NodeCapacity, ask: Resources) -> str:
+def _shortages_text(node: NodeCapacity, request: Resources) -> str:
     return (
         "; ".join(
             f"has {free:g} {unit if free == 1 else plural} free, {wanted:g} needed"
-            for free, wanted, unit, plural in _shortages(node, ask)
+            for free, wanted, unit, plural in _shortages(node, request)
         )
         or "has too few free resources"
     )
 
 
-def _shortages(node: NodeCapacity, ask: Resources) -> Iterator[tuple[float, float, str, str]]:
+def _shortages(node: NodeCapacity, request: Resources) -> Iterator[tuple[float, float, str, str]]:
     """Yield (free, requested, singular unit, plural unit) for each resource that the node is short of."""
     if node.slots < 1:
         yield 0, 1, "slot", "slots"
-    if ask.gpu_count and ask.gpu_millis == 1_000 and node.usable_whole_count() < ask.gpu_count:
-        yield node.usable_whole_count(), ask.gpu_count, "GPU", "GPUs"
-    elif ask.gpu_count and max(node.usable_gpu_millis(), default=0) < ask.gpu_millis:
-        yield max(0, *node.usable_gpu_millis()) / 1000, ask.gpu_millis / 1000, "GPU", "of one GPU"
-    if ask.mig_count and node.free_slices_count(ask.mig_profile) < ask.mig_count:
-        yield node.free_slices_count(ask.mig_profile), ask.mig_count, ask.mig_profile, ask.mig_profile
-    if node.cpu_millis < ask.cpu_millis:
-        yield max(0, node.cpu_millis) / 1000, ask.cpu_millis / 1000, "cpu", "cpus"
-    if node.memory_bytes < ask.held_memory_bytes:
-        yield max(0, node.memory_bytes) // 2**20, ask.held_memory_bytes // 2**20, "MiB", "MiB"
-    if node.disk_bytes < ask.disk_bytes:
-        yield max(0, node.disk_bytes) // 2**20, ask.disk_bytes // 2**20, "MiB of disk", "MiB of disk"
-    if max(0, node.rdma_count) < rdma_devices(node.node, ask):
-        yield max(0, node.rdma_count), rdma_devices(node.node, ask), "RDMA device", "RDMA devices"
-    for name, amount in extended_amounts(node.node, ask):
+    if request.gpu_count and request.gpu_millis == 1_000 and node.usable_whole_count() < request.gpu_count:
+        yield node.usable_whole_count(), request.gpu_count, "GPU", "GPUs"
+    elif request.gpu_count and max(node.usable_gpu_millis(), default=0) < request.gpu_millis:
+        yield max(0, *node.usable_gpu_millis()) / 1000, request.gpu_millis / 1000, "GPU", "of one GPU"
+    if request.mig_count and node.free_slices_count(request.mig_profile) < request.mig_count:
+        yield node.free_slices_count(request.mig_profile), request.mig_count, request.mig_profile, request.mig_profile
+    if node.cpu_millis < request.cpu_millis:
+        yield max(0, node.cpu_millis) / 1000, request.cpu_millis / 1000, "cpu", "cpus"
+    if node.memory_bytes < request.held_memory_bytes:
+        yield max(0, node.memory_bytes) // 2**20, request.held_memory_bytes // 2**20, "MiB", "MiB"
+    if node.disk_bytes < request.disk_bytes:
+        yield max(0, node.disk_bytes) // 2**20, request.disk_bytes // 2**20, "MiB of disk", "MiB of disk"
+    if max(0, node.rdma_count) < rdma_devices(node.node, request):
+        yield max(0, node.rdma_count), rdma_devices(node.node, request), "RDMA device", "RDMA devices"
+    for name, amount in extended_amounts(node.node, request):
         if node.extended[name] < amount:
             unit, size = (f"MiB of {name}", 2**20) if name.startswith("hugepages-") else (name, 1)
             yield max(0, node.extended[name]) // size, amount // size, unit, unit
@@ -283,14 +283,14 @@ def holders_on(state: State, near: Nearest, sight: Visibility, now_ms: int) -> t
     for attempt, running, _ in islice(state.active_attempts(), MAX_HOLDERS_SCANNED):
         nodes = [place.node for place in running.places if place.node in wanted]
         if near.part is not None and attempt not in state.allocations.with_gpus:
-            nodes = [name for name in nodes if not _lacks_only_gpus(state.capacity.nodes[name], near.part.ask)]
+            nodes = [name for name in nodes if not _lacks_only_gpus(state.capacity.nodes[name], near.part.request)]
         if nodes:
             attempts.append(attempt)
     return holder_pages(state, attempts, sight, now_ms)
 
 
-def _lacks_only_gpus(node: NodeCapacity, ask: Resources) -> bool:
-    return [unit for _, _, unit, _ in _shortages(node, ask)] == ["GPU"]
+def _lacks_only_gpus(node: NodeCapacity, request: Resources) -> bool:
+    return [unit for _, _, unit, _ in _shortages(node, request)] == ["GPU"]
 
 
 def is_reservation_intact(state: State, reservation: Reservation, now_ms: int) -> bool:
@@ -307,7 +307,7 @@ def is_reservation_intact(state: State, reservation: Reservation, now_ms: int) -
             ):
                 trial.release(running.places, state.resources_of(attempt, live))
         return len(state.allocations) > MAX_HOLDERS_SCANNED or fits_on_same_nodes(
-            state.capacity, reservation.places, reservation.ask
+            state.capacity, reservation.places, reservation.request
         )
 
 
@@ -341,14 +341,14 @@ def _holder(state: State, attempt: AttemptId, at_ms: int) -> HolderPage:
     current = state.current(attempt)
     assert current is not None
     live, _, item, running = current
-    ask, places = ask_of(live.spec_of(attempt.task, attempt.item)), running.places
+    request, places = task_request(live.spec_of(attempt.task, attempt.item)), running.places
     return HolderPage(
         workflow=live.row.handle,
         project=live.row.project,
         task=attempt.task,
         item=attempt.item if live.dag.tasks[attempt.task].is_fanout else -1,
         replica_count=len(places),
-        gpu_millis=sum(request.held_gpu_millis * count for request, count in parts_of(ask, len(places))),
+        gpu_millis=sum(request.held_gpu_millis * count for request, count in parts_of(request, len(places))),
         nodes=_nodes(running),
         since_at_ms=running.admitted_at_ms,
         ends_at_ms=at_ms if at_ms < FOREVER_MS else 0,

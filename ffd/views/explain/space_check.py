@@ -48,7 +48,7 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
     quarantined = sorted(node for node in state.capacity.withheld if state.health.mark(node).quarantined_gpus)
     if state.health.resting:
         avoided.append(f"hardware on {some(sorted(state.health.resting))} rests after early errors")
-    if quarantined and subject.ask.gpu_count:
+    if quarantined and subject.request.gpu_count:
         avoided.append(f"quarantined GPUs on {some(quarantined)} accept no work")
         exam.findings.quarantine_advice = _quarantine_advice(exam, near)
     if problems := gpu_problems_for(state, subject.task):
@@ -61,9 +61,9 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
 
 
 def free_places(exam: Examination) -> tuple[Place, ...] | None:
-    ask = exam.subject.ask
+    request = exam.subject.request
     gang = exam.subject.task.gang
-    found = (find_places(exam.state.capacity, ask, gang, n, exam.domains, exam.models(n)) for n in exam.sizes)
+    found = (find_places(exam.state.capacity, request, gang, n, exam.domains, exam.models(n)) for n in exam.sizes)
     return next(filter(None, found), None)
 
 

@@ -301,7 +301,7 @@ def _add_change(state: State, subject: PendingItem, changes: Changes, key: str, 
 
 
 def _changed_task(task: Task, key: str, value: str) -> Task:
-    gang, ask = task.gang, task.resources
+    gang, request = task.gang, task.resources
     if key == "gang.replicas":
         replicas = _number(key, value, 1, 100_000)
         min_replicas = 0 if gang.min_replicas >= replicas else gang.min_replicas
@@ -313,9 +313,9 @@ def _changed_task(task: Task, key: str, value: str) -> Task:
             return replace(task, gang=replace(gang, topology_required=value == "required"))
         return replace(task, gang=replace(gang, topology=value, topology_required=True))
     if key == "gpu_type":
-        return replace(task, resources=replace(ask, gpu_types=tuple(value.replace(",", "|").split("|"))))
+        return replace(task, resources=replace(request, gpu_types=tuple(value.replace(",", "|").split("|"))))
     if key == "gpus":
-        return replace(task, resources=replace(ask, gpu_count=_number(key, value, 1, 1_000)))
+        return replace(task, resources=replace(request, gpu_count=_number(key, value, 1, 1_000)))
     known = [*KEYS, *(f"quota.{resource}" for resource in RESOURCES)]
     hint = did_you_mean(key, known) or f"use one of {', '.join(KEYS)}"
     raise _invalid(f"unknown what-if key {key[:80]!r}", hint.replace("quota.,", "quota.RESOURCE,"))
@@ -475,7 +475,7 @@ def _candidates(state: State, subject: PendingItem, results: CheckResults) -> It
             for resource, (amount, per_gang) in increases.items()
         )
     short = results.findings.short_part
-    roles = [role for role in gang.roles if short is None or role.resources == short.ask]
+    roles = [role for role in gang.roles if short is None or role.resources == short.request]
     for role in roles:
         if smaller := _largest_role_size(state, subject, role):
             yield (f"roles.{role.name}.replicas={smaller}",)
@@ -485,13 +485,13 @@ def _candidates(state: State, subject: PendingItem, results: CheckResults) -> It
         if gang.topology_required:
             yield ("topology=preferred",)
         yield ("topology=any",)
-    requests = {f"roles.{role.name}.": role.resources for role in roles} or {"": subject.ask}
-    for prefix, ask in ((prefix, ask) for prefix, ask in requests.items() if ask.gpu_count):
-        kinds = fit_index_of(state.capacity).arrays.kind_nodes if ask.gpu_types else []
-        names = {request_name(node) for node in kinds if node.gpu_count and not matches_any(node, ask.gpu_types)}
+    requests = {f"roles.{role.name}.": role.resources for role in roles} or {"": subject.request}
+    for prefix, request in ((prefix, request) for prefix, request in requests.items() if request.gpu_count):
+        kinds = fit_index_of(state.capacity).arrays.kind_nodes if request.gpu_types else []
+        names = {request_name(node) for node in kinds if node.gpu_count and not matches_any(node, request.gpu_types)}
         yield from ((f"{prefix}gpu_type={name}",) for name in sorted(names - {""}))
-        fewer = ask.gpu_count // 2
-        if fewer and ask.gpu_millis == 1_000:
+        fewer = request.gpu_count // 2
+        if fewer and request.gpu_millis == 1_000:
             yield (f"{prefix}gpus={fewer}",)
     if results.ahead is not None and (results.ahead.urgent or results.ahead.older or results.ahead.aged):
         yield from ((f"priority={priority}",) for priority in _priorities(state, subject))
@@ -499,7 +499,7 @@ def _candidates(state: State, subject: PendingItem, results: CheckResults) -> It
     yield from (
         (f"uncordon={name}",)
         for name in closed[:CLOSED_TRIED_COUNT]
-        if any(not mismatch_reason(state.capacity.nodes[name].node, part.ask) for part in parts)
+        if any(not mismatch_reason(state.capacity.nodes[name].node, part.request) for part in parts)
     )
     # ffd itself requests the nodes of a batch system.
     can_add_nodes = not state.capacity.batch_pools and not state.capacity.is_one_machine()
@@ -516,13 +516,13 @@ def _min_quota_increase(state: State, subject: PendingItem) -> dict[str, tuple[i
     increases: dict[str, tuple[int, int]] = {}
     with state.tenancy.trial():
         for _ in range(8):  # raising one quota can reveal another that blocks the gang
-            block = check_gang(state.tenancy, subject.live.tenant, subject.ask, subject.sizes()[-1])
+            block = check_gang(state.tenancy, subject.live.tenant, subject.request, subject.sizes()[-1])
             if block is None:
                 return increases
             if block.budget is not None:
                 return {}  # No quota makes up for a spent budget.
-            shortfall = block.used + block.ask + block.kept - block.bound
-            step, per_gang = rounded_up(block.resource, shortfall), rounded_up(block.resource, block.ask)
+            shortfall = block.used + block.requested + block.kept - block.bound
+            step, per_gang = rounded_up(block.resource, shortfall), rounded_up(block.resource, block.requested)
             increases[block.resource] = increases.get(block.resource, (0, 0))[0] + step, per_gang
             for level in subject.live.tenant.chain():
                 _raise_quotas(state, level, {block.resource: step})
@@ -563,12 +563,12 @@ def _largest_role_size(state: State, subject: PendingItem, role: _GangRole) -> i
 
 
 def _fits(state: State, subject: PendingItem, size: int) -> bool:
-    tenant, ask = subject.live.tenant, subject.ask
-    if check_gang(state.tenancy, tenant, ask, size) is not None:
+    tenant, request = subject.live.tenant, subject.request
+    if check_gang(state.tenancy, tenant, request, size) is not None:
         return False
     domains = affinity_domains(state, subject.live, subject.task)
-    models = allowed_models(state.tenancy, tenant, ask, size)
-    return find_places(state.capacity, ask, subject.task.gang, size, domains, models) is not None
+    models = allowed_models(state.tenancy, tenant, request, size)
+    return find_places(state.capacity, request, subject.task.gang, size, domains, models) is not None
 
 
 def _priorities(state: State, subject: PendingItem) -> list[int]:
@@ -584,7 +584,9 @@ def _more_nodes(state: State, part: Part) -> Iterator[tuple[str, ...]]:
     The new nodes are copies of the largest node that could host a replica of `part`. The changes add 1, 2 and 4
     nodes, and finally as many nodes as it has replicas.
     """
-    hosts = [node_capacity.node for node_capacity in state.capacity.order if could_host(node_capacity.node, part.ask)]
+    hosts = [
+        node_capacity.node for node_capacity in state.capacity.order if could_host(node_capacity.node, part.request)
+    ]
     template = max(hosts, key=lambda node: node.gpu_count, default=None)
     if template is None or template.gpu_count > MAX_GPUS_PER_NODE:
         return

@@ -52,8 +52,8 @@ def bind(world: KubernetesWorld, node: str) -> None:
 
 def test_a_placeholder_requests_what_the_replicas_of_one_node_need() -> None:
     settings = settings_of(f'templates.efa.resources = {{"vpc.amazonaws.com/efa" = 4}}\n{POOL}')
-    ask = request_of(settings, template="efa", resources=Resources(2, cpu_millis=1_500, tolerate=("spot",)))
-    spec = autoscaling.placeholder_pod(settings, Waiting(ask, Gang(3), 1, 0, "h100"))["spec"]
+    request = request_of(settings, template="efa", resources=Resources(2, cpu_millis=1_500, tolerate=("spot",)))
+    spec = autoscaling.placeholder_pod(settings, Waiting(request, Gang(3), 1, 0, "h100"))["spec"]
     devices = {"nvidia.com/gpu": "6", "vpc.amazonaws.com/efa": "12", "memory": str(3 * 128 << 20)}  # for the sidecars
     assert spec["containers"][0]["resources"] == {"requests": {"cpu": "4.500", **devices}, "limits": devices}
     assert spec["nodeSelector"] == {"pool": "h100"} and "affinity" not in spec

@@ -59,16 +59,18 @@ def test_gang_is_placed_exactly_if_its_templates_resources_are_free() -> None:
         arrays = CapacityArrays(capacity)
         for _ in range(6):
             template, size = rng.choice(("one", "two")), rng.randint(1, 3)
-            ask, taken = request(template), TAKEN[template].items()
+            resources, taken = request(template), TAKEN[template].items()
             room = {name: max(0, min(left[key] // amount for key, amount in taken)) for name, left in free.items()}
             arrays.sync()
-            assert np.array_equal(arrays.fit_counts(ask, slice(None)), [each.fit_count(ask) for each in capacity.order])
-            places = find_places(capacity, ask, Gang(replicas=size), size)
+            assert np.array_equal(
+                arrays.fit_counts(resources, slice(None)), [each.fit_count(resources) for each in capacity.order]
+            )
+            places = find_places(capacity, resources, Gang(replicas=size), size)
             assert (places is not None) == (sum(room.values()) >= size), seed
             for name, count in Counter(place.node for place in places or ()).items():
                 assert count <= room[name], seed
                 free[name] |= {key: free[name][key] - count * amount for key, amount in taken}
-            capacity.allocate(places or (), ask)
+            capacity.allocate(places or (), resources)
 
 
 def test_task_waits_or_preempts_for_a_templates_resources() -> None:
@@ -116,8 +118,8 @@ def test_node_that_loses_mig_slices_has_as_many_fewer_free() -> None:
         rng, total = random.Random(seed), 14
         cluster = Cluster((with_slices(total),), LONG)
         for _ in range(12):
-            ask = Resources(mig_profile="1g.10gb", mig_count=rng.randint(1, 3))
-            cluster.send(submit(spec(task(rng.choice(("short", "old")), resources=ask))))
+            request = Resources(mig_profile="1g.10gb", mig_count=rng.randint(1, 3))
+            cluster.send(submit(spec(task(rng.choice(("short", "old")), resources=request))))
         for total in (*rng.choices(range(3, 15), k=4), 7):
             cluster.run(30_000)
             cluster.send(InventoryReported((with_slices(total),)))

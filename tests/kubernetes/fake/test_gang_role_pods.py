@@ -48,8 +48,8 @@ Json = dict[str, Any]
 SETTINGS = KubernetesSettings(image="any", secrets=("*",), templates={"host": PodTemplate(host_network=True)})
 
 
-def pods_of(order: Launch, settings: KubernetesSettings = SETTINGS) -> list[Json]:
-    return [pod_of(settings, order.for_rank(rank), rank, CREDENTIALS) for rank in range(len(order.places))]
+def pods_of(launch: Launch, settings: KubernetesSettings = SETTINGS) -> list[Json]:
+    return [pod_of(settings, launch.for_rank(rank), rank, CREDENTIALS) for rank in range(len(launch.places))]
 
 
 def env_of(pod: Json) -> Json:
@@ -64,9 +64,9 @@ def test_each_pod_has_only_what_its_role_declares() -> None:
     settings = SETTINGS
 
     def fields(name: str, resources: Resources) -> Json:
-        ask = with_defaults(settings, Task("a", "command", resources=replace(resources, tolerate=(name,))), "team")
+        request = with_defaults(settings, Task("a", "command", resources=replace(resources, tolerate=(name,))), "team")
         own = {"env": {"NAME": name}, "files": {f"{name}.txt": name}, "secrets": {"KEY": f"{name}/key"}}
-        return {"image": name, "resources": ask, **own}
+        return {"image": name, "resources": request, **own}
 
     server = {**fields("server", Resources(cpu_millis=500)), "ports": ("http",), "restart_count": 2}
     trainer = {**fields("trainer", Resources(gpu_count=8)), "launcher": "torchrun"}
@@ -90,10 +90,10 @@ def test_addresses_agree_and_no_two_listeners_share_a_port(template: str) -> Non
     for number in range(20):
         services = [(f"s{k}", [0] * rng.randint(1, 3), {"ports": ("a", "b")[: rng.randint(1, 2)]}) for k in range(2)]
         roles = rng.sample([*services, ("trainer", [0] * rng.randint(1, 3), {})], 3)
-        order = replace(gang_of(*roles), template=template, attempt=attempt_of("a", number + 1))
-        pods, ports = pods_of(order), []
+        launch = replace(gang_of(*roles), template=template, attempt=attempt_of("a", number + 1))
+        pods, ports = pods_of(launch), []
         envs, hosts = [*map(env_of, pods)], [f"{pod['spec']['hostname']}.{pod['spec']['subdomain']}" for pod in pods]
-        for role in order.roles:
+        for role in launch.roles:
             first, *others = (envs[rank] for rank in role.ranks)
             own_name = hosts[role.first_rank] if template else pods[role.first_rank]["spec"]["hostname"]
             assert first["MASTER_ADDR"] == first["PET_MASTER_ADDR"] == (own_name if others else "localhost")
@@ -110,15 +110,15 @@ def test_addresses_agree_and_no_two_listeners_share_a_port(template: str) -> Non
 
 
 def test_the_ports_of_a_large_gang_stay_below_those_of_outgoing_connections() -> None:
-    order = gang_of(("server", [0] * 1_000, {"ports": tuple("abcd")}))
-    assert int(env_of(pod_of(SETTINGS, order.for_rank(999), 999, CREDENTIALS))["FFD_PORT_d"]) < 32_768
+    launch = gang_of(("server", [0] * 1_000, {"ports": tuple("abcd")}))
+    assert int(env_of(pod_of(SETTINGS, launch.for_rank(999), 999, CREDENTIALS))["FFD_PORT_d"]) < 32_768
 
 
 @pytest.mark.parametrize("is_on_volume", [False, True])
 def test_a_restarted_service_keeps_its_changes_to_inline_files(is_on_volume: bool, tmp_path: Path) -> None:
-    order = gang_of(("server", [0], {"ports": ("http",), "restart_count": 1, "files": {"state": "new"}})).for_rank(0)
-    script = "\n".join([*write_commands(order, [str(tmp_path)] * is_on_volume), "cat state; printf changed >state"])
-    env = {**order.identity(), "FFD_RANK": "0", "FFD_FILE_0": "new", "FFD_SPOOL_DIR": str(tmp_path)}
+    launch = gang_of(("server", [0], {"ports": ("http",), "restart_count": 1, "files": {"state": "new"}})).for_rank(0)
+    script = "\n".join([*write_commands(launch, [str(tmp_path)] * is_on_volume), "cat state; printf changed >state"])
+    env = {**launch.identity(), "FFD_RANK": "0", "FFD_FILE_0": "new", "FFD_SPOOL_DIR": str(tmp_path)}
     for content in (b"new", b"changed"):
         assert subprocess.check_output(["/bin/sh", "-euc", script], cwd=tmp_path, env=env) == content
 
@@ -176,7 +176,7 @@ def test_the_next_leader_completes_a_gang_with_the_same_addresses_and_each_roles
     backend: str, tmp_path: Path
 ) -> None:
     secret = {"secrets": {"KEY": "key"}, "secret_values": {"KEY": "value"}}
-    order = gang_of(("trainer", [0], {}), ("server", [1, 1], {"ports": ("http",), **secret}))
+    gang = gang_of(("trainer", [0], {}), ("server", [1, 1], {"ports": ("http",), **secret}))
 
     async def reject(request: web.Request) -> web.StreamResponse:
         return error_response(503, "ServiceUnavailable", "not now")
@@ -189,10 +189,10 @@ def test_the_next_leader_completes_a_gang_with_the_same_addresses_and_each_roles
         world.api.on_request("POST", "/pods", reject_the_next)
         async with opened(world) as watched:
             with pytest.raises(Unavailable, match="not now"):
-                await launch(watched, replace(order, template="host"))
+                await launch(watched, replace(gang, template="host"))
         assert len(list(world.api.pods())) == 2 and not world.nodes.started
         async with opened(world) as watched:
-            await launch(watched, replace(order, template="host"))
+            await launch(watched, replace(gang, template="host"))
             await watched.started(A, 3)
         assert len({env_of(pod)["FFD_ADDRS_server_http"] for pod in world.api.pods()}) == 1
         assert all(pod["spec"]["containers"][0]["ports"] for pod in world.api.pods())

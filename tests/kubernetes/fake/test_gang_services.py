@@ -64,14 +64,14 @@ def test_a_gang_gets_its_own_service_or_else_the_shared_one(tmp_path: Path, back
         async with fake_world(tmp_path, gang_backend=backend, gang_services=True) as world:
             add_backend(world)
             Outage(world).start(REFUSALS[refusal], "policy")
-            order = reinforcement_learning()
+            launch = reinforcement_learning()
             async with opened(world) as watched:
-                await start_gangs(watched, order)
+                await start_gangs(watched, launch)
             (subdomain,) = subdomains(world)
             assert (subdomain == "ffd") == (refusal != "none")
             assert next(path for path in world.api.objects if "/services/" in path) == SHARED
-            assert list(world.nodes.started.values()) == [1] * len(order.places)
-            assert (world.api.calls.count(f"POST {ROOT}/pods") > len(order.places)) == (refusal == "late")
+            assert list(world.nodes.started.values()) == [1] * len(launch.places)
+            assert (world.api.calls.count(f"POST {ROOT}/pods") > len(launch.places)) == (refusal == "late")
 
     asyncio.run(scenario())
 
@@ -91,18 +91,18 @@ def test_the_next_leader_reads_the_subdomain_from_the_pods(
 ) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path, gang_services=was_on) as world:
-            order, outage = world.order(A, Wish(waits=True), 3), Outage(world)
+            gang, outage = world.order(A, Wish(waits=True), 3), Outage(world)
             outage.start(failing, "500")
             async with opened(world) as watched:
                 with pytest.raises(Unavailable):
-                    await launch(watched, order)
+                    await launch(watched, gang)
             outage.remaining = 0
             before = next(world.api.pods())["spec"]["subdomain"]
             if loses_owner:
                 del world.api.objects[f"{ROOT}/pods/{world.name(A)}"]
             with_settings(world, gang_services=is_on)
             async with opened(world) as watched:
-                await start_gangs(watched, order)
+                await start_gangs(watched, gang)
             (after,) = subdomains(world)
             assert (after != before) == loses_owner
 
@@ -116,17 +116,17 @@ async def test_deleted_objects_of_pending_pods_return_after_a_takeover(world: Ku
         return {path: {**item, "metadata": item["metadata"].get("ownerReferences")} for path, item in kept.items()}
 
     with_settings(world, gang_services=True)
-    order = world.order(A, Wish(), MAX_INLINE_COUNT + 1)
+    gang = world.order(A, Wish(), MAX_INLINE_COUNT + 1)
     world.lives[A] = Life(fault="ContainerCreating")
     async with opened(world) as watched:
-        await launch(watched, order)
+        await launch(watched, gang)
     before = contents()
     assert len(before) == 4
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(object_repair, "CHECK_S", 0.05)
         patch.setattr(pod_client, "RECREATE_S", 0)
         async with opened(world) as watched:
-            await launch(watched, order)
+            await launch(watched, gang)
             Outage(world).start("POST", "500", 3)
             for path in before:
                 del world.api.objects[path]

@@ -59,22 +59,22 @@ def seen_by_program(pod: Json, maps: dict[str, Json]) -> tuple[Json, Json]:
     return env, {item["path"]: maps[source["name"]][item["key"]] for item in source["items"]}
 
 
-async def start_and_compare(world: KubernetesWorld, order: Launch, maps_count: int) -> None:
+async def start_and_compare(world: KubernetesWorld, launch: Launch, maps_count: int) -> None:
     """Start a gang with a new runtime, and compare each pod with one that has its own lists."""
     async with opened(world) as watched:
-        await start_gangs(watched, order)
+        await start_gangs(watched, launch)
     assert not [report for report in watched.reports if isinstance(report, LaunchFailed | ReplicaExited)]
     maps = host_maps(world)
     assert len(maps) == maps_count
-    for rank in range(len(order.places)):
-        pod = world.api.objects[f"{ROOT}/pods/{world.name(order.attempt, rank)}"]
-        inline = pod_of(world.settings_table, order.for_rank(rank), rank, CREDENTIALS)
+    for rank in range(len(launch.places)):
+        pod = world.api.objects[f"{ROOT}/pods/{world.name(launch.attempt, rank)}"]
+        inline = pod_of(world.settings_table, launch.for_rank(rank), rank, CREDENTIALS)
         assert seen_by_program(pod, maps) == seen_by_program(inline, {})
         if maps:  # Only MASTER_ADDR and PET_MASTER_ADDR still name a host.
             assert json.dumps(pod).count(f".{world.settings_table.name}") <= 2
 
 
-async def interrupt(world: KubernetesWorld, order: Launch, created_count: int) -> None:
+async def interrupt(world: KubernetesWorld, gang: Launch, created_count: int) -> None:
     """Let a leader create only its first pods and ConfigMaps, without seeing the response for the last one."""
     handle = world.api.handle
 
@@ -93,7 +93,7 @@ async def interrupt(world: KubernetesWorld, order: Launch, created_count: int) -
     world.api.handle = answer
     async with opened(world) as watched:
         with pytest.raises(Unavailable):
-            await launch(watched, order)
+            await launch(watched, gang)
     world.api.handle = handle
 
 
@@ -120,11 +120,11 @@ def test_the_next_leader_completes_a_gang(
 ) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path) as world:
-            order = replace(world.order(A, Wish(waits=True), SIZE), env={"FFD_HOSTFILE": "/own"})
-            await interrupt(world, order, created_count)
+            launch = replace(world.order(A, Wish(waits=True), SIZE), env={"FFD_HOSTFILE": "/own"})
+            await interrupt(world, launch, created_count)
             if is_refused:  # Kubernetes refuses a request before it notices that the object exists.
                 Outage(world).start(CREATE_MAP, "policy")
-            await start_and_compare(world, order, maps_count)
+            await start_and_compare(world, launch, maps_count)
 
     asyncio.run(scenario())
 

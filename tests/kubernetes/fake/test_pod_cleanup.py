@@ -97,11 +97,11 @@ async def test_a_task_starts_while_every_cleanup_request_hangs(world: Kubernetes
 @in_cluster
 async def test_a_repeated_launch_creates_each_object_once(world: KubernetesWorld) -> None:
     writes = count_writes(world, failing_share=0.3)
-    order = replace(world.order(A, Wish(), SIZE), secret_values={"KEY": "value"})
+    launch = replace(world.order(A, Wish(), SIZE), secret_values={"KEY": "value"})
     async with opened(world) as watched:
         while True:
             with contextlib.suppress(Unavailable):
-                await watched.launch(order)
+                await watched.launch(launch)
                 break
         await eventually_async(lambda: len(world.nodes.started) == SIZE)
     assert writes["POST", "pods"] == writes["POST", "secrets"] == writes["PATCH", "pods"] == SIZE

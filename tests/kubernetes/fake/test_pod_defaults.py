@@ -68,18 +68,18 @@ def test_entrypoint_receives_the_command() -> None:
 
 
 @pytest.mark.parametrize(
-    ("asked", "cpu", "cpu_limit", "memory"),
+    ("resources", "cpu", "cpu_limit", "memory"),
     [
         (Resources(gpu_count=8), "11900m", "24000m", str(512 * GIB)),
         (Resources(gpu_count=8, cpu_millis=500, memory_bytes=GIB), "400m", "1000m", str(GIB)),
         (Resources(), "900m", "2000m", None),
     ],
 )
-def test_cpu_and_memory_defaults(asked: Resources, cpu: str, cpu_limit: str, memory: str | None) -> None:
+def test_cpu_and_memory_defaults(resources: Resources, cpu: str, cpu_limit: str, memory: str | None) -> None:
     settings = settings_of('cpus_per_gpu_count = 1.5\nmemory_per_gpu_bytes = "64Gi"\ncpu_limit_percent = 200')
-    resources = container_of(settings, resources=request_of(settings, resources=asked))["resources"]
-    assert (resources["requests"]["cpu"], resources["limits"]["cpu"]) == (cpu, cpu_limit)
-    assert resources["limits"].get("memory") == memory
+    declared = container_of(settings, resources=request_of(settings, resources=resources))["resources"]
+    assert (declared["requests"]["cpu"], declared["limits"]["cpu"]) == (cpu, cpu_limit)
+    assert declared["limits"].get("memory") == memory
 
 
 @pytest.mark.parametrize(("ratio", "gpus", "devices"), [(4, 8, "32"), (0.5, 8, "4"), (0.5, 1, "1"), (4, 0, "1")])
@@ -134,13 +134,15 @@ def test_a_template_adds_extended_resources() -> None:
 @pytest.mark.parametrize(("namespace", "prefix"), [("ml", ""), ("ml-{tenant}", "ml-team/")])
 def test_the_request_lists_every_mounted_claim(namespace: str, prefix: str) -> None:
     settings = settings_of(f'namespace = "{namespace}"\nrun_claim = "runs"\ncheckpoint_claim = "saved"')
-    ask = request_of(settings, volumes=(Volume("data", "/d"),), checkpoint=Checkpoint())
-    assert ask.claims == (f"{prefix}data", f"{prefix}runs", f"{prefix}saved")
+    request = request_of(settings, volumes=(Volume("data", "/d"),), checkpoint=Checkpoint())
+    assert request.claims == (f"{prefix}data", f"{prefix}runs", f"{prefix}saved")
     assert request_of(settings, checkpoint=Checkpoint(path="/mine")).claims == (f"{prefix}runs",)
     assert request_of(settings, checkpoint=Checkpoint(path="out")).claims == (f"{prefix}runs", f"{prefix}saved")
     for workdir, uses_claim in (("", True), ("/app", True), ("/d/work", False)):
-        ask = request_of(settings, volumes=(Volume("data", "/d"),), workdir=workdir, checkpoint=Checkpoint(path="out"))
-        assert (f"{prefix}saved" in ask.claims) == uses_claim
+        request = request_of(
+            settings, volumes=(Volume("data", "/d"),), workdir=workdir, checkpoint=Checkpoint(path="out")
+        )
+        assert (f"{prefix}saved" in request.claims) == uses_claim
 
 
 @pytest.mark.parametrize(
@@ -196,16 +198,22 @@ def test_pod_table_is_merged_into_the_manifest() -> None:
     assert settings == settings_of(OVERLAY), "changing a manifest must not change the settings"
 
 
-@pytest.mark.parametrize("ask", [Resources(), Resources(cpu_millis=2_000, memory_bytes=GIB, disk_bytes=GIB)])
-def test_scheduler_counts_what_kubernetes_reserves_for_extra_containers(ask: Resources) -> None:
+@pytest.mark.parametrize("resources", [Resources(), Resources(cpu_millis=2_000, memory_bytes=GIB, disk_bytes=GIB)])
+def test_scheduler_counts_what_kubernetes_reserves_for_extra_containers(resources: Resources) -> None:
     settings = settings_of(OVERLAY)
-    stored = request_of(settings, template="t", resources=ask)
+    stored = request_of(settings, template="t", resources=resources)
     spec = pod_of(settings, make_launch(template="t", resources=stored), 0, REACHABLE)["spec"]
-    resources = [each["resources"] for each in spec["containers"] + spec["initContainers"] if "resources" in each]
+    container_resources = [
+        each["resources"] for each in spec["containers"] + spec["initContainers"] if "resources" in each
+    ]
     for name, unit, field in (("cpu", 1000, "cpu_millis"), ("memory", 1, "memory_bytes")):
-        amounts = [quantity(str((each["limits"] | each["requests"]).get(name, 0))) * unit for each in resources]
+        amounts = [
+            quantity(str((each["limits"] | each["requests"]).get(name, 0))) * unit for each in container_resources
+        ]
         assert sum(amounts) == getattr(stored, field)
-        assert not getattr(ask, field) or amounts[0] + amounts[-1] == getattr(ask, field)  # the task and ffd's sidecar
+        assert not getattr(resources, field) or amounts[0] + amounts[-1] == getattr(
+            resources, field
+        )  # the task and ffd's sidecar
 
 
 @pytest.mark.parametrize(

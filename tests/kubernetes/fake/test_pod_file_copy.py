@@ -72,15 +72,15 @@ def test_a_running_pod_sends_its_files_and_a_reader_pod_those_of_an_ended_one(
                     world.api.change(path, merged(pod, {"spec": {"nodeName": "node-0000"}}))
 
             async def copy(path: str, launch: Launch = LAUNCH) -> bytes:
-                async with runtime.send_files(FileRequest(replace(launch, project=order.project), 0, path)) as sender:
+                async with runtime.send_files(FileRequest(replace(launch, project=saving.project), 0, path)) as sender:
                     return (await sender.read()).stdout
 
             monkeypatch.setattr(pod_streams, "_run_in_pod", run_in_pod)
             monkeypatch.setattr(helper_pods, "POLL_S", 0.01)
             world.api.controllers.append(schedule)
-            runtime, order = await world.open(), replace(world.order(A, Wish(waits=True)), keeps_checkpoint=True)
+            runtime, saving = await world.open(), replace(world.order(A, Wish(waits=True)), keeps_checkpoint=True)
             try:
-                await runtime.launch(order, dict)
+                await runtime.launch(saving, dict)
                 await runtime._attempts[A][0].has_left_pending.wait()
                 assert b"\nweights\n" in await copy("out/model")
                 assert json.loads(await copy("/ffd/identity/token"))["code"] == "forbidden"

@@ -163,8 +163,8 @@ def test_each_claim_has_one_volume(claims: tuple[str, ...]) -> None:
     [(0, 0, None, None, None), (100, 0, "100", "100", None), (0, 7, "7", None, "7"), (100, 7, "107", "107", "7")],
 )
 def test_shared_memory(memory: int, shm: int, requested: str | None, limit: str | None, size: str | None) -> None:
-    ask = with_sidecar_share(SETTINGS, Resources(memory_bytes=memory, shm_bytes=shm))
-    spec = pod_of(SETTINGS, make_launch(resources=ask), 0, {})["spec"]
+    request = with_sidecar_share(SETTINGS, Resources(memory_bytes=memory, shm_bytes=shm))
+    spec = pod_of(SETTINGS, make_launch(resources=request), 0, {})["spec"]
     resources = spec["containers"][0]["resources"]
     assert (resources["requests"].get("memory"), resources["limits"].get("memory")) == (requested, limit)
     (volume,) = (volume["emptyDir"] for volume in spec["volumes"] if volume["name"] == "shm")
@@ -216,11 +216,11 @@ def gpu_node(labels: dict[str, str], others: Use = NOTHING_USED) -> Node:
     ],
 )
 def test_slices_are_not_whole_gpus(labels: dict[str, str], model: str, profile: str) -> None:
-    node, ask = gpu_node(labels, Use(gpu_count=1)), Resources(mig_profile=profile, mig_count=1, gpu_types=(model,))
+    node, request = gpu_node(labels, Use(gpu_count=1)), Resources(mig_profile=profile, mig_count=1, gpu_types=(model,))
     assert not could_host(node, Resources(gpu_count=1))
-    assert could_host(node, ask) and NodeCapacity(node).fit_count(ask) == 3
+    assert could_host(node, request) and NodeCapacity(node).fit_count(request) == 3
     for node_labels, name in ((labels, "nvidia.com/gpu"), ({}, f"nvidia.com/mig-{profile}")):
-        (container,) = pod_of(SETTINGS, make_launch(resources=ask), 0, {}, node_labels)["spec"]["containers"]
+        (container,) = pod_of(SETTINGS, make_launch(resources=request), 0, {}, node_labels)["spec"]["containers"]
         assert container["resources"]["limits"] == {name: "1"}
 
 

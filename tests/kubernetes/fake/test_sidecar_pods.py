@@ -54,8 +54,8 @@ ASKS = [
 ]
 
 
-def spec_of(settings: str, ask: Resources, **fields: Any) -> dict[str, Any]:
-    launch = make_launch(resources=request_of(settings_of(settings), resources=ask), **fields)
+def spec_of(settings: str, request: Resources, **fields: Any) -> dict[str, Any]:
+    launch = make_launch(resources=request_of(settings_of(settings), resources=request), **fields)
     spec: dict[str, Any] = pod_of(settings_of(settings), launch, 0, CREDENTIALS)["spec"]
     return spec
 
@@ -65,19 +65,19 @@ def use_of_pod(spec: dict[str, Any]) -> tuple[int, int, int]:
     return use.cpu_millis, use.memory_bytes, use.disk_bytes
 
 
-@pytest.mark.parametrize("ask", ASKS)
+@pytest.mark.parametrize("resources", ASKS)
 @pytest.mark.parametrize("others", ["", "cpu_limit_percent = 100", "cpu_limit_percent = 200"])
-def test_the_pod_requests_what_ffd_counts_and_the_task_keeps_its_limits(ask: Resources, others: str) -> None:
-    spec, stored = spec_of(others, ask), request_of(settings_of(others), resources=ask)
+def test_the_pod_requests_what_ffd_counts_and_the_task_keeps_its_limits(resources: Resources, others: str) -> None:
+    spec, stored = spec_of(others, resources), request_of(settings_of(others), resources=resources)
     assert use_of_pod(spec) == (stored.cpu_millis, stored.held_memory_bytes, stored.disk_bytes)
     task, sidecar = spec["containers"][0]["resources"], spec["initContainers"][0]["resources"]
     limits = [int(task["limits"].get(name, 0)) for name in ("memory", "ephemeral-storage")]
-    assert limits == [ask.memory_bytes, ask.disk_bytes]
+    assert limits == [resources.memory_bytes, resources.disk_bytes]
     assert ("ephemeral-storage" in sidecar["limits"], "cpu" in sidecar["limits"]) == (
-        bool(ask.disk_bytes),
+        bool(resources.disk_bytes),
         bool(others),
     )
-    if others.endswith("100") and ask.memory_bytes:  # the Guaranteed QoS class
+    if others.endswith("100") and resources.memory_bytes:  # the Guaranteed QoS class
         assert task["requests"] == task["limits"] and sidecar["requests"] == sidecar["limits"]
 
 
@@ -93,9 +93,13 @@ def test_a_request_per_item_includes_the_sidecar() -> None:
     text = """tasks: {t: {run: x, foreach: [2], resources: {cpus: "${{ item }}", disk: "${{ item }}Gi"}}}"""
     capabilities = KubernetesRuntime.capabilities(settings_of(""))
     (task,) = tenant_policy.with_adjusted_resources(from_yaml(text), "team", capabilities).tasks
-    ask = item_request(task, {"cpus": 2, "disk": "2Gi"}).resources
-    spec = pod_of(settings_of(""), make_launch(resources=ask), 0, CREDENTIALS)["spec"]
-    assert use_of_pod(spec) == (ask.cpu_millis, ask.memory_bytes, ask.disk_bytes) == (2_000, 128 << 20, 2 * GIB)
+    request = item_request(task, {"cpus": 2, "disk": "2Gi"}).resources
+    spec = pod_of(settings_of(""), make_launch(resources=request), 0, CREDENTIALS)["spec"]
+    assert (
+        use_of_pod(spec)
+        == (request.cpu_millis, request.memory_bytes, request.disk_bytes)
+        == (2_000, 128 << 20, 2 * GIB)
+    )
 
 
 @pytest.mark.parametrize(("settings", "fits"), [("", True), ("cpu_limit_percent = 100", False)])
@@ -195,8 +199,8 @@ def test_a_missing_interpreter_is_not_blamed_on_the_task(error: str, kind: str, 
 
 async def start(watched: Watched, world: KubernetesWorld, life: Life | None = None) -> KubernetesRuntime:
     """Launch attempt A with a sidecar's share, and return the runtime once the pod runs."""
-    ask = with_defaults(world.settings_table, Task("a", "command"), "team")
-    launch = msgspec.structs.replace(world.order(A, Wish(waits=True)), resources=ask)
+    request = with_defaults(world.settings_table, Task("a", "command"), "team")
+    launch = msgspec.structs.replace(world.order(A, Wish(waits=True)), resources=request)
     world.lives[A] = life or world.lives[A]
     await watched.runtime.launch(launch, lambda: CREDENTIALS)
     await watched.started(A)
@@ -332,8 +336,8 @@ async def test_a_pod_starts_only_with_the_sdk_even_if_that_has_filled_the_quota(
             world.api.on_request("POST", "/configmaps", exceed_quota)
         if not may_read:
             world.api.on_request("GET", "/configmaps/ffd-sdk", deny)
-        ask = with_defaults(world.settings_table, Task(task, "command"), "team")
-        launch = msgspec.structs.replace(world.order(attempt_of(task), Wish(waits=True)), resources=ask)
+        request = with_defaults(world.settings_table, Task(task, "command"), "team")
+        launch = msgspec.structs.replace(world.order(attempt_of(task), Wish(waits=True)), resources=request)
         await watched.runtime.launch(launch, lambda: CREDENTIALS)
         if any(pod["metadata"]["name"] == world.name(launch.attempt) for pod in world.api.pods()):
             return True
@@ -410,8 +414,8 @@ async def test_a_pod_keeps_its_hook_and_ca_in_a_config_map_that_a_new_ca_leaves_
         return await handle(request)
 
     handle, world.api.handle = world.api.handle, refuse_protobuf
-    ask = with_defaults(world.settings_table, Task("t", "command"), "team")
-    cases = [("old", ask), ("new $(CA)", ask)]
+    request = with_defaults(world.settings_table, Task("t", "command"), "team")
+    cases = [("old", request), ("new $(CA)", request)]
     async with opened(world) as watched:
         for number, (authority, resources) in enumerate(cases):
             launch = make_launch(attempt=attempt_of(f"t{number}"), resources=resources, script="sleep 9")

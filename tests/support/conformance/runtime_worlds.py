@@ -129,9 +129,9 @@ class VirtualWorld:
         self.wishes[attempt, wish.role] = wish
         return launch_of(attempt, replicas, argv=("true",))
 
-    def _behave(self, request: Launch, rank: int) -> Behaviour:
-        role = request.for_rank(rank).role
-        wish = self.wishes[request.attempt, role.name if role else ""]
+    def _behave(self, launch: Launch, rank: int) -> Behaviour:
+        role = launch.for_rank(rank).role
+        wish = self.wishes[launch.attempt, role.name if role else ""]
         return Behaviour(
             FOREVER_MS if wish.waits else 0,
             wish.exit_code,
@@ -140,8 +140,8 @@ class VirtualWorld:
             launch_fault="there is no such command" if wish.cannot_start else "",
         )
 
-    def _on_start(self, request: Launch, rank: int) -> None:
-        self.started[request.attempt, rank] += 1
+    def _on_start(self, launch: Launch, rank: int) -> None:
+        self.started[launch.attempt, rank] += 1
 
     async def ready(self, attempt: AttemptId, rank: int) -> None:
         pass
@@ -172,11 +172,11 @@ def in_loop(test: Callable[[LocalWorld], Awaitable[None]]) -> Callable[[Path], N
     return plain
 
 
-async def run(world: LocalWorld, request: Launch) -> ReplicaExited:
+async def run(world: LocalWorld, launch: Launch) -> ReplicaExited:
     """Launch one replica and wait for its exit."""
     async with opened(world) as watched:
-        await watched.launch(request)
-        return (await watched.exits(request.attempt))[0]
+        await watched.launch(launch)
+        return (await watched.exits(launch.attempt))[0]
 
 
 def log_of(world: LocalWorld, attempt: AttemptId = A, rank: int = 0) -> bytes:

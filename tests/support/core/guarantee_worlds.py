@@ -297,7 +297,7 @@ class Reference:
         job = self.cluster.world.tags[hold.attempt.workflow]
         kept = [self.cluster._by_name[place.node] for place in hold.places]
         recovery = hold.live.tasks[hold.task.name].items[0].recovery
-        requests = tuple(by_rank(hold.ask, len(kept)))
+        requests = tuple(by_rank(hold.request, len(kept)))
         self.running.append(_RecoveringJob(**{**vars(job), "nodes": kept}, models=recovery.models, kept=requests))
         self._add(self.running[-1], 1)
         for name in hold.awaited:
@@ -308,8 +308,8 @@ class Reference:
             used = self.used.setdefault(tenant, Counter())
             for resource, amount in job.usage().items():
                 used[resource] += sign * amount
-        for node, ask in job.placed():
-            for k, amount in enumerate((ask.gpu_count, ask.cpu_millis // 1_000, ask.mig_count)):
+        for node, request in job.placed():
+            for k, amount in enumerate((request.gpu_count, request.cpu_millis // 1_000, request.mig_count)):
                 self.free[node.name][k] -= sign * amount
 
     def guarantee(self, job: Job, usage: Counter[str], depth: int, *, is_pending: bool) -> int:

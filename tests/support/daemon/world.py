@@ -97,7 +97,7 @@ class World:
         self.logs = MemoryLogs()
         self.log = structlog.testing.CapturingLogger()
 
-    def _on_start(self, request: Launch, rank: int) -> None:
+    def _on_start(self, launch: Launch, rank: int) -> None:
         self.started_count += 1
 
     def deps(

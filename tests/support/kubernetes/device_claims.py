@@ -26,9 +26,9 @@ async def install(world: KubernetesWorld) -> None:
     await dra.add_classes(world.nodes)
 
 
-def order_on(world: KubernetesWorld, task: str, *nodes: str, gang: Gang | None = None, **ask: Any) -> Launch:
+def order_on(world: KubernetesWorld, task: str, *nodes: str, gang: Gang | None = None, **request: Any) -> Launch:
     order = world.order(attempt_of(task), Wish(waits=True))
-    return msgspec.structs.replace(order, places=tuple(map(Place, nodes)), resources=Resources(**ask), gang=gang)
+    return msgspec.structs.replace(order, places=tuple(map(Place, nodes)), resources=Resources(**request), gang=gang)
 
 
 def pod_of(world: KubernetesWorld, task: str, rank: int = 0) -> Json:

@@ -153,14 +153,14 @@ def check_pod(pod: Json, tasks: dict[str, Json], requests: dict[str, list[Json]]
     """Check a pod's attempt, node and claims. `requests` has the requests of each ResourceClaimTemplate."""
     _, task, _, attempt, _ = pod["metadata"]["annotations"]["ffd/replica"].split("/")
     role, spec, claimed = pod["metadata"]["labels"].get("ffd/gang-role"), pod["spec"], Counter[str]()
-    ask = (tasks[task]["roles"][role] if role else tasks[task]).get("resources", {})
+    resources = (tasks[task]["roles"][role] if role else tasks[task]).get("resources", {})
     (term,) = spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"]
     assert (attempt, term["matchFields"][0]["values"]) == ("1", [spec["nodeName"]])
     for claim in spec.get("resourceClaims", ()):
         for request in requests[claim["resourceClaimTemplateName"]]:
             claimed[request["name"].partition("-")[0]] += request["exactly"]["count"]
-    gpu_count, mig_count = ask.get("gpus", 0), ask.get("mig", {}).get("count", 0)
-    assert claimed == Counter(gpus=gpu_count, mig=mig_count, rdma=gpu_count * ask.get("rdma", False))
+    gpu_count, mig_count = resources.get("gpus", 0), resources.get("mig", {}).get("count", 0)
+    assert claimed == Counter(gpus=gpu_count, mig=mig_count, rdma=gpu_count * resources.get("rdma", False))
 
 
 async def run_a_few_random_gangs(world: KubernetesWorld, plane: ControlPlane) -> None:
@@ -180,10 +180,10 @@ async def select_and_align_devices(world: KubernetesWorld, plane: ControlPlane) 
             "a": order_on(world, "a", node, gpu_count=1, rdma=True),
             "b": order_on(world, "b", node, gpu_count=2, rdma=True),
         }
-        for order in orders.values():
-            await watched.launch(order)
-        for order in orders.values():
-            await watched.started(order.attempt)
+        for launch in orders.values():
+            await watched.launch(launch)
+        for launch in orders.values():
+            await watched.started(launch.attempt)
         assert [await allocated(world, task) for task in orders] == [
             ["gpu-1", "gpu-2"], ["gpu-0", "gpu-1", "gpu-2", "gpu-3"], ["gpu-4", "nic-1"], ["gpu-6", "gpu-7", "nic-0"],
         ]  # fmt: skip
@@ -262,11 +262,11 @@ async def join_a_compute_domain(world: KubernetesWorld, plane: ControlPlane) -> 
     await asyncio.to_thread(plane.until_established)
     nodes = [await add_node(world.nodes, n, {NVIDIA: dra.gpus(4), DOMAINS: dra.channel()}, **CLIQUE) for n in (4, 5)]
     async with opened(world) as watched:
-        order = order_on(world, "a", *nodes, gang=Gang(2, topology="nvlink"), gpu_count=4)
-        await watched.launch(order)
+        launch = order_on(world, "a", *nodes, gang=Gang(2, topology="nvlink"), gpu_count=4)
+        await watched.launch(launch)
 
         async def is_explained() -> bool:
-            return "ffd-7-a-0-1-channel" in watched.runtime.obstacles(7).get(order.attempt, "")
+            return "ffd-7-a-0-1-channel" in watched.runtime.obstacles(7).get(launch.attempt, "")
 
         await eventually_async(is_explained, timeout_s=PATIENCE_S)
         (domain,) = (await world.nodes.call("GET", DOMAINS_PATH))["items"]
@@ -274,11 +274,11 @@ async def join_a_compute_domain(world: KubernetesWorld, plane: ControlPlane) -> 
         name, spec = domain["spec"]["channel"]["resourceClaimTemplate"]["name"], {"devices": {"requests": [request]}}
         template = dra.manifest("ResourceClaimTemplate", name, spec={"spec": spec})
         await world.nodes.call("POST", f"{NAMESPACED}/resourceclaimtemplates", template)
-        await watched.started(order.attempt, 2)
+        await watched.started(launch.attempt, 2)
         assert await allocated(world, "a") == ["channel-0", "gpu-0", "gpu-1", "gpu-2", "gpu-3"]
-        await watched.runtime.stop(order.attempt, 2, 0, "cancelled")
-        await watched.exits(order.attempt, 2)
-        await watched.runtime.forget([order.attempt])
+        await watched.runtime.stop(launch.attempt, 2, 0, "cancelled")
+        await watched.exits(launch.attempt, 2)
+        await watched.runtime.forget([launch.attempt])
         await until_none(world, DOMAINS_PATH)
 
 

@@ -46,31 +46,31 @@ def reinforcement_learning(server_gpus: int = 2) -> Launch:
     )
 
 
-async def launch(watched: Watched, order: Launch) -> None:
-    await watched.runtime.launch(order, lambda: dict(CREDENTIALS))
+async def launch(watched: Watched, launch: Launch) -> None:
+    await watched.runtime.launch(launch, lambda: dict(CREDENTIALS))
 
 
-async def failures_of(watched: Watched, order: Launch) -> set[str]:
+async def failures_of(watched: Watched, gang: Launch) -> set[str]:
     """Launch a gang that can never start, and return the messages of its replicas."""
 
     def failed() -> list[LaunchFailed]:
         return [report for report in watched.reports if isinstance(report, LaunchFailed) and report.kind == "error"]
 
-    await launch(watched, order)
-    await watched.until(lambda _: len(failed()) == len(order.places))
+    await launch(watched, gang)
+    await watched.until(lambda _: len(failed()) == len(gang.places))
     await watched.runtime.forget([A])
     return {report.message for report in failed()}
 
 
 async def unequal_pods_start_together_and_leave_nothing(world: KubernetesWorld) -> None:
-    order, backend = reinforcement_learning(), world.settings_table.gang_backend
+    gang, backend = reinforcement_learning(), world.settings_table.gang_backend
     group = world.name(A).removesuffix("-0")
     async with opened(world) as watched:
-        await launch(watched, order)
+        await launch(watched, gang)
         await watched.started(A, 5)
         for rank, image in enumerate(["reward", "trainer", "server", "server", "server"]):
             spec = (await world.nodes.call("GET", f"{PODS}/{world.name(A, rank)}"))["spec"]
-            assert (spec["nodeName"], spec["containers"][0]["image"]) == (order.places[rank].node, image)
+            assert (spec["nodeName"], spec["containers"][0]["image"]) == (gang.places[rank].node, image)
         if backend == "kueue":
             pod_sets = (await world.nodes.call("GET", f"{WORKLOADS}/{group}"))["spec"]["podSets"]
             assert sorted(pod_set["count"] for pod_set in pod_sets) == [1, 1, 3]

@@ -13,18 +13,18 @@ from support.kubernetes.fake_api import Json
 from support.kubernetes.gang_role_checks import launch
 
 
-async def start_gangs(watched: Watched, *orders: Launch) -> None:
+async def start_gangs(watched: Watched, *gangs: Launch) -> None:
     """Launch gangs at once, retrying as the daemon does, and wait until all replicas have started."""
 
-    async def launch_until_done(order: Launch) -> None:
+    async def launch_until_done(gang: Launch) -> None:
         while True:
             with contextlib.suppress(Unavailable):
-                return await launch(watched, order)
+                return await launch(watched, gang)
             await next_poll()
 
-    await asyncio.gather(*map(launch_until_done, orders))
-    for order in orders:
-        await watched.started(order.attempt, len(order.places))
+    await asyncio.gather(*map(launch_until_done, gangs))
+    for gang in gangs:
+        await watched.started(gang.attempt, len(gang.places))
 
 
 def resolved_hosts(objects: list[Json]) -> set[str]:

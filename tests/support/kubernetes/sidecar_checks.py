@@ -18,8 +18,8 @@ CREDENTIALS = {"FFD_ADDRESS": "grpc://localhost:1", "FFD_TOKEN": "token"}
 
 async def a_gang_with_sidecars_runs(world: Any) -> None:
     """This check joins the conformance suite for each gang backend, fake and real."""
-    ask = with_defaults(world.settings_table, Task("a", "command", resources=Resources(gpu_count=8)), "team")
-    launch = msgspec.structs.replace(world.order(A, Wish(waits=True), 2), resources=ask)
+    request = with_defaults(world.settings_table, Task("a", "command", resources=Resources(gpu_count=8)), "team")
+    launch = msgspec.structs.replace(world.order(A, Wish(waits=True), 2), resources=request)
     async with opened(world) as watched:
         await watched.runtime.launch(launch, lambda: CREDENTIALS)
         await watched.started(A, 2)

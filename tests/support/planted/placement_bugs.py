@@ -28,8 +28,8 @@ BUGS = [
         "the taint toleration check is inverted",
         "has the taint spot",
         "core/cluster/node_capacity.py",
-        "        if taint not in ask.tolerate:\n",
-        "        if taint in ask.tolerate:\n",
+        "        if taint not in request.tolerate:\n",
+        "        if taint in request.tolerate:\n",
         f"{CAPACITY}::test_placement_error_explains_why_a_placement_does_not_fit",
     ),
     Bug(

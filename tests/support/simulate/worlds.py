@@ -17,9 +17,9 @@ from ffd.testing.builders import gpus, nodes, spec, task
 S = 1_000  # ms
 
 
-def lasts(request: Launch, tag: Any) -> Behaviour:
+def lasts(launch: Launch, tag: Any) -> Behaviour:
     """Return a behavior whose duration comes from `tag`, which is a duration or a mapping of tasks to durations."""
-    return Behaviour(duration_ms=tag[request.attempt.task] if isinstance(tag, dict) else tag or S)
+    return Behaviour(duration_ms=tag[launch.attempt.task] if isinstance(tag, dict) else tag or S)
 
 
 class EventLog:

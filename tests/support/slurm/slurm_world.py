@@ -92,8 +92,8 @@ class SlurmWorld(LocalWorld):
             os.close(pipe)
 
     def order(self, attempt: AttemptId, wish: Wish, replicas: int = 1) -> Launch:
-        order = super().order(attempt, wish, replicas)
-        return replace(order, env={"REPLICA_PREFIX": str(self._path_prefix(attempt))})
+        launch = super().order(attempt, wish, replicas)
+        return replace(launch, env={"REPLICA_PREFIX": str(self._path_prefix(attempt))})
 
 
 class SbatchWorld(SlurmWorld):
@@ -107,9 +107,9 @@ class SbatchWorld(SlurmWorld):
         return runtime
 
     def order(self, attempt: AttemptId, wish: Wish, replicas: int = 1) -> Launch:
-        order = super().order(attempt, wish, replicas)
-        arguments = "--mem=100M", "--export=ALL,FFD_RANK=0", "--wrap", order.script
-        return replace(order, is_sbatch=True, script="", argv=arguments)
+        launch = super().order(attempt, wish, replicas)
+        arguments = "--mem=100M", "--export=ALL,FFD_RANK=0", "--wrap", launch.script
+        return replace(launch, is_sbatch=True, script="", argv=arguments)
 
 
 def environments() -> Iterator[set[str]]:

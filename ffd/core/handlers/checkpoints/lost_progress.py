@@ -18,14 +18,14 @@ from ffd.core.spec import Task
 from ffd.core.text import LOST_DIRECTORY, LOST_PROGRESS, NEEDS_ATTENTION
 
 
-def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> None:
+def progress_unsaved(context: StepContext, report: reports._ProgressUnsaved) -> None:
     """Warn, once per attempt, that restarting the program would lose its progress.
 
     No warning is needed if the attempt is being cancelled. Nor is it if an SDK checkpoint or a durable work queue keeps
     the progress, unless the checkpoint directory is lost, because those usually refer to its files.
     """
-    work.answer(None)  # The wrapper waits for this before it exits.
-    current = work.state.current(report.attempt)
+    context.answer(None)  # The wrapper waits for this before it exits.
+    current = context.state.current(report.attempt)
     if current is None:
         return
     _, _, item, attempt = current
@@ -38,7 +38,7 @@ def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> Non
     key = LOST_DIRECTORY if report.is_directory_lost else LOST_PROGRESS
     if key not in (attempt.warnings or ()):
         warnings = {key: f"{LOST_PROGRESS}: {report.text}"}
-        work.emit(ev.OutputsSet(report.attempt, outputs={}, warnings=warnings))
+        context.emit(ev.OutputsSet(report.attempt, outputs={}, warnings=warnings))
 
 
 def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, outcome: str) -> dict[str, str] | None:

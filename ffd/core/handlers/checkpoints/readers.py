@@ -28,68 +28,68 @@ ROLLED_BACK = "superseded by a rollback, which deleted it or a later checkpoint 
 RELEASED = "the checkpoint was released before this task started over"
 
 
-def checkpoints_scanned(work: StepContext, report: reports._CheckpointsScanned) -> None:
+def checkpoints_scanned(context: StepContext, report: reports._CheckpointsScanned) -> None:
     """Record what is new about the reported checkpoint, and release the checkpoints that are no longer needed."""
-    current = work.state.current(report.attempt)
+    current = context.state.current(report.attempt)
     if current is None or not current[1].vertex.spec._lists_checkpoints:
-        work.answer(None)
+        context.answer(None)
         return
     live, producer, _, _ = current
     found = report.found
     if found is not None and all(each.id != found.id for each in producer.row.checkpoints):
-        if limit := _exceeded_limit(work, live, producer):
-            work.answer(Refusal(f"another checkpoint would exceed {limit}", code="limit", field=limit))
+        if limit := _exceeded_limit(context, live, producer):
+            context.answer(Refusal(f"another checkpoint would exceed {limit}", code="limit", field=limit))
             return
-        _add_checkpoint(work, live, producer, found, report.is_rescan)
-        check_matches(work, live, producer)
-        check_protection(work, live, producer, found)
+        _add_checkpoint(context, live, producer, found, report.is_rescan)
+        check_matches(context, live, producer)
+        check_protection(context, live, producer, found)
     if found is not None:
         position = [each.id for each in producer.row.checkpoints].index(found.id)
         if report.is_rolled_back:
-            _roll_back(work, live, producer, position)
+            _roll_back(context, live, producer, position)
         if report.eviction_reason:
-            _record_eviction(work, live, producer, position, report.eviction_reason)
+            _record_eviction(context, live, producer, position, report.eviction_reason)
     if positions := Standings(live, producer).releasable():
-        work.emit(ev.CheckpointsReleased(live.row.id, report.attempt.task, positions))
-    work.answer(None)
+        context.emit(ev.CheckpointsReleased(live.row.id, report.attempt.task, positions))
+    context.answer(None)
 
 
-def _roll_back(work: StepContext, live: LiveWorkflow, producer: LiveTask, position: int) -> None:
+def _roll_back(context: StepContext, live: LiveWorkflow, producer: LiveTask, position: int) -> None:
     """Supersede a checkpoint that was deleted between two attempts. Losing the last one means starting over."""
     checkpoints = producer.row.checkpoints
     if checkpoints[position].skip_reason:
         return
     is_last = sum(not each.skip_reason for each in checkpoints) == 1
     doubt_kind = "started_over" if is_last and kept.is_chosen_from(producer) else ""
-    _skip_checkpoint(work, live, producer, position, ROLLED_BACK, doubt_kind)
+    _skip_checkpoint(context, live, producer, position, ROLLED_BACK, doubt_kind)
 
 
-def _record_eviction(work: StepContext, live: LiveWorkflow, producer: LiveTask, position: int, reason: str) -> None:
+def _record_eviction(context: StepContext, live: LiveWorkflow, producer: LiveTask, position: int, reason: str) -> None:
     """Release a checkpoint whose links the task wrapper has deleted. Unless it was spare, skip it too."""
     if producer.row.checkpoints[position].is_released:
         return
     if not Standings(live, producer).is_spare(position):
-        _skip_checkpoint(work, live, producer, position, reason, "skipped_checkpoint")
-    work.emit(ev.CheckpointsReleased(live.row.id, producer.vertex.spec.name, (position,)))
+        _skip_checkpoint(context, live, producer, position, reason, "skipped_checkpoint")
+    context.emit(ev.CheckpointsReleased(live.row.id, producer.vertex.spec.name, (position,)))
 
 
 def _skip_checkpoint(
-    work: StepContext, live: LiveWorkflow, producer: LiveTask, position: int, reason: str, doubt_kind: str
+    context: StepContext, live: LiveWorkflow, producer: LiveTask, position: int, reason: str, doubt_kind: str
 ) -> None:
     name = producer.vertex.spec.name
-    work.emit(ev.CheckpointSkipped(live.row.id, name, position, reason, doubt_kind))
-    doubt_skipped(work, live, producer, producer.row.checkpoints[position])
+    context.emit(ev.CheckpointSkipped(live.row.id, name, position, reason, doubt_kind))
+    doubt_skipped(context, live, producer, producer.row.checkpoints[position])
     for reader in kept.readers_of(live, name):
         if reader.row.state == "open":
-            skip_unavailable(work, live, reader, (position,))
+            skip_unavailable(context, live, reader, (position,))
 
 
-def _exceeded_limit(work: StepContext, live: LiveWorkflow, producer: LiveTask) -> str:
+def _exceeded_limit(context: StepContext, live: LiveWorkflow, producer: LiveTask) -> str:
     position = len(producer.row.checkpoints)
     if position >= kept.MAX_CHECKPOINTS_COUNT:
         return "MAX_CHECKPOINTS_COUNT"
-    limits = work.state.limits
-    room = work.state.team_items.room(team_of(live.row.project), limits.live_tasks_count)
+    limits = context.state.limits
+    room = context.state.team_items.room(team_of(live.row.project), limits.live_tasks_count)
     for reader in kept.readers_of(live, producer.vertex.spec.name):
         count = kept.items_at(reader, position).stop
         room -= count - max(1, len(reader.items))
@@ -101,7 +101,7 @@ def _exceeded_limit(work: StepContext, live: LiveWorkflow, producer: LiveTask) -
 
 
 def _add_checkpoint(
-    work: StepContext, live: LiveWorkflow, producer: LiveTask, found: _KeptCheckpoint, is_rescan: bool
+    context: StepContext, live: LiveWorkflow, producer: LiveTask, found: _KeptCheckpoint, is_rescan: bool
 ) -> None:
     position = len(producer.row.checkpoints)
     found = kept.with_numbering(producer, found, is_rescan)
@@ -110,30 +110,30 @@ def _add_checkpoint(
     is_rewrite = len(superseded) == 1 and producer.items[0].number == 1
     if superseded and not is_rewrite and kept.is_chosen_from(producer) and kept.starts_over(producer, found):
         reason = kept.superseded_text(found)
-        _skip_checkpoint(work, live, producer, superseded[0], reason, "started_over")
-    work.emit(ev.CheckpointListed(live.row.id, producer.vertex.spec.name, found, superseded))
-    doubt_skipped(work, live, producer, found)
+        _skip_checkpoint(context, live, producer, superseded[0], reason, "started_over")
+    context.emit(ev.CheckpointListed(live.row.id, producer.vertex.spec.name, found, superseded))
+    doubt_skipped(context, live, producer, found)
     for reader in kept.readers_of(live, producer.vertex.spec.name):
         if reader.row.state != "open":
-            open_early(work, live, reader)
+            open_early(context, live, reader)
             continue
         name = reader.vertex.spec.name
         numbers = kept.items_at(reader, position)
-        work.emit(ev.ItemsAdded(live.row.id, name, numbers.stop, kept.value_of(found)))
-        skip_unavailable(work, live, reader, (*superseded, position))
+        context.emit(ev.ItemsAdded(live.row.id, name, numbers.stop, kept.value_of(found)))
+        skip_unavailable(context, live, reader, (*superseded, position))
         if found.skip_reason:
             continue
         if live.is_aborted(name):  # The items exist so that a retry runs them.
             cause = Cause("cancelled", "the workflow was ending when the checkpoint was saved")
             for number in numbers:
                 attempt = AttemptId(live.row.id, name, number, reader.items[number].number)
-                work.emit(ev.ItemEnded(attempt, "cancelled", cause))
+                context.emit(ev.ItemEnded(attempt, "cancelled", cause))
         else:
-            update_feasibility(work, live, name)
-            watch(work, live, name, numbers)
+            update_feasibility(context, live, name)
+            watch(context, live, name, numbers)
 
 
-def open_early(work: StepContext, live: LiveWorkflow, reader: LiveTask) -> None:
+def open_early(context: StepContext, live: LiveWorkflow, reader: LiveTask) -> None:
     """Create a reader's items before its producer ends, if a checkpoint exists and all other dependencies are met.
 
     A reader whose `when` is false or invalid keeps waiting. Ending it now could start its downstream tasks while the
@@ -145,17 +145,17 @@ def open_early(work: StepContext, live: LiveWorkflow, reader: LiveTask) -> None:
     if live.is_aborted(spec.name) or (reader.vertex.is_final and not live.row.finalizing):
         return
     try:
-        if spec.when and not evaluate_when(live, spec, work.meter):
+        if spec.when and not evaluate_when(live, spec, context.meter):
             return
     except ExprError:
         return
     values = [kept.value_of(each) for each in live.tasks[reader.vertex.producer].row.checkpoints]
     if count := item_count(spec, values):
-        work.emit(ev.TaskOpened(live.row.id, spec.name, count, values))
-        skip_unavailable(work, live, reader, range(len(values)))
+        context.emit(ev.TaskOpened(live.row.id, spec.name, count, values))
+        skip_unavailable(context, live, reader, range(len(values)))
 
 
-def skip_unavailable(work: StepContext, live: LiveWorkflow, reader: LiveTask, positions: Iterable[int]) -> None:
+def skip_unavailable(context: StepContext, live: LiveWorkflow, reader: LiveTask, positions: Iterable[int]) -> None:
     """Skip the reader's items whose checkpoints cannot be read, e.g. because a rollback replaced them.
 
     `positions` are the indices to check in the producer's list of checkpoints. A running item is stopped first.
@@ -171,6 +171,6 @@ def skip_unavailable(work: StepContext, live: LiveWorkflow, reader: LiveTask, po
             item = reader.items[number]
             attempt = AttemptId(live.row.id, spec.name, number, item.number)
             if item.state in ("launching", "running"):
-                work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(spec)))
+                context.emit(ev.AttemptStopping(attempt, cause, context.stop_grace_ms(spec)))
             elif item.state not in ("stopping", "skipped"):
-                work.emit(ev.ItemEnded(attempt, "skipped", cause))
+                context.emit(ev.ItemEnded(attempt, "skipped", cause))

@@ -21,40 +21,40 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
 
-def drain_timer_fired(work: StepContext, report: TimerFired) -> None:
+def drain_timer_fired(context: StepContext, report: TimerFired) -> None:
     """Begin the scheduled drains that are due. Nodes with the same plan are drained together, in one pass."""
     node = report.timer.attempt.task  # A node's timer stores the node name in this field.
-    marks = work.state.health.marks
-    plan = work.state.health.mark(node).planned_drain
-    if plan is not None and plan.at_ms <= work.now_ms:
+    marks = context.state.health.marks
+    plan = context.state.health.mark(node).planned_drain
+    if plan is not None and plan.at_ms <= context.now_ms:
         names = sorted(name for name, mark in marks.items() if mark.planned_drain == plan)
-        drain_now(work, tuple(names), plan)
+        drain_now(context, tuple(names), plan)
     else:  # The drain is not due yet, was cancelled, or has already begun with another node's timer.
-        set_node_timer(work, node)
+        set_node_timer(context, node)
 
 
-def drain_now(work: StepContext, names: tuple[str, ...], command: Drain | PlannedDrain) -> None:
+def drain_now(context: StepContext, names: tuple[str, ...], command: Drain | PlannedDrain) -> None:
     """Cordon the nodes, and preempt the attempts that run on them.
 
     `command` is the user's request, or a scheduled drain that is now due. Its grace period overrides the tasks' own.
     """
     for name in names:
-        health = work.state.health.mark(name)
+        health = context.state.health.mark(name)
         has_new_user_or_reason = (health.by, health.why) != (command.by, command.why)
         # Even for a node that is already draining, the event clears a scheduled drain and updates the user and reason.
         if not health.draining or health.planned_drain or has_new_user_or_reason:
-            work.emit(ev.NodeCordoned(name, command.by, command.why, draining=True))
+            context.emit(ev.NodeCordoned(name, command.by, command.why, draining=True))
 
     by = f" by {command.by}" if command.by else ""
     why = f": {command.why}" if command.why else ""
-    for victim in victims(work.state, names):
+    for victim in victims(context.state, names):
         node = next(place.node for place in victim.running.places if place.node in names)
         cause = Cause("preempted", f"{node} was drained{by}{why}", node=node, reason="drain")
         grace_ms = command.grace_ms
         if grace_ms is None:
             task = victim.live.dag.tasks[victim.attempt.task]
-            grace_ms = work._program_grace_ms(task)
-        work.emit(ev.AttemptStopping(victim.attempt, cause, grace_ms))
+            grace_ms = context._program_grace_ms(task)
+        context.emit(ev.AttemptStopping(victim.attempt, cause, grace_ms))
 
 
 class Victim(msgspec.Struct, frozen=True):

@@ -13,57 +13,57 @@ from ffd.core.row_parts.node_problem import NodeProblem
 FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
 
 
-def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
+def inventory_reported(context: StepContext, report: reports.InventoryReported) -> None:
     """Record the reported nodes, and the start and the end of their problems."""
-    nodes = [_as_stored(work, node) if node_problems.has_problems(node) else node for node in report.nodes]
-    _record(work, tuple(nodes))
-    extend_to_hosts(work)
+    nodes = [_as_stored(context, node) if node_problems.has_problems(node) else node for node in report.nodes]
+    _record(context, tuple(nodes))
+    extend_to_hosts(context)
 
 
-def _as_stored(work: StepContext, reported: Node) -> Node:
-    return node_problems.continued(reported, _known_problems(work, reported.name), work.now_ms)
+def _as_stored(context: StepContext, reported: Node) -> Node:
+    return node_problems.continued(reported, _known_problems(context, reported.name), context.now_ms)
 
 
-def _known_problems(work: StepContext, name: str) -> tuple[NodeProblem, ...]:
-    known = work.state.capacity.nodes.get(name)
+def _known_problems(context: StepContext, name: str) -> tuple[NodeProblem, ...]:
+    known = context.state.capacity.nodes.get(name)
     return () if known is None else known.node.problems
 
 
-def _record(work: StepContext, nodes: tuple[Node, ...]) -> None:
+def _record(context: StepContext, nodes: tuple[Node, ...]) -> None:
     """Record changes to the list of cluster nodes.
 
     Usually, the emitted event contains only the changed nodes. From time to time it contains the full list instead, so
     that the event log can be trimmed without losing track of any node. For a small cluster, the full list is always
     recorded.
     """
-    state = work.state
+    state = context.state
     if nodes == state.nodes:
         return
 
     changed, removed = _difference(state.nodes, nodes)
     for node in changed:
-        _record_problems(work, node.name, node.problems)
+        _record_problems(context, node.name, node.problems)
     for name in removed:
-        _record_problems(work, name, ())
+        _record_problems(context, name, ())
 
     changes_since_full_list = state.updated_count + len(changed) + len(removed)
     needs_migration = not state.has_node_rows  # Storage format 1 had no row per node.
     if changes_since_full_list >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or needs_migration:
-        work.emit(ev.NodesChanged(nodes))
+        context.emit(ev.NodesChanged(nodes))
     else:
-        work.emit(ev.NodesUpdated(changed, removed))
+        context.emit(ev.NodesUpdated(changed, removed))
 
 
-def _record_problems(work: StepContext, name: str, problems: tuple[NodeProblem, ...]) -> None:
+def _record_problems(context: StepContext, name: str, problems: tuple[NodeProblem, ...]) -> None:
     """Add the differences between a node's known problems and `problems` to the history."""
-    before = {node_problems.identity(problem): problem for problem in _known_problems(work, name)}
+    before = {node_problems.identity(problem): problem for problem in _known_problems(context, name)}
     now = {node_problems.identity(problem): problem for problem in problems}
     for identity, problem in before.items():
         if identity not in now:
-            work.emit(ev.NodeProblemEnded(name, problem))
+            context.emit(ev.NodeProblemEnded(name, problem))
     for identity, problem in now.items():
         if identity not in before:
-            work.emit(ev.NodeProblemStarted(name, problem))
+            context.emit(ev.NodeProblemStarted(name, problem))
 
 
 def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[Node, ...], tuple[str, ...]]:

@@ -31,79 +31,79 @@ MAX_NOTICE_MS = 3_650 * 86_400_000  # how far ahead a drain can be scheduled
 _MAX_SUGGESTION_CANDIDATES = 10_000  # node names to compare with a misspelled name
 
 
-def cordon(work: StepContext, command: Cordon) -> None:
+def cordon(context: StepContext, command: Cordon) -> None:
     """Stop placing new work on the selected nodes. Cordoning a node again updates who cordoned it and why."""
-    names = _select_or_respond(work, command, command.why)
+    names = _select_or_respond(context, command, command.why)
     if names is None:
         return
     for name in names:
-        health = work.state.health.mark(name)
+        health = context.state.health.mark(name)
         if not health.cordoned or (health.by, health.why) != (command.by, command.why):
-            work.emit(ev.NodeCordoned(name, command.by, command.why, draining=False))
-    _respond_done(work, command, names)
+            context.emit(ev.NodeCordoned(name, command.by, command.why, draining=False))
+    _respond_done(context, command, names)
 
 
-def uncordon(work: StepContext, command: Uncordon) -> None:
+def uncordon(context: StepContext, command: Uncordon) -> None:
     """Return the selected nodes to service, and clear their drains, quarantines, rests and recorded failures."""
-    names = _select_or_respond(work, command)
+    names = _select_or_respond(context, command)
     if names is None:
         return
-    overridden = _override_problems(work, tuple(sorted(set(command.nodes))))
+    overridden = _override_problems(context, tuple(sorted(set(command.nodes))))
     for name in names:
-        _forget_early_errors(work, name)
-        if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes or name in overridden:
-            work.emit(ev.NodeUncordoned(name, command.by))
-    _respond_done(work, command, names)
+        _forget_early_errors(context, name)
+        if context.state.health.mark(name) != UNMARKED or name in context.state.failures.nodes or name in overridden:
+            context.emit(ev.NodeUncordoned(name, command.by))
+    _respond_done(context, command, names)
 
 
-def _forget_early_errors(work: StepContext, node: str) -> None:
+def _forget_early_errors(context: StepContext, node: str) -> None:
     """End the rests and streaks of a node's host, and an outage that it has had a part in."""
-    host = host_of(work.state.capacity, node)
-    end_rests_of_host(work, host, "the node was uncordoned")
-    cluster = work.state.streaks.cluster
+    host = host_of(context.state.capacity, node)
+    end_rests_of_host(context, host, "the node was uncordoned")
+    cluster = context.state.streaks.cluster
     if cluster is not None and host in cluster.hosts:
-        outages.end_streak(work, None)
+        outages.end_streak(context, None)
 
 
-def _override_problems(work: StepContext, names: tuple[str, ...]) -> frozenset[str]:
+def _override_problems(context: StepContext, names: tuple[str, ...]) -> frozenset[str]:
     """Override the problems of these nodes that an operator may override. Return the names of the changed nodes.
 
     Ending a node's maintenance overrides nothing, because the operator may believe that it has been repaired.
     """
     changed = []
     for name in names:
-        mark = work.state.health.mark(name)
+        mark = context.state.health.mark(name)
         if mark.cordoned or mark.planned_drain is not None:
             continue
-        known = work.state.capacity.nodes.get(name)
+        known = context.state.capacity.nodes.get(name)
         if known is not None and (node := node_problems.overridden(known.node)) != known.node:
             changed.append(node)
     if changed:
-        work.emit(ev.NodesUpdated(tuple(changed), ()))
+        context.emit(ev.NodesUpdated(tuple(changed), ()))
     return frozenset(each.name for each in changed)
 
 
-def drain(work: StepContext, command: Drain) -> None:
+def drain(context: StepContext, command: Drain) -> None:
     """Drain the selected nodes now, or schedule the drain if `command.at_ms` is in the future."""
-    names = _select_or_respond(work, command, command.why)
+    names = _select_or_respond(context, command, command.why)
     if names is None:
         return
 
-    is_time_in_range = -CLOCK_SKEW_MS <= command.at_ms - work.now_ms <= MAX_NOTICE_MS
+    is_time_in_range = -CLOCK_SKEW_MS <= command.at_ms - context.now_ms <= MAX_NOTICE_MS
     if command.at_ms and not is_time_in_range:  # 0 means now
-        problem = "is in the past" if command.at_ms < work.now_ms else "is more than 10 years away"
-        work.answer(Refusal(f"the time of the drain {problem}", field="at_ms", hint="omit the time to drain now"))
+        problem = "is in the past" if command.at_ms < context.now_ms else "is more than 10 years away"
+        context.answer(Refusal(f"the time of the drain {problem}", field="at_ms", hint="omit the time to drain now"))
         return
 
-    if command.at_ms > work.now_ms:
+    if command.at_ms > context.now_ms:
         plan = PlannedDrain(command.at_ms, command.grace_ms, command.by, command.why)
         for name in names:
-            if work.state.health.mark(name).planned_drain != plan:
-                work.emit(ev.NodeDrainScheduled(name, plan.at_ms, plan.grace_ms, plan.by, plan.why))
-                set_node_timer(work, name)
+            if context.state.health.mark(name).planned_drain != plan:
+                context.emit(ev.NodeDrainScheduled(name, plan.at_ms, plan.grace_ms, plan.by, plan.why))
+                set_node_timer(context, name)
     else:
-        drain_now(work, names, command)
-    _respond_done(work, command, names)
+        drain_now(context, names, command)
+    _respond_done(context, command, names)
 
 
 def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tuple[str, ...] | Refusal:
@@ -132,7 +132,7 @@ def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tup
     return tuple(sorted(selected))
 
 
-def _select_or_respond(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...] | None:
+def _select_or_respond(context: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...] | None:
     """Validate a cordon, uncordon or drain command, and return the names of the nodes that it selects.
 
     If the command is invalid or a duplicate, respond to the client and return None.
@@ -141,38 +141,40 @@ def _select_or_respond(work: StepContext, command: OfNodes, why: str = "") -> tu
     """
     if len(why) > MAX_REASON_CHARS:
         message = f"the reason has {len(why)} characters, but the limit is {MAX_REASON_CHARS}"
-        work.answer(Refusal(message, code="limit", field="why"))
+        context.answer(Refusal(message, code="limit", field="why"))
         return None
 
     idempotency_key = key_scope(command)
-    is_duplicate = idempotency_key in work.state.keys
+    is_duplicate = idempotency_key in context.state.keys
     if is_duplicate:
-        conflict = refuse_reuse(work.state, command, idempotency_key)
+        conflict = refuse_reuse(context.state, command, idempotency_key)
         if conflict is not None:  # The key was first used for a different request.
-            work.answer(conflict)
+            context.answer(conflict)
             return None
 
-    selection = select(work.state, command.nodes, command.labels)
+    selection = select(context.state, command.nodes, command.labels)
     if isinstance(selection, Refusal):
-        work.answer(selection)
+        context.answer(selection)
         return None
     if is_duplicate:
-        work.answer(_response(work, command, selection, is_duplicate=True))
+        context.answer(_response(context, command, selection, is_duplicate=True))
         return None
     return selection
 
 
-def _respond_done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
+def _respond_done(context: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
     """Respond with success. Store the command's idempotency key, if it has one, so that a repeat changes nothing."""
     idempotency_key = key_scope(command)
     if idempotency_key:
-        key_row = work.state.key_slot_for(idempotency_key)
+        key_row = context.state.key_slot_for(idempotency_key)
         # A node command belongs to no workflow, so the workflow ID is 0.
-        work.emit(ev.KeyRemembered(idempotency_key, command.payload_digest, workflow=0, slot=key_row))
-    work.answer(_response(work, command, names))
+        context.emit(ev.KeyRemembered(idempotency_key, command.payload_digest, workflow=0, slot=key_row))
+    context.answer(_response(context, command, names))
 
 
-def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_duplicate: bool = False) -> NodesMarked:
+def _response(
+    context: StepContext, command: OfNodes, names: tuple[str, ...], is_duplicate: bool = False
+) -> NodesMarked:
     """Build the response to a node command.
 
     The response counts the attempts that are stopping on the nodes. After an uncordon, it also says which of the nodes
@@ -180,16 +182,16 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_du
     """
     nodes = frozenset(names)
     stopping = 0
-    for _, running, _ in work.state.active_attempts():
+    for _, running, _ in context.state.active_attempts():
         if running.stop_cause is not None and any(place.node in nodes for place in running.places):
             stopping += 1
 
     unhealthy: dict[str, str] = {}
     if isinstance(command, Uncordon):
-        for faulty in work.state.capacity.faulty:
+        for faulty in context.state.capacity.faulty:
             if faulty.name in nodes and any(node_problems.RULES[each.kind].can_override for each in faulty.problems):
                 unhealthy[faulty.name] = f"degraded: {node_problems.health_text(faulty)}"
-        for node_capacity in work.state.capacity.unhealthy:
+        for node_capacity in context.state.capacity.unhealthy:
             node = node_capacity.node
             if node.name in nodes:
                 unhealthy[node.name] = condition_text(node)
@@ -199,18 +201,18 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_du
 # -------------------------------------------------------------------------------------------------------- quarantine
 
 
-def node_failed(work: StepContext, event: ev.NodeFailed) -> None:
-    review_node(work, event.node)
+def node_failed(context: StepContext, event: ev.NodeFailed) -> None:
+    review_node(context, event.node)
 
 
-def watch_quarantine(work: StepContext, event: ev.NodeQuarantined) -> None:
+def watch_quarantine(context: StepContext, event: ev.NodeQuarantined) -> None:
     """Set the timer that ends the quarantine of a node or of some of its GPUs."""
     if event.gpus:
-        set_node_timer(work, event.node)
+        set_node_timer(context, event.node)
         return
-    work.effect(effects.SetTimer(quarantine_timer(event.node), event.until_at_ms))
+    context.effect(effects.SetTimer(quarantine_timer(event.node), event.until_at_ms))
 
 
-def forget_quarantine(work: StepContext, event: ev.NodeUncordoned) -> None:
+def forget_quarantine(context: StepContext, event: ev.NodeUncordoned) -> None:
     """Cancel the timer that would have ended an uncordoned node's quarantine."""
-    work.effect(effects.ClearTimers(quarantine_timer(event.node).attempt))
+    context.effect(effects.ClearTimers(quarantine_timer(event.node).attempt))

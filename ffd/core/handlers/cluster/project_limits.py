@@ -13,11 +13,11 @@ from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveWorkflow
 
 
-def cap_priority(work: StepContext, live: LiveWorkflow, by: str = "") -> None:
+def cap_priority(context: StepContext, live: LiveWorkflow, by: str = "") -> None:
     """Lower an unfinished workflow's priority to its project's maximum. `by` is the user who caused this."""
     limit = max_priority(live.tenant)
     if live.row.priority > limit:
-        work.emit(PriorityChanged(live.row.id, limit, by))
+        context.emit(PriorityChanged(live.row.id, limit, by))
 
 
 def rule_warnings(tenant: Tenant, dag: Dag, priority: int) -> Iterator[str]:

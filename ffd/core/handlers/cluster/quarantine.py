@@ -44,7 +44,7 @@ _MAX_ISOLATED_DOUBLINGS: Final = 4  # of a quarantine for isolated failures: by 
 
 
 def review_hardware(
-    work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
+    context: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
 ) -> None:
     """Consider nodes for quarantine after an attempt has ended.
 
@@ -53,37 +53,37 @@ def review_hardware(
 
     Either outcome can change how long retries avoid a node, so its timer is updated too.
     """
-    state = work.state
+    state = context.state
     if outcome != "succeeded":
         if cause is not None and cause.node in state.failures.nodes:
-            review_node(work, cause.node)
-            set_node_timer(work, cause.node)
+            review_node(context, cause.node)
+            set_node_timer(context, cause.node)
         return
 
-    _end_gpu_probation(work, attempt_id, attempt)
+    _end_gpu_probation(context, attempt_id, attempt)
     for node in state.failures.nodes_of(item_key(attempt_id)):
-        review_node(work, node)
-        set_node_timer(work, node)
+        review_node(context, node)
+        set_node_timer(context, node)
 
 
-def _end_gpu_probation(work: StepContext, attempt_id: AttemptId, attempt: Attempt) -> None:
+def _end_gpu_probation(context: StepContext, attempt_id: AttemptId, attempt: Attempt) -> None:
     """End the probation of the GPUs that a successful attempt used, because they have proved to work."""
     for place in attempt.places:
-        marks = work.state.health.mark(place.node).gpus
+        marks = context.state.health.mark(place.node).gpus
         # A GPU is on probation if it has a mark without an end time.
         on_probation = tuple(gpu for gpu in place.gpus if gpu in marks and not marks[gpu].until_at_ms)
         if on_probation:
-            work.emit(ev.NodeProven(place.node, attempt_id, on_probation))
+            context.emit(ev.NodeProven(place.node, attempt_id, on_probation))
 
 
-def review_node(work: StepContext, node: str) -> None:
+def review_node(context: StepContext, node: str) -> None:
     """Quarantine the node, or some of its GPUs, if enough failures count against them."""
-    state = work.state
+    state = context.state
     mark = state.health.mark(node)
     if mark.quarantine == "closed":
         return  # It is already in quarantine.
     isolated = _isolated_failures(state, node)
-    blamed = _find_culprit(state, node, work.now_ms, isolated)
+    blamed = _find_culprit(state, node, context.now_ms, isolated)
     if blamed is None or _is_working_again(state, node, blamed):
         return
     lost_items = [failure for failure in blamed.failures if failure in isolated]
@@ -92,12 +92,12 @@ def review_node(work: StepContext, node: str) -> None:
     if gpus and is_whole_node(state, node, (*gpus, *mark.quarantined_gpus)):
         gpus = _WHOLE_NODE  # No usable GPU would be left, or ffd cannot choose among this node's GPUs.
 
-    duration_ms = _next_quarantine_ms(state, node, gpus, work.now_ms)
+    duration_ms = _next_quarantine_ms(state, node, gpus, context.now_ms)
     if not _is_within_gpu_limit(state, node, gpus):
         duration_ms = None
     for failure in lost_items:
         if is_last_failure(state, failure) and (duration_ms is None or not may_run_again(state, failure)):
-            _tell_owner(work, node, failure)
+            _tell_owner(context, node, failure)
     if duration_ms is None:
         return  # Too much of the cluster would be in quarantine.
 
@@ -106,7 +106,7 @@ def review_node(work: StepContext, node: str) -> None:
 
     evidence = _evidence_text(blamed)
     why = f"{evidence}; no new work for {duration_text(duration_ms)}"
-    work.emit(ev.NodeQuarantined(node, work.now_ms + duration_ms, why, gpus, evidence))
+    context.emit(ev.NodeQuarantined(node, context.now_ms + duration_ms, why, gpus, evidence))
 
 
 def _isolated_failures(state: State, node: str) -> list[Failure]:
@@ -185,18 +185,18 @@ def _last_success_ms(state: State, node: str, failure: Failure) -> int:
     return max(succeeded, default=0)
 
 
-def _tell_owner(work: StepContext, node: str, failure: Failure) -> None:
+def _tell_owner(context: StepContext, node: str, failure: Failure) -> None:
     """Raise a doubt that names the hardware of an isolated failure whose item does not run again by itself."""
     workflow, name, item = failure.item
-    live = work.state.workflows[workflow]
+    live = context.state.workflows[workflow]
     hardware = f"{gpus_text(failure.gpus)} of {node}"
-    if is_whole_node(work.state, node, failure.gpus):
+    if is_whole_node(context.state, node, failure.gpus):
         hardware = node
     text = (
         f"failed on {hardware} while other items ran well elsewhere; either their parameters are bad, or that "
         f"hardware is broken; to rerun them, use `ffd retry {live.handle}/{name}`"
     )
-    raise_doubt(work, live, new_doubt("broken_gpu", text, name, item))
+    raise_doubt(context, live, new_doubt("broken_gpu", text, name, item))
 
 
 def _next_quarantine_ms(state: State, node: str, gpus: tuple[int, ...], now_ms: int) -> int | None:
@@ -288,45 +288,47 @@ def _evidence_text(blamed: Culprit) -> str:
 # --------------------------------------------------------------------------------------------------------------- timers
 
 
-def set_node_timer(work: StepContext, node: str) -> None:
+def set_node_timer(context: StepContext, node: str) -> None:
     """Set a node's two timers as needed: one for its scheduled drain, and one for the next restriction to end.
 
     A restriction is a GPU's quarantine, or the period in which retries avoid the node as a suspect. When one ends,
     `node_timer_fired` sets the timer for the next.
     """
-    state = work.state
+    state = context.state
     mark = state.health.mark(node)
     if mark.planned_drain is not None:
-        work.effect(effects.SetTimer(drain_timer(node), mark.planned_drain.at_ms))
+        context.effect(effects.SetTimer(drain_timer(node), mark.planned_drain.at_ms))
 
-    deadlines = [_gpu_end_at_ms(work, mark.gpus[gpu].until_at_ms) for gpu in mark.quarantined_gpus]
+    deadlines = [_gpu_end_at_ms(context, mark.gpus[gpu].until_at_ms) for gpu in mark.quarantined_gpus]
     _, suspect_until_ms = state.failures.suspect(node, state.policy)
-    if suspect_until_ms > work.now_ms:
+    if suspect_until_ms > context.now_ms:
         deadlines.append(suspect_until_ms)
     if deadlines:
-        work.effect(effects.SetTimer(node_timer(node), min(deadlines)))
+        context.effect(effects.SetTimer(node_timer(node), min(deadlines)))
 
 
-def node_timer_fired(work: StepContext, report: TimerFired) -> None:
+def node_timer_fired(context: StepContext, report: TimerFired) -> None:
     """Put the GPUs whose quarantine is over on probation, and let the scheduler reconsider the pending items."""
-    state = work.state
+    state = context.state
     node = report.timer.attempt.task  # A node's timer stores the node name in this field.
     mark = state.health.mark(node)
-    due = tuple(gpu for gpu in mark.quarantined_gpus if _gpu_end_at_ms(work, mark.gpus[gpu].until_at_ms) <= work.now_ms)
+    due = tuple(
+        gpu for gpu in mark.quarantined_gpus if _gpu_end_at_ms(context, mark.gpus[gpu].until_at_ms) <= context.now_ms
+    )
     if due:
-        work.emit(ev.NodeOnProbation(node, due))
+        context.emit(ev.NodeOnProbation(node, due))
 
     # Items that did not fit, such as retries that avoided the node, may fit now.
     state.ready_queue.unblock()
     state.ready_queue.mark_dirty()
-    set_node_timer(work, node)  # for the node's next deadline
+    set_node_timer(context, node)  # for the node's next deadline
 
 
-def _gpu_end_at_ms(work: StepContext, until_at_ms: int) -> int:
+def _gpu_end_at_ms(context: StepContext, until_at_ms: int) -> int:
     """Return when a GPU's quarantine ends, given its stored end time `until_at_ms`.
 
     A time beyond the longest possible quarantine means that the clock was set back. The quarantine then ends now.
     """
-    if until_at_ms > work.now_ms + longest_ms(work.state.policy):
-        return work.now_ms
+    if until_at_ms > context.now_ms + longest_ms(context.state.policy):
+        return context.now_ms
     return until_at_ms

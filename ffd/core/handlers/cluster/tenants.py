@@ -42,61 +42,61 @@ QUOTAS_COUNT = 64  # maximum number of quotas per tenant
 FIELDS = ("nominal", "borrow_max", "lend_max")
 
 
-def set_tenant(work: StepContext, command: SetTenant) -> None:
+def set_tenant(context: StepContext, command: SetTenant) -> None:
     """Create a tenant or change its settings. A setting that is None in the command keeps its value.
 
     A new `max_priority` or parent can also lower the priority of active workflows.
     """
-    if _respond_if_duplicate(work, command):
+    if _respond_if_duplicate(context, command):
         return
-    refusal = _refuse_tenant(work, command)
+    refusal = _refuse_tenant(context, command)
     if refusal is not None:
-        work.answer(refusal)
+        context.answer(refusal)
         return
 
-    tenant = work.state.tenancy.nodes.get(command.tenant)
+    tenant = context.state.tenancy.nodes.get(command.tenant)
     old_settings = tenant.row if tenant else UNDECLARED
-    _update_weight_and_enabled(work, command, old_settings, is_declared=tenant is not None and tenant.declared)
-    if command.parent is not None and _parent_path(work, command.tenant) != command.parent:
-        work.emit(TenantMoved(command.tenant, command.parent, command.by))
-    _update_rules(work, command, old_settings)
+    _update_weight_and_enabled(context, command, old_settings, is_declared=tenant is not None and tenant.declared)
+    if command.parent is not None and _parent_path(context, command.tenant) != command.parent:
+        context.emit(TenantMoved(command.tenant, command.parent, command.by))
+    _update_rules(context, command, old_settings)
 
     if command.max_priority is not None or command.parent is not None:
-        for live in work.state.workflows.values():
-            cap_priority(work, live, command.by)
-    _respond_with_success(work, command)
+        for live in context.state.workflows.values():
+            cap_priority(context, live, command.by)
+    _respond_with_success(context, command)
 
 
-def _update_weight_and_enabled(work: StepContext, command: SetTenant, old: TenantRow, *, is_declared: bool) -> None:
+def _update_weight_and_enabled(context: StepContext, command: SetTenant, old: TenantRow, *, is_declared: bool) -> None:
     """Emit `TenantChanged` if either setting changes. An undeclared tenant always gets the event, which declares it."""
     weight_millis = old.weight_millis if command.weight_millis is None else command.weight_millis
     enabled = old.enabled if command.enabled is None else command.enabled
     if not is_declared or weight_millis != old.weight_millis or enabled != old.enabled:
-        work.emit(TenantChanged(command.tenant, weight_millis, enabled, command.by))
+        context.emit(TenantChanged(command.tenant, weight_millis, enabled, command.by))
 
 
-def _update_rules(work: StepContext, command: SetTenant, old: TenantRow) -> None:
+def _update_rules(context: StepContext, command: SetTenant, old: TenantRow) -> None:
     """If the command changes one of the `TENANT_RULES`, such as `max_priority`, emit an event with all of them."""
     rules = {}
     for name in TENANT_RULES:
         requested = getattr(command, name)
         rules[name] = getattr(old, name) if requested is None else requested
     if any(getattr(old, name) != value for name, value in rules.items()):
-        work.emit(TenantRulesChanged(tenant=command.tenant, by=command.by, **rules))
+        context.emit(TenantRulesChanged(tenant=command.tenant, by=command.by, **rules))
 
 
-def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
+def _refuse_tenant(context: StepContext, command: SetTenant) -> Refusal | None:
     """Return a refusal if the command has an invalid value or would create too many tenants, or else None."""
     path = command.tenant
     parent = command.parent
     if parent is None:
-        return refuse_path(path) or _refuse_out_of_range(command) or refuse_if_too_many_tenants(work.state, path)
+        return refuse_path(path) or _refuse_out_of_range(command) or refuse_if_too_many_tenants(context.state, path)
     return (
         refuse_path(path)
         or refuse_path(parent, field="parent")
-        or _refuse_loop(work, path, parent)
+        or _refuse_loop(context, path, parent)
         or _refuse_out_of_range(command)
-        or refuse_if_too_many_tenants(work.state, path, parent)  # A missing parent would be created too.
+        or refuse_if_too_many_tenants(context.state, path, parent)  # A missing parent would be created too.
     )
 
 
@@ -115,32 +115,32 @@ def _refuse_out_of_range(command: SetTenant) -> Refusal | None:
     return None
 
 
-def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
+def _refuse_loop(context: StepContext, path: str, parent: str) -> Refusal | None:
     """Return a refusal if moving the tenant `path` under `parent` would create a cycle, or else None."""
     if path == "":
         return Refusal("the root tenant / cannot have a parent", field="parent")
-    if work.state.tenancy.is_below(parent, path):
+    if context.state.tenancy.is_below(parent, path):
         return Refusal(f"cannot move {path} under {parent}: a tenant cannot be its own ancestor", field="parent")
     return None
 
 
-def _parent_path(work: StepContext, path: str) -> str | None:
+def _parent_path(context: StepContext, path: str) -> str | None:
     """Return the path of a tenant's current parent, or None for the root or an unknown tenant."""
-    tenant = work.state.tenancy.nodes.get(path)
+    tenant = context.state.tenancy.nodes.get(path)
     if tenant is None or tenant.parent is None:
         return None
     return tenant.parent.path
 
 
-def set_quota(work: StepContext, command: SetQuota) -> None:
+def set_quota(context: StepContext, command: SetQuota) -> None:
     """Change a tenant's quotas and budgets, with one event for each that is added, changed or removed."""
-    if _respond_if_duplicate(work, command):
+    if _respond_if_duplicate(context, command):
         return
-    state = work.state
+    state = context.state
     path = command.tenant
     refusal = refuse_path(path) or refuse_if_too_many_tenants(state, path)
     if refusal is not None:
-        work.answer(refusal)
+        context.answer(refusal)
         return
 
     tenant = state.tenancy.nodes.get(path)
@@ -148,27 +148,27 @@ def set_quota(work: StepContext, command: SetQuota) -> None:
     old_budgets = tenant.row.budgets if tenant else {}
     try:
         after = quotas_after(before, command)
-        budgets = budgets_after(old_budgets, command.changes, work.now_ms)
+        budgets = budgets_after(old_budgets, command.changes, context.now_ms)
         for resource in budgets:
             if resource not in old_budgets:  # An existing budget can always be raised.
-                _check_countable(work, path, resource)
+                _check_countable(context, path, resource)
     except Refusal as error:
-        work.answer(error)
+        context.answer(error)
         return
 
     for resource in sorted({**before, **after}):
         if before.get(resource) != after.get(resource):
-            work.emit(QuotaChanged(path, resource, after.get(resource), command.by))
+            context.emit(QuotaChanged(path, resource, after.get(resource), command.by))
     for resource in BUDGETS:
         if old_budgets.get(resource) != budgets.get(resource):
-            work.emit(BudgetChanged(path, resource, budgets.get(resource), command.by))
-    _respond_with_success(work, command)
+            context.emit(BudgetChanged(path, resource, budgets.get(resource), command.by))
+    _respond_with_success(context, command)
 
 
-def _check_countable(work: StepContext, path: str, resource: str) -> None:
+def _check_countable(context: StepContext, path: str, resource: str) -> None:
     """Raise `Refusal` if the usage records cannot tell how much of a new budget the tenant has already used."""
-    start_ms, _ = period_of(resource, work.now_ms)
-    if reason := work.state.usage.missing_detail(start_ms, by_project=path != ""):
+    start_ms, _ = period_of(resource, context.now_ms)
+    if reason := context.state.usage.missing_detail(start_ms, by_project=path != ""):
         message = f"the usage records cannot count {resource} for {path or '/'}: {reason}"
         hint = "set the budget when the next period has begun"
         raise Refusal(message, code="conflict", field=f"quotas.{resource}", hint=hint)
@@ -237,21 +237,21 @@ def _build_quota(resource: str, fields: dict[str, int | None]) -> Quota:
     return Quota(nominal, borrow_max, lend_max)
 
 
-def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
+def remove_tenant(context: StepContext, command: RemoveTenant) -> None:
     """Remove a tenant and its settings. A later tenant with the same path starts without quotas."""
-    if _respond_if_duplicate(work, command):
+    if _respond_if_duplicate(context, command):
         return
-    refusal = refuse_path(command.tenant) or _refuse_removal(work, command.tenant)
+    refusal = refuse_path(command.tenant) or _refuse_removal(context, command.tenant)
     if refusal is not None:
-        work.answer(refusal)
+        context.answer(refusal)
         return
-    work.emit(TenantRemoved(command.tenant, command.by))
-    _respond_with_success(work, command)
+    context.emit(TenantRemoved(command.tenant, command.by))
+    _respond_with_success(context, command)
 
 
-def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
+def _refuse_removal(context: StepContext, path: str) -> Refusal | None:
     """Return a refusal if the tenant is the root, is unknown, is in use or has declared descendants."""
-    tenants = work.state.tenancy.nodes
+    tenants = context.state.tenancy.nodes
     tenant = tenants.get(path)
     if path == "":
         return Refusal("the root tenant / cannot be removed", field="tenant")
@@ -279,11 +279,11 @@ def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
     return None
 
 
-def note_usage(work: StepContext) -> None:
+def note_usage(context: StepContext) -> None:
     """Periodically store the tenants' average past usage, so that fair-share history survives a restart."""
-    average_usage = work.state.tenancy.decay_snapshot()  # None if fair share ignores the past, or no snapshot is due
+    average_usage = context.state.tenancy.decay_snapshot()  # None if fair share ignores the past, or no snapshot is due
     if average_usage:
-        work.emit(UsageNoted(work.state.now_ms, average_usage))
+        context.emit(UsageNoted(context.state.now_ms, average_usage))
 
 
 def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
@@ -297,19 +297,19 @@ def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
     )
 
 
-def _respond_if_duplicate(work: StepContext, command: AnyTenantCommand) -> bool:
+def _respond_if_duplicate(context: StepContext, command: AnyTenantCommand) -> bool:
     """Return whether the command's idempotency key was used before. If so, also respond to the command."""
     key = key_scope(command)
-    if key not in work.state.keys:
+    if key not in context.state.keys:
         return False
-    work.answer(refuse_reuse(work.state, command, key) or TenantSet(command.tenant, duplicate=True))
+    context.answer(refuse_reuse(context.state, command, key) or TenantSet(command.tenant, duplicate=True))
     return True
 
 
-def _respond_with_success(work: StepContext, command: AnyTenantCommand) -> None:
+def _respond_with_success(context: StepContext, command: AnyTenantCommand) -> None:
     """Remember the command's idempotency key, if it has one, and respond with success."""
     key = key_scope(command)
     if key:
         no_workflow = 0  # A key normally records the ID of the workflow that its command concerned.
-        work.emit(KeyRemembered(key, command.payload_digest, no_workflow, work.state.key_slot_for(key)))
-    work.answer(TenantSet(command.tenant))
+        context.emit(KeyRemembered(key, command.payload_digest, no_workflow, context.state.key_slot_for(key)))
+    context.answer(TenantSet(command.tenant))

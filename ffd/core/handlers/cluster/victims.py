@@ -43,9 +43,9 @@ def may_run_again(state: State, failure: Failure) -> bool:
     return failures.get("error", 0) <= state.limits.infrastructure_retries_count
 
 
-def rerun_victims(work: StepContext, live: LiveWorkflow, name: str) -> None:
+def rerun_victims(context: StepContext, live: LiveWorkflow, name: str) -> None:
     """Queue the victims among a task's failed items again."""
-    state = work.state
+    state = context.state
     if not state.health.marks:
         return
     items = live.tasks[name].items
@@ -65,4 +65,4 @@ def rerun_victims(work: StepContext, live: LiveWorkflow, name: str) -> None:
             continue
         hardware = node if mark.quarantine == "closed" else f"{gpus_text(mark.quarantined_gpus)} of {node}"
         numbers = tuple(sorted({failure.item[2] for failure in victims}))
-        work.emit(ev.ItemsRequeued(live.row.id, "", {name: numbers}, cause=live.row.cause, quarantined=hardware))
+        context.emit(ev.ItemsRequeued(live.row.id, "", {name: numbers}, cause=live.row.cause, quarantined=hardware))

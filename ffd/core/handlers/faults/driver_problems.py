@@ -18,21 +18,21 @@ from ffd.core.text import DRIVER_PROBLEM
 WARNED_KINDS: Final = ("cuda-failed", "driver-warning")
 
 
-def warn_started_replica(work: StepContext, attempt: AttemptId, running: Attempt, rank: int) -> None:
+def warn_started_replica(context: StepContext, attempt: AttemptId, running: Attempt, rank: int) -> None:
     place = running.places[rank]
-    for problem in _problems_at(work.state, place):
-        _warn(work, attempt, running, place.node, problem)
+    for problem in _problems_at(context.state, place):
+        _warn(context, attempt, running, place.node, problem)
 
 
-def warn_running_attempts(work: StepContext, event: ev.NodeProblemStarted) -> None:
+def warn_running_attempts(context: StepContext, event: ev.NodeProblemStarted) -> None:
     """Warn the attempts that already run on the node, because the fault may be older than its discovery."""
     if event.problem.kind not in WARNED_KINDS:
         return
-    for attempt, running, _ in list(work.state.active_attempts()):
+    for attempt, running, _ in list(context.state.active_attempts()):
         for rank, place in enumerate(running.places):
             has_started = running.running_at_ms > 0 or rank in running.started
             if place.node == event.node and has_started and (place.gpus or place.mig):
-                _warn(work, attempt, running, event.node, event.problem)
+                _warn(context, attempt, running, event.node, event.problem)
 
 
 def is_cuda_failure_overridden(state: State, running: Attempt) -> bool:
@@ -54,7 +54,7 @@ def _problems_at(state: State, place: Place) -> list[NodeProblem]:
     return [problem for problem in known.node.problems if problem.kind in WARNED_KINDS]
 
 
-def _warn(work: StepContext, attempt: AttemptId, running: Attempt, node: str, problem: NodeProblem) -> None:
+def _warn(context: StepContext, attempt: AttemptId, running: Attempt, node: str, problem: NodeProblem) -> None:
     if not driver_warning(running):
         text = f"{DRIVER_PROBLEM} on {node}: {problem.evidence}; check that the task used its GPUs"
-        work.emit(ev.OutputsSet(attempt, {}, {DRIVER_PROBLEM: text}))
+        context.emit(ev.OutputsSet(attempt, {}, {DRIVER_PROBLEM: text}))

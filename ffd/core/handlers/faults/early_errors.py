@@ -73,24 +73,24 @@ MAX_DOUBLINGS: Final = 5  # 32 minutes, because the bugs of a few users can look
 MAX_CERTAIN_DOUBLINGS: Final = 7  # 128 minutes
 
 
-def note_working(work: StepContext, attempt_id: AttemptId, attempt: Attempt) -> None:
+def note_working(context: StepContext, attempt_id: AttemptId, attempt: Attempt) -> None:
     """Note that an attempt has succeeded, or has run for too long to have an early error.
 
     This ends the streaks of its hardware and of the cluster, if it was admitted during them (`Streak.is_tested_by`).
     """
-    state = work.state
+    state = context.state
     streaks = state.streaks
     live = state.workflows[attempt_id.workflow]
     if attempt_id.task in live.dag.finally_names:
         return
     if streaks.cluster is not None and streaks.cluster.is_tested_by(attempt):
-        outages.end_streak(work, attempt)
+        outages.end_streak(context, attempt)
     for slot in slots_of(state.capacity, attempt.places):
         streak = streaks.get(slot)
         if streak is not None and streak.is_tested_by(attempt):
-            rests.end_streak(work, slot)
+            rests.end_streak(context, slot)
     if streaks.error_at_ms:
-        streaks.add_working_run(user_of(live.row), _working_run(state, live, attempt), work.now_ms)
+        streaks.add_working_run(user_of(live.row), _working_run(state, live, attempt), context.now_ms)
     _forget_quiet(state)
 
 
@@ -106,32 +106,32 @@ def _forget_quiet(state: State) -> None:
         state.streaks.prune(state.now_ms - state.policy.quarantine_window_ms)
 
 
-def note_failure(work: StepContext, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> EarlyError | None:
+def note_failure(context: StepContext, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> EarlyError | None:
     """Update the streaks for an attempt that is about to end without success. Return its early error, if it is one."""
-    if attempt.running_at_ms and work.now_ms - attempt.running_at_ms >= EARLY_MS:
-        note_working(work, attempt_id, attempt)
+    if attempt.running_at_ms and context.now_ms - attempt.running_at_ms >= EARLY_MS:
+        note_working(context, attempt_id, attempt)
         return None
-    live = work.state.workflows[attempt_id.workflow]
+    live = context.state.workflows[attempt_id.workflow]
     if attempt_id.task in live.dag.finally_names:
         return None
     # If a work queue's worker failed on some values but finished others, its hardware works.
     if has_only_passed_over(live.tasks[attempt_id.task].items[attempt_id.item].worker, attempt, cause):
         return None
     node = cause._failed_node
-    if cause.kind not in ("error", "gpu-error") or node not in work.state.capacity.nodes:
+    if cause.kind not in ("error", "gpu-error") or node not in context.state.capacity.nodes:
         return None
-    if not host_of(work.state.capacity, node) or not 0 <= cause.rank < len(attempt.places):
+    if not host_of(context.state.capacity, node) or not 0 <= cause.rank < len(attempt.places):
         return None
-    _forget_quiet(work.state)
-    return EarlyError(work, attempt_id, attempt, cause)
+    _forget_quiet(context.state)
+    return EarlyError(context, attempt_id, attempt, cause)
 
 
 class EarlyError:
     """One early error. Creating the object counts it, and `respond` acts on it once its resources are free."""
 
-    def __init__(self, work: StepContext, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> None:
-        state = work.state
-        self._work = work
+    def __init__(self, context: StepContext, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> None:
+        state = context.state
+        self._context = context
         self._attempt = attempt
         self._cause = cause
         self._live = state.workflows[attempt_id.workflow]
@@ -143,16 +143,16 @@ class EarlyError:
         self._streaks: dict[int, Streak] = {}  # by GPU index, those that are long enough to act on
         self._has_other_work = False  # other tasks of the user run well, so her environment is not at fault
 
-        ran_ms = max(0, work.now_ms - attempt.running_at_ms) if attempt.running_at_ms else 0
+        ran_ms = max(0, context.now_ms - attempt.running_at_ms) if attempt.running_at_ms else 0
         failed = self._live.tasks[attempt_id.task].items[attempt_id.item]
         self._is_retried = cause.kind == "gpu-error" or _has_retry(state, self._task, failed, attempt, cause)
         item = item_key(attempt_id) if self._is_retried else None
-        state.streaks.error_at_ms[self._user] = work.now_ms
-        outages.count_error(work, self._live.row, item, attempt, self._host, ran_ms)
+        state.streaks.error_at_ms[self._user] = context.now_ms
+        outages.count_error(context, self._live.row, item, attempt, self._host, ran_ms)
         for slot in slots_of(state.capacity, [attempt.places[cause.rank]]):
             streak = state.streaks.get(slot) or Streak(attempt.admitted_at_ms)
             state.streaks.hosts.setdefault(self._host, {})[slot[1]] = streak
-            if streak.add(self._live.row, item, self._host, ran_ms, work.now_ms) and streak.count >= SEVERAL:
+            if streak.add(self._live.row, item, self._host, ran_ms, context.now_ms) and streak.count >= SEVERAL:
                 self._streaks[slot[1]] = streak
         # Whether a streak has reached the count at which ffd decides again about a probe or a rest.
         self._is_due = any(streak.count >= streak.decide_at_count for streak in self._streaks.values())
@@ -161,8 +161,8 @@ class EarlyError:
 
     def _check_active_attempts(self) -> None:
         """End the streaks that a running attempt disproves, and note which of the others point to the hardware."""
-        state = self._work.state
-        now_ms = self._work.now_ms
+        state = self._context.state
+        now_ms = self._context.now_ms
         on_host: dict[int, list[Attempt]] = {}  # the other active attempts on this host, by GPU index
         own: list[tuple[WorkingRun, Attempt]] = []  # the user's other running attempts, on any host
         for _, attempt, live in state.main_attempts():
@@ -179,7 +179,7 @@ class EarlyError:
             streak.decide_at_count = streak.count + 1 + streak.count // 16
             active = on_host.get(gpu, [])
             if any(streak.is_ended_by(attempt, now_ms) for attempt in active):
-                rests.end_streak(self._work, (self._host, gpu))
+                rests.end_streak(self._context, (self._host, gpu))
                 del self._streaks[gpu]
             elif not streak.has_mostly_failed(active):
                 del self._streaks[gpu]
@@ -188,8 +188,8 @@ class EarlyError:
 
     def _weigh_evidence(self, streak: Streak, own: list[tuple[WorkingRun, Attempt]]) -> None:
         """Find a streak's witnesses and set `is_suspect`, given the user's other running attempts."""
-        streaks = self._work.state.streaks
-        now_ms = self._work.now_ms
+        streaks = self._context.state.streaks
+        now_ms = self._context.now_ms
         # Count only the tasks that worked after the streak began. An earlier one may have run on this hardware.
         ended = [run for run, at_ms in streaks.worked.get(self._user, {}).items() if at_ms > streak.since_ms]
 
@@ -216,7 +216,7 @@ class EarlyError:
 
     def cause(self) -> Cause:
         """Return the attempt's cause, with a description of the streak that it is part of."""
-        streaks = self._work.state.streaks
+        streaks = self._context.state.streaks
         if streaks.is_outage and streaks.cluster is not None:
             return replace(self._cause, streak=outage_text(streaks.cluster))
         reported = {gpu: streak for gpu, streak in self._streaks.items() if streak.is_reported}
@@ -225,14 +225,14 @@ class EarlyError:
     def _text(self, streaks: dict[int, Streak]) -> str:
         longest = max(streaks.values(), key=lambda streak: streak.count)
         gpus = [gpu for gpu, streak in streaks.items() if streak.count == longest.count]
-        return streak_text(self._work.state.capacity, self._node, gpus, longest)
+        return streak_text(self._context.state.capacity, self._node, gpus, longest)
 
     def respond(self) -> None:
         """Request a probe, or start a rest if the streak has had its probe or no waiting run can be one.
 
         If a rest is not allowed or would not help, request another probe instead.
         """
-        state = self._work.state
+        state = self._context.state
         enough_count = state.policy.quarantine_failures_count
         streaks = {gpu: streak for gpu, streak in self._streaks.items() if streak.count >= enough_count}
         if not streaks or not self._is_due or self._is_retried or not _first_rest_ms(state):
@@ -260,8 +260,8 @@ class EarlyError:
         Return False if the caller should request a probe instead. Return True if a rest has started. Also return True,
         without a rest, if a waiting run is *overdue*: its time limits allow no further delay.
         """
-        work = self._work
-        state = work.state
+        context = self._context
+        state = context.state
         streak = max(resting.values(), key=lambda each: each.rests_count)
         kind = self._kind(streak, waiting)
         if kind is None:
@@ -279,11 +279,11 @@ class EarlyError:
             if length_ms <= 0 or _is_reserved(state, self._node):
                 return False
         if kind == "short" and len(streak.users) < SEVERAL:
-            period = work.now_ms, work.now_ms + length_ms
+            period = context.now_ms, context.now_ms + length_ms
             state.streaks.unproven_rests.append(UnprovenRest(period, self._host, self._user))
 
-        rest = Rest(kind, work.now_ms, work.now_ms + length_ms, self._text(resting))
-        rests.start_rest(work, self._node, rests.extent(state, self._node, list(resting)), rest)
+        rest = Rest(kind, context.now_ms, context.now_ms + length_ms, self._text(resting))
+        rests.start_rest(context, self._node, rests.extent(state, self._node, list(resting)), rest)
         return True
 
     def _kind(self, streak: Streak, waiting: list[WaitingRun]) -> RestKind | None:
@@ -296,7 +296,7 @@ class EarlyError:
         A rest that protects no other run is `optional`: it ends as soon as a task needs the hardware. It starts only if
         the failed task fits on other nodes now.
         """
-        state = self._work.state
+        state = self._context.state
         # On a full cluster, a broken node can fail each new run before a queue forms.
         fails_newcomers = len(streak.users) >= SEVERAL and streak.users[self._user] == 1
         if fails_newcomers or not are_resubmissions(state, waiting):
@@ -312,8 +312,8 @@ class EarlyError:
         By default, the allowance is 1 + 2 + 4 + 8 = 15 minutes. It is only 1 + 2 + 4 = 7 minutes if the streak's users
         have queued a task whose GPU count differs from the failed task's.
         """
-        state = self._work.state
-        now_ms = self._work.now_ms
+        state = self._context.state
+        now_ms = self._context.now_ms
         periods = [
             (each.period[0], min(each.period[1], now_ms))
             for each in state.streaks.unproven_rests
@@ -322,7 +322,7 @@ class EarlyError:
         # With mixed sizes, a delay can outlast the rest. For example, a node empties while it rests, and then goes to
         # an 8-GPU task. A 1-GPU task that would have used a free GPU earlier now waits for that task too.
         queued = waiting_runs(state, state.ready_queue.lanes.values())
-        sizes = {lane.kind.shape.ask.gpu_count for live, lane, _ in queued if user_of(live.row) in streak.users}
+        sizes = {lane.kind.shape.request.gpu_count for live, lane, _ in queued if user_of(live.row) in streak.users}
         rests_count = SHORT_RESTS_COUNT if sizes <= {self._task.resources.gpu_count} else SHORT_RESTS_COUNT - 1
         allowed_ms = _first_rest_ms(state) * ((1 << rests_count) - 1)
         since_ms = min([self._live.row.started_at_ms, *[live.row.started_at_ms for live, _, _ in waiting]])

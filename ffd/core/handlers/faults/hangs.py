@@ -27,23 +27,23 @@ ONLY_IN_DUMPS: Final = ("mismatch", "all-joined")  # the verdicts that stacks ca
 NO_DUMPS: Final = ReplicaDumps(0, ())  # It agrees with no other replica's report, so it prevents a verdict.
 
 
-def stacks_judged(work: StepContext, report: reports._StacksJudged) -> None:
-    current = work.state.current(report.attempt)
+def stacks_judged(context: StepContext, report: reports._StacksJudged) -> None:
+    current = context.state.current(report.attempt)
     if current is not None and current[3].stack_verdict is None:
-        work.emit(ev.StacksJudged(report.attempt, report.verdict))
+        context.emit(ev.StacksJudged(report.attempt, report.verdict))
 
 
-def dumps_read(work: StepContext, report: reports._DumpsRead) -> None:
-    work.answer(None)
-    current = work.state.current(report.attempt)
+def dumps_read(context: StepContext, report: reports._DumpsRead) -> None:
+    context.answer(None)
+    current = context.state.current(report.attempt)
     if current is not None and (current[3].dumps or {}).get(report.rank) != report.dumps:
-        work.emit(ev.DumpsRead(report.attempt, report.rank, report.dumps))
+        context.emit(ev.DumpsRead(report.attempt, report.rank, report.dumps))
 
 
-def note_missing_dumps(work: StepContext, attempt_id: AttemptId, attempt: Attempt, failure: Cause) -> None:
+def note_missing_dumps(context: StepContext, attempt_id: AttemptId, attempt: Attempt, failure: Cause) -> None:
     """Record that a replica without dumps has timed out like the others, so that its silence does not accuse it."""
     if attempt.dumps and failure.rank not in attempt.dumps and has_lost_peer(failure.tail):
-        work.emit(ev.DumpsRead(attempt_id, failure.rank, NO_DUMPS))
+        context.emit(ev.DumpsRead(attempt_id, failure.rank, NO_DUMPS))
 
 
 def explained(cause: Cause, gang: Gang, item: Item, attempt: Attempt) -> Cause:

@@ -23,15 +23,15 @@ QUIET_MS: Final = 900_000  # The cluster's streak ends after this long without a
 
 
 def count_error(
-    work: StepContext, row: Workflow, item: ItemKey | None, attempt: Attempt, host: str, ran_ms: int
+    context: StepContext, row: Workflow, item: ItemKey | None, attempt: Attempt, host: str, ran_ms: int
 ) -> None:
     """Add an early error to the cluster's streak, and decide whether that is an outage."""
-    state = work.state
+    state = context.state
     streaks = state.streaks
-    if streaks.cluster is not None and _is_quiet(work, streaks.cluster):
-        end_streak(work, None)
+    if streaks.cluster is not None and _is_quiet(context, streaks.cluster):
+        end_streak(context, None)
     streak = streaks.cluster = streaks.cluster or Streak(attempt.admitted_at_ms)
-    if not streak.add(row, item, host, ran_ms, work.now_ms):
+    if not streak.add(row, item, host, ran_ms, context.now_ms):
         return
     streak.gpu_count += bool(attempt.models)
     if streaks.is_outage:
@@ -44,23 +44,23 @@ def count_error(
 
     streak.decide_at_count = streak.count + 1 + streak.count // 16  # The rest visits every active attempt.
     active = [other for _, other, _ in state.main_attempts() if other is not attempt]
-    if any(streak.is_ended_by(other, work.now_ms) for other in active):
+    if any(streak.is_ended_by(other, context.now_ms) for other in active):
         streaks.cluster = None
     elif streak.has_mostly_failed(active):
         streaks.is_outage = True
-        streaks.reviewed_at_ms = streaks.review_at_ms = work.now_ms
+        streaks.reviewed_at_ms = streaks.review_at_ms = context.now_ms
 
 
-def _is_quiet(work: StepContext, streak: Streak) -> bool:
-    return abs(work.now_ms - streak.error_at_ms) >= QUIET_MS  # The clock may have been set back.
+def _is_quiet(context: StepContext, streak: Streak) -> bool:
+    return abs(context.now_ms - streak.error_at_ms) >= QUIET_MS  # The clock may have been set back.
 
 
-def end_streak(work: StepContext, proof: Attempt | None) -> None:
+def end_streak(context: StepContext, proof: Attempt | None) -> None:
     """End the cluster's streak, and its outage. `proof` is the attempt that works, if there is one.
 
     If it works where others have failed, the hardware was not at fault, so the outage's other streaks end too.
     """
-    state = work.state
+    state = context.state
     streaks = state.streaks
     ended = streaks.cluster
     streaks.cluster = None
@@ -74,12 +74,12 @@ def end_streak(work: StepContext, proof: Attempt | None) -> None:
         return
     for host in ended.hosts:
         if all(streak.since_ms >= ended.since_ms - EARLY_MS for streak in streaks.hosts.get(host, {}).values()):
-            end_rests_of_host(work, host, "tasks work again after an outage")
+            end_rests_of_host(context, host, "tasks work again after an outage")
 
 
-def take_turn(work: StepContext, admitted: Proposal) -> None:
+def take_turn(context: StepContext, admitted: Proposal) -> None:
     """Record that a run has started or preempted out of turn. Its user must now wait if starts are paced."""
-    state = work.state
+    state = context.state
     workflow = admitted.attempt.workflow
     state.streaks.probes = [other for other in state.streaks.probes if other != workflow]
     is_recovering = admitted.lane.kind.shape.owner is not None
@@ -90,20 +90,20 @@ def take_turn(work: StepContext, admitted: Proposal) -> None:
     if admitted.attempt.task in state.workflows[workflow].dag.finally_names:
         return
     user = user_of(state.workflows[workflow].row)
-    state.streaks.turn_at_ms[user] = work.now_ms + min(TURN_MS, state.policy.quarantine_ms // 2 or TURN_MS)
+    state.streaks.turn_at_ms[user] = context.now_ms + min(TURN_MS, state.policy.quarantine_ms // 2 or TURN_MS)
 
 
-def review_outage(work: StepContext) -> int:
+def review_outage(context: StepContext) -> int:
     """End an outage that is over, or give the users whose wait is over their next turn. Return when to do so again."""
-    state = work.state
+    state = context.state
     streaks = state.streaks
     streak = streaks.cluster
     assert streak is not None
-    proof = next((each for _, each, _ in state.main_attempts() if streak.is_ended_by(each, work.now_ms)), None)
-    if proof is not None or _is_quiet(work, streak):
-        end_streak(work, proof)
+    proof = next((each for _, each, _ in state.main_attempts() if streak.is_ended_by(each, context.now_ms)), None)
+    if proof is not None or _is_quiet(context, streak):
+        end_streak(context, proof)
     for user, at_ms in list(streaks.turn_at_ms.items()):
-        if not work.now_ms < at_ms <= work.now_ms + TURN_MS:
+        if not context.now_ms < at_ms <= context.now_ms + TURN_MS:
             del streaks.turn_at_ms[user]
             state.ready_queue.mark_dirty()
-    return min([work.now_ms + MIN_PROOF_MS // 3, *streaks.turn_at_ms.values()])
+    return min([context.now_ms + MIN_PROOF_MS // 3, *streaks.turn_at_ms.values()])

@@ -76,25 +76,25 @@ def _is_within_limit(state: State, added: Device) -> bool:
     return bool(capacity.batch_pools) or gpus_count * 100 <= sum(node.gpu_count for node in state.nodes) * percent
 
 
-def start_rest(work: StepContext, node: str, gpus: tuple[int, ...], rest: Rest) -> None:
-    state = work.state
-    work.emit(ev.NodeRestStarted(node, () if NO_GPU in gpus else gpus, rest))
-    extend_to_hosts(work)
+def start_rest(context: StepContext, node: str, gpus: tuple[int, ...], rest: Rest) -> None:
+    state = context.state
+    context.emit(ev.NodeRestStarted(node, () if NO_GPU in gpus else gpus, rest))
+    extend_to_hosts(context)
     for streak in _streaks_of(state, node, gpus):
         streak.active_at_ms = rest.until_at_ms
-    state.streaks.review_at_ms = work.now_ms
+    state.streaks.review_at_ms = context.now_ms
 
 
-def extend_to_hosts(work: StepContext) -> None:
+def extend_to_hosts(context: StepContext) -> None:
     """Let the other nodes of each resting host rest too. A batch system can lend several, also during the rest."""
-    state = work.state
+    state = context.state
     if not state.capacity.batch_pools or not state.health.resting:
         return
     by_host = {host_of(state.capacity, node): state.health.mark(node).rests for node in state.health.resting}
     for node in state.capacity.nodes:
         rest = by_host.get(host_of(state.capacity, node), {}).get(NO_GPU)
         if rest is not None and node not in state.health.resting:
-            work.emit(ev.NodeRestStarted(node, (), rest))
+            context.emit(ev.NodeRestStarted(node, (), rest))
 
 
 def _streaks_of(state: State, node: str, gpus: Sequence[int]) -> list[Streak]:
@@ -107,21 +107,21 @@ def are_proven(state: State, devices: Iterable[Device]) -> bool:
     return all(any(streak.is_proven for streak in _streaks_of(state, node, gpus)) for node, gpus in devices)
 
 
-def end_rests(work: StepContext, devices: Iterable[Device], why: str) -> None:
+def end_rests(context: StepContext, devices: Iterable[Device], why: str) -> None:
     """End these rests, and those of the other nodes of their hosts. `why` is "" if their time is over."""
-    state = work.state
+    state = context.state
     for node, gpus in devices:
         rests = state.health.mark(node).rests
         gpus = tuple([gpu for gpu in gpus if gpu in rests])
         long_gpus = [gpu for gpu in gpus if rests[gpu].kind == "long"]
         if single_gpus := tuple([gpu for gpu in gpus if gpu != NO_GPU]):
-            work.emit(ev.NodeRestEnded(node, single_gpus, why))
+            context.emit(ev.NodeRestEnded(node, single_gpus, why))
         if NO_GPU in gpus:
             for other in _resting_nodes_of(state, host_of(state.capacity, node)):
-                work.emit(ev.NodeRestEnded(other, (), why))
+                context.emit(ev.NodeRestEnded(other, (), why))
         for streak in _streaks_of(state, node, gpus):
             streak.rests_count += not why
-            streak.active_at_ms = work.now_ms
+            streak.active_at_ms = context.now_ms
             streak.has_probed = False
             streak.decide_at_count = 0
         for streak in _streaks_of(state, node, long_gpus):
@@ -132,32 +132,34 @@ def _resting_nodes_of(state: State, host: str) -> list[str]:
     return [node for node in state.health.resting if host_of(state.capacity, node) == host]
 
 
-def end_rests_of_host(work: StepContext, host: str, why: str) -> None:
+def end_rests_of_host(context: StepContext, host: str, why: str) -> None:
     """End all rests and streaks of a host."""
-    state = work.state
-    end_rests(work, [(node, tuple(state.health.mark(node).rests)) for node in _resting_nodes_of(state, host)], why)
+    state = context.state
+    end_rests(context, [(node, tuple(state.health.mark(node).rests)) for node in _resting_nodes_of(state, host)], why)
     state.streaks.hosts.pop(host, None)
 
 
-def end_streak(work: StepContext, slot: Slot) -> None:
+def end_streak(context: StepContext, slot: Slot) -> None:
     """End the streak of a slot on which a task works, and the rest that it alone has caused."""
-    state = work.state
+    state = context.state
     host, gpu = slot
     state.streaks.end(slot)
     if state.health.resting:
         has_other_cause = any(streak.count >= SEVERAL for streak in state.streaks.hosts.get(host, {}).values())
         gpus = {gpu} - {NO_GPU} if has_other_cause else {gpu, NO_GPU}
-        end_rests(work, [(node, tuple(sorted(gpus))) for node in _resting_nodes_of(state, host)], "a task works there")
+        end_rests(
+            context, [(node, tuple(sorted(gpus))) for node in _resting_nodes_of(state, host)], "a task works there"
+        )
 
 
-def end_disproved_rests(work: StepContext) -> None:
+def end_disproved_rests(context: StepContext) -> None:
     """End the streaks of the resting nodes on which an attempt from before the rest has turned out to work."""
-    state = work.state
+    state = context.state
     for _, attempt, _ in state.main_attempts():
         for slot in slots_of(state.capacity, [place for place in attempt.places if place.node in state.health.resting]):
             streak = state.streaks.get(slot)
-            if streak is not None and streak.is_ended_by(attempt, work.now_ms):
-                end_streak(work, slot)
+            if streak is not None and streak.is_ended_by(attempt, context.now_ms):
+                end_streak(context, slot)
 
 
 def _kept_nodes(state: State) -> list[str]:
@@ -170,25 +172,25 @@ def _kept_nodes(state: State) -> list[str]:
     return nodes
 
 
-def end_for_recovering_gangs(work: StepContext) -> None:
+def end_for_recovering_gangs(context: StepContext) -> None:
     """Reopen the nodes of the recovering gangs, which other tasks' errors have closed while the gangs ran there."""
-    kept = [node for node in _kept_nodes(work.state) if node in work.state.health.resting]
-    end_rests(work, [(node, (NO_GPU,)) for node in kept], "a recovering gang keeps the node")
+    kept = [node for node in _kept_nodes(context.state) if node in context.state.health.resting]
+    end_rests(context, [(node, (NO_GPU,)) for node in kept], "a recovering gang keeps the node")
 
 
-def end_due_rests(work: StepContext) -> None:
+def end_due_rests(context: StepContext) -> None:
     """End the rests whose time is over, and the newest of those that the cluster can no longer spare."""
-    state = work.state
+    state = context.state
     for node in list(state.health.resting):
         rests = state.health.mark(node).rests
         # A start in the future means that the clock was set back.
-        due = tuple([gpu for gpu, rest in rests.items() if not rest.since_at_ms <= work.now_ms < rest.until_at_ms])
-        end_rests(work, [(node, due)], "")
+        due = tuple([gpu for gpu, rest in rests.items() if not rest.since_at_ms <= context.now_ms < rest.until_at_ms])
+        end_rests(context, [(node, due)], "")
         if due and node in state.capacity.nodes:
             _probe_after_rest(state, node, due)
     while state.health.resting and not _is_within_limit(state, ("", ())):
         node = list(state.health.resting)[-1]
-        end_rests(work, [(node, tuple(state.health.mark(node).rests))], "too much hardware is out of service")
+        end_rests(context, [(node, tuple(state.health.mark(node).rests))], "too much hardware is out of service")
 
 
 def _probe_after_rest(state: State, node: str, gpus: tuple[int, ...]) -> None:

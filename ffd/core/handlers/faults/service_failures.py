@@ -33,10 +33,10 @@ TOLERANCE_MS: Final = 10_000
 AFFECTED_KINDS: Final = ("error", "gpu-error", "timeout")  # the failures that a lost server can cause
 
 
-def service_restarted(work: StepContext, report: reports._ServiceRestarted) -> None:
+def service_restarted(context: StepContext, report: reports._ServiceRestarted) -> None:
     """Record a replica's latest restart, and update the warning of its gang role."""
-    work.answer(None)
-    current = work.state.current(report.attempt)
+    context.answer(None)
+    current = context.state.current(report.attempt)
     if current is None:
         return
     _, task, _, attempt = current
@@ -45,7 +45,7 @@ def service_restarted(work: StepContext, report: reports._ServiceRestarted) -> N
     if role is None or not 0 < report.number <= spec.role_programs[role.name].restart_count:
         return
 
-    at_ms = max(0, work.now_ms - report.age_ms)
+    at_ms = max(0, context.now_ms - report.age_ms)
     error = _printable(report.error)
     latest = ServiceRestarts(report.rank, report.number, at_ms, error, report.is_complete, first_at_ms=at_ms)
     by_rank = dict(attempt.service_restarts or {})
@@ -63,7 +63,7 @@ def service_restarted(work: StepContext, report: reports._ServiceRestarted) -> N
     by_rank[report.rank] = latest
     of_role = [by_rank[rank] for rank in spec.gang.ranks_of(role.name) if rank in by_rank]
     warnings = {SERVICE_RESTART + role.name: _warning(spec, role.name, of_role)}
-    work.emit(ev.OutputsSet(report.attempt, {}, warnings, service_restarts=latest))
+    context.emit(ev.OutputsSet(report.attempt, {}, warnings, service_restarts=latest))
 
 
 def _printable(text: str) -> str:
@@ -126,13 +126,13 @@ def recent_service_failure(cause: Cause, gang: Gang, item: Item, attempt: Attemp
     return None
 
 
-def service_lost(work: StepContext, report: reports._ServiceLost) -> None:
+def service_lost(context: StepContext, report: reports._ServiceLost) -> None:
     """Fail an attempt because a replica has reached `ready.lost_after`, and cannot be restarted.
 
     The wrapper kills the program only afterwards, so that the errors of its clients cannot become the cause.
     """
-    work.answer(None)
-    current = work.state.current(report.attempt)
+    context.answer(None)
+    current = context.state.current(report.attempt)
     if current is None:
         return
     _, task, item, attempt = current
@@ -145,7 +145,7 @@ def service_lost(work: StepContext, report: reports._ServiceLost) -> None:
         message = f"{replica_text(spec, role.name, report.rank)} {silence}"
         node = attempt.places[report.rank].node
         cause = Cause("timeout", message, report.rank, node=node, reason="service-lost")
-        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(spec)))
+        context.emit(ev.AttemptStopping(report.attempt, cause, context.stop_grace_ms(spec)))
 
 
 def silence_text(spec: Task, rank: int, problem: str) -> str:

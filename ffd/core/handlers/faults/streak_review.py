@@ -13,20 +13,20 @@ INTERVAL_PER_RUN_MS: Final = 10
 MAX_INTERVAL_MS: Final = 30_000
 
 
-def review_streaks(work: StepContext) -> None:
+def review_streaks(context: StepContext) -> None:
     """Run a review if one is due, and set the time of the next. Call this before the scheduler runs."""
-    state = work.state
+    state = context.state
     streaks = state.streaks
-    rests.end_for_recovering_gangs(work)
+    rests.end_for_recovering_gangs(context)
     interval_ms = min(max(INTERVAL_MS, INTERVAL_PER_RUN_MS * len(state.workflows)), MAX_INTERVAL_MS)
     streaks.review_at_ms = min(streaks.review_at_ms, streaks.reviewed_at_ms + interval_ms)
-    if streaks.reviewed_at_ms <= work.now_ms < streaks.review_at_ms:
+    if streaks.reviewed_at_ms <= context.now_ms < streaks.review_at_ms:
         return
 
-    times_ms = [review_delays(work)]
+    times_ms = [review_delays(context)]
     if streaks.is_outage:
-        times_ms.append(outages.review_outage(work))
-    rests.end_disproved_rests(work)
-    rests.end_due_rests(work)
+        times_ms.append(outages.review_outage(context))
+    rests.end_disproved_rests(context)
+    rests.end_due_rests(context)
     times_ms += [rest.until_at_ms for rest in state.health.rests()]
     streaks.review_at_ms = min(times_ms)

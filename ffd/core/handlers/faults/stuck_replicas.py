@@ -8,9 +8,9 @@ from ffd.core.handlers.step_context import StepContext
 from ffd.core.workflow.checkpoints.stuck_replicas import record_of
 
 
-def record_stuck_replica(work: StepContext, report: reports.ReplicaExited) -> None:
+def record_stuck_replica(context: StepContext, report: reports.ReplicaExited) -> None:
     """Record a stuck replica once, unless its run has ended. The report of an earlier attempt must name the node."""
-    found = work.state.find(report.attempt)
+    found = context.state.find(report.attempt)
     if found is None:
         return
     live, task, item = found
@@ -23,4 +23,4 @@ def record_stuck_replica(work: StepContext, report: reports.ReplicaExited) -> No
         return
     event = ev.ReplicaStuck(report.attempt, report.rank, place.node, task.vertex.spec.checkpoint is not None)
     if record_of(event) not in live.row.stuck_replicas:
-        work.emit(event)
+        context.emit(event)

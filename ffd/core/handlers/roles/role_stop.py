@@ -30,7 +30,7 @@ def _have_clients_exited(gang: Gang, attempt: Attempt) -> bool:
 
 
 def stop_spared_services(
-    work: StepContext, attempt_id: AttemptId, task: Task, item: Item, attempt: Attempt, exited_rank: int
+    context: StepContext, attempt_id: AttemptId, task: Task, item: Item, attempt: Attempt, exited_rank: int
 ) -> None:
     """Stop the services of a stopping attempt if `exited_rank` was the last replica that could need them.
 
@@ -45,10 +45,10 @@ def stop_spared_services(
     if not _have_clients_exited(task.gang, attempt):
         return  # Other replicas still need the services.
 
-    elapsed_ms = max(0, work.now_ms - item.since_at_ms)
+    elapsed_ms = max(0, context.now_ms - item.since_at_ms)
     grace_ms = max(0, attempt.stop_grace_ms - elapsed_ms)
-    project = work.state.workflows[attempt_id.workflow].row.project
-    work.effect(effects.Stop(attempt_id, len(attempt.places), grace_ms, cause.kind, project))
+    project = context.state.workflows[attempt_id.workflow].row.project
+    context.effect(effects.Stop(attempt_id, len(attempt.places), grace_ms, cause.kind, project))
 
 
 def _stops_services_last(task: Task, attempt: Attempt) -> bool:

@@ -44,22 +44,22 @@ def refuse_if_outdated(state: State, command: Submit | Retry | SetAfter) -> Unav
     return None
 
 
-def workflow_ended(work: StepContext, event: WorkflowEnded) -> None:
-    _notify_waiters(work, event.workflow, event.state)
+def workflow_ended(context: StepContext, event: WorkflowEnded) -> None:
+    _notify_waiters(context, event.workflow, event.state)
 
 
-def workflow_retried(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
+def workflow_retried(context: StepContext, live: LiveWorkflow, command: Retry) -> None:
     """Update the waits for a retried workflow, and its own.
 
     If its wait is over, it gets the files of the other run's latest success, unless it keeps results of the older ones.
     """
-    _notify_waiters(work, live.row.id, "running")
+    _notify_waiters(context, live.row.id, "running")
     for run in runs_of(command):
-        _update(work, live.row, run)
+        _update(context, live.row, run)
     if command.after_latest is not None and not _has_results(live):
-        _update(work, live.row, command.after_latest)
+        _update(context, live.row, command.after_latest)
     elif command.after_used is not None:
-        _update(work, live.row, command.after_used)
+        _update(context, live.row, command.after_used)
 
 
 def _has_results(live: LiveWorkflow) -> bool:
@@ -67,21 +67,21 @@ def _has_results(live: LiveWorkflow) -> bool:
     return any(item.state == "succeeded" for task in tasks for item in task.items)
 
 
-def _notify_waiters(work: StepContext, workflow: int, state: str) -> None:
-    waiters = work.state.waiters.get(workflow)
+def _notify_waiters(context: StepContext, workflow: int, state: str) -> None:
+    waiters = context.state.waiters.get(workflow)
     if waiters is None:
         return
     updated: dict[AwaitedRun, AwaitedRun] = {}  # A sweep is ranked once, however many workflows wait for it.
     for row in [waiters[waiter].row for waiter in sorted(waiters)]:
         run = next(each for each in row._after_runs if each.workflow == workflow)
         if run not in updated:
-            updated[run] = with_directory(replace(run, state=state), work.state.workflows[workflow])
-        _update(work, row, updated[run])
+            updated[run] = with_directory(replace(run, state=state), context.state.workflows[workflow])
+        _update(context, row, updated[run])
 
 
-def _update(work: StepContext, row: Workflow, run: AwaitedRun) -> None:
+def _update(context: StepContext, row: Workflow, run: AwaitedRun) -> None:
     if run not in row._after_runs and row.state not in TERMINAL and not row.verdict:
-        work.emit(AwaitedRunChanged(row.id, run.handle, run.state, run))
+        context.emit(AwaitedRunChanged(row.id, run.handle, run.state, run))
 
 
 def lasting_digests(command: Submit | Retry, base_dir: str) -> dict[str, str]:

@@ -23,9 +23,9 @@ from ffd.core.row_parts.item_progress import Attention
 from ffd.core.workflow.live import LiveWorkflow
 
 
-def review_items(work: StepContext) -> None:
+def review_items(context: StepContext) -> None:
     """Update the warnings and windows of all unfinished items, after a budget or its threshold has changed."""
-    for live in work.state.workflows.values():
+    for live in context.state.workflows.values():
         warning = _warning_for(live.tenant)
         if not warning and not live.row.budget_warning:
             continue
@@ -33,28 +33,28 @@ def review_items(work: StepContext) -> None:
             for number, item in enumerate(task.items):
                 if item.number and item.state not in TERMINAL:
                     attempt = AttemptId(live.row.id, name, number, item.number)
-                    _update_warning(work, live, attempt, item, warning)
-                    pause_window(work, live, attempt, item)
+                    _update_warning(context, live, attempt, item, warning)
+                    pause_window(context, live, attempt, item)
 
 
-def item_admitted(work: StepContext, attempt: AttemptId) -> None:
+def item_admitted(context: StepContext, attempt: AttemptId) -> None:
     """Resume the window of an item that has got its resources, and warn it if its budget is nearly spent."""
-    current = work.state.current(attempt)
+    current = context.state.current(attempt)
     if current is None:
         return
     live, _, item, _ = current
     progress = item.last_progress
     if progress is not None and progress.paused_at_ms:
-        waited_ms = max(0, work.now_ms - progress.paused_at_ms)
+        waited_ms = max(0, context.now_ms - progress.paused_at_ms)
         resumed = replace(progress, failed_at_ms=progress.failed_at_ms + waited_ms, paused_at_ms=0)
         if progress.short_since_ms:
             resumed = replace(resumed, short_since_ms=progress.short_since_ms + waited_ms)
-        work.emit(ev.AttemptAssessed(attempt, resumed, item.avoided))
-    if work.state.tenancy.with_budgets:
-        _update_warning(work, live, attempt, item, _warning_for(live.tenant))
+        context.emit(ev.AttemptAssessed(attempt, resumed, item.avoided))
+    if context.state.tenancy.with_budgets:
+        _update_warning(context, live, attempt, item, _warning_for(live.tenant))
 
 
-def pause_window(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item) -> None:
+def pause_window(context: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item) -> None:
     """Pause `retry.window` if it has begun, and a spent budget keeps the item from starting again.
 
     The pause covers the whole wait. The item has given up its nodes, so it may have to queue after a raise.
@@ -63,8 +63,8 @@ def pause_window(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item
     if item.live is not None or progress is None or not progress.failed_at_ms or progress.paused_at_ms:
         return
     vertex = live.tasks[attempt.task].vertex_of(attempt.item)
-    if vertex.spec.retry.window_ms and spent_budget(live.tenant, vertex.ask) is not None:
-        work.emit(ev.AttemptAssessed(attempt, replace(progress, paused_at_ms=item.since_at_ms), item.avoided))
+    if vertex.spec.retry.window_ms and spent_budget(live.tenant, vertex.request) is not None:
+        context.emit(ev.AttemptAssessed(attempt, replace(progress, paused_at_ms=item.since_at_ms), item.avoided))
 
 
 def _warning_for(tenant: Tenant) -> str:
@@ -79,13 +79,13 @@ def _warning_for(tenant: Tenant) -> str:
     return "; ".join(warnings)
 
 
-def _update_warning(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, warning: str) -> None:
+def _update_warning(context: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, warning: str) -> None:
     """Set or clear an item's warning. Only a run's first item announces it, so that a sweep does not flood a sink."""
     old = item._attention_of("budget")
-    if not warning or not live.tasks[attempt.task].vertex_of(attempt.item).ask.has_gpus:
+    if not warning or not live.tasks[attempt.task].vertex_of(attempt.item).request.has_gpus:
         if old is not None:
-            work.emit(ev.AttentionCleared(attempt, "budget"))
+            context.emit(ev.AttentionCleared(attempt, "budget"))
     elif warning != live.row.budget_warning:
-        work.emit(ev.AttentionNeeded(attempt, Attention("budget", warning)))
+        context.emit(ev.AttentionNeeded(attempt, Attention("budget", warning)))
     elif old is None or old.text != warning:
-        work.emit(ev.BudgetWarningShared(attempt))
+        context.emit(ev.BudgetWarningShared(attempt))

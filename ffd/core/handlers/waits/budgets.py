@@ -36,60 +36,60 @@ MIN_INTERVAL_MS: Final = 1_000
 MAX_INTERVAL_MS: Final = 3_600_000  # Timers do not follow a jump of the wall clock.
 
 
-def count_if_due(work: StepContext) -> None:
-    schedule = work.state.tenancy.budget_schedule
-    if not schedule.counted_at_ms <= work.now_ms < schedule.due_at_ms:
-        count_budgets(work, has_new_settings=False)
+def count_if_due(context: StepContext) -> None:
+    schedule = context.state.tenancy.budget_schedule
+    if not schedule.counted_at_ms <= context.now_ms < schedule.due_at_ms:
+        count_budgets(context, has_new_settings=False)
 
 
-def settings_changed(work: StepContext, event: ev.BudgetChanged | ev.TenantMoved | ev.TenantRemoved) -> None:
+def settings_changed(context: StepContext, event: ev.BudgetChanged | ev.TenantMoved | ev.TenantRemoved) -> None:
     """Count the budgets again, and recheck which tasks can run under the quotas and budgets that now apply."""
-    count_budgets(work, has_new_settings=True)
-    recheck_feasibility(work, event)
+    count_budgets(context, has_new_settings=True)
+    recheck_feasibility(context, event)
 
 
-def next_count_ms(work: StepContext) -> int | None:
+def next_count_ms(context: StepContext) -> int | None:
     """Return when a step must count the budgets, or None. Bring the count forward if more GPUs are now allocated."""
-    tenancy = work.state.tenancy
+    tenancy = context.state.tenancy
     schedule = tenancy.budget_schedule
     if tenancy.root.usage.get("gpus", 0) > schedule.gpu_millis:
-        schedule.due_at_ms = min(schedule.due_at_ms, work.now_ms + MAX_LAG_MS)
+        schedule.due_at_ms = min(schedule.due_at_ms, context.now_ms + MAX_LAG_MS)
         schedule.needs_timer = True
     return schedule.due_at_ms if schedule.needs_timer else None
 
 
-def count_budgets(work: StepContext, *, has_new_settings: bool) -> None:
+def count_budgets(context: StepContext, *, has_new_settings: bool) -> None:
     """Record the thresholds that the budgets have reached, enforce the spent ones, and plan the next count.
 
     `has_new_settings` means that a budget or the tenant tree may have changed.
     """
-    state = work.state
-    uses = budget_uses(state, work.now_ms)
-    event_count = len(work.events)
+    state = context.state
+    uses = budget_uses(state, context.now_ms)
+    event_count = len(context.events)
     schedule = state.tenancy.budget_schedule
     is_new_leader = not schedule.counted_at_ms  # It may follow a release that warned no items.
     corrects = schedule.may_be_overcounted and not _has_unconfirmed_use(state)
     if corrects:
         schedule.may_be_overcounted = False
     for use in uses:
-        _record_threshold(work, use, may_fall=has_new_settings or (corrects and _is_complete(work, use)))
-    has_new_threshold = len(work.events) > event_count
+        _record_threshold(context, use, may_fall=has_new_settings or (corrects and _is_complete(context, use)))
+    has_new_threshold = len(context.events) > event_count
     if has_new_threshold or has_new_settings or is_new_leader:
-        review_items(work)
+        review_items(context)
     if has_new_threshold:
-        recheck_feasibility(work, None)  # A task that waits for a budget gives up its `max_parallel` slot.
+        recheck_feasibility(context, None)  # A task that waits for a budget gives up its `max_parallel` slot.
 
     spent = [use for use in uses if use.tenant.row.budgets[use.resource].reached_percent == SPENT_PERCENT]
     if spent:
         _release_reserved_nodes(state)
-        _preempt(work, {use.tenant.path: use for use in spent if use.budget.preempts})
+        _preempt(context, {use.tenant.path: use for use in spent if use.budget.preempts})
 
-    schedule.counted_at_ms = work.now_ms
+    schedule.counted_at_ms = context.now_ms
     schedule.gpu_millis = state.tenancy.root.usage.get("gpus", 0)
     schedule.needs_timer = schedule.gpu_millis > 0 or any(use.budget.limit_millis for use in spent)
-    schedule.due_at_ms = work.now_ms + MAX_INTERVAL_MS
+    schedule.due_at_ms = context.now_ms + MAX_INTERVAL_MS
     for use in uses:
-        schedule.due_at_ms = min(schedule.due_at_ms, _due_at_ms(use, schedule.gpu_millis, work.now_ms))
+        schedule.due_at_ms = min(schedule.due_at_ms, _due_at_ms(use, schedule.gpu_millis, context.now_ms))
 
 
 def _has_unconfirmed_use(state: State) -> bool:
@@ -98,16 +98,16 @@ def _has_unconfirmed_use(state: State) -> bool:
     return any(running.running_at_ms or running.first_started_at_ms for running in adopted)
 
 
-def _is_complete(work: StepContext, use: BudgetUse) -> bool:
+def _is_complete(context: StepContext, use: BudgetUse) -> bool:
     """Return whether neither a slow clock nor merged usage records hide use that an earlier count has seen."""
-    lacks_detail = work.state.usage.missing_detail(use.since_at_ms, by_project=use.tenant.path != "")
-    return work.now_ms >= use.budget.reached_at_ms and not lacks_detail
+    lacks_detail = context.state.usage.missing_detail(use.since_at_ms, by_project=use.tenant.path != "")
+    return context.now_ms >= use.budget.reached_at_ms and not lacks_detail
 
 
-def _record_threshold(work: StepContext, use: BudgetUse, *, may_fall: bool) -> None:
+def _record_threshold(context: StepContext, use: BudgetUse, *, may_fall: bool) -> None:
     """Emit an event for each newly reached threshold. Take one back only in a new period, or if `may_fall`."""
     path, budget = use.tenant.path, use.budget
-    at_ms = max(work.now_ms, use.since_at_ms)
+    at_ms = max(context.now_ms, use.since_at_ms)
     reached = [percent for percent in THRESHOLDS if use.gpu_time_until(percent) <= 0]
 
     announced = budget.reached_percent
@@ -116,11 +116,11 @@ def _record_threshold(work: StepContext, use: BudgetUse, *, may_fall: bool) -> N
     elif may_fall:
         announced = min(announced, max(reached, default=0))
     if announced != budget.reached_percent:
-        work.emit(ev.BudgetReset(path, use.resource, announced, at_ms))
+        context.emit(ev.BudgetReset(path, use.resource, announced, at_ms))
 
     for percent in reached:
         if percent > announced:
-            work.emit(ev.BudgetReached(path, use.resource, percent, at_ms, use.used_millis, use.allowed_millis))
+            context.emit(ev.BudgetReached(path, use.resource, percent, at_ms, use.used_millis, use.allowed_millis))
 
 
 def _due_at_ms(use: BudgetUse, cluster_gpu_millis: int, now_ms: int) -> int:
@@ -144,13 +144,13 @@ def _release_reserved_nodes(state: State) -> None:
     """End the reservations and starvation holds of the gangs that wait for a budget. See also `review_recoveries`."""
     remove_unfunded_reservations(state)
     for lane, hold in list(state.ready_queue.holds.items()):
-        if spent_budget(hold.tenant, lane.kind.shape.ask) is not None:
+        if spent_budget(hold.tenant, lane.kind.shape.request) is not None:
             release_hold(state, lane)
 
 
-def _preempt(work: StepContext, spent: dict[str, BudgetUse]) -> None:
+def _preempt(context: StepContext, spent: dict[str, BudgetUse]) -> None:
     """Preempt the GPU tasks that can save and resume, below the tenants whose paths are the keys of `spent`."""
-    state = work.state
+    state = context.state
     if not spent:
         return
     for attempt, running, live in list(state.active_attempts()):
@@ -162,4 +162,4 @@ def _preempt(work: StepContext, spent: dict[str, BudgetUse]) -> None:
             use = spent[owners[0].path]
             budget = budget_text(use.resource, use.budget.limit_millis, use.extra_millis)
             cause = Cause("preempted", f"tenant {use.tenant.label} has spent its budget of {budget}", reason="budget")
-            work.emit(ev.AttemptStopping(attempt, cause, grace_ms(state, attempt)))
+            context.emit(ev.AttemptStopping(attempt, cause, grace_ms(state, attempt)))

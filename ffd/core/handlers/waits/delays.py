@@ -29,12 +29,12 @@ from ffd.core.workflow.live import LiveWorkflow
 MAX_PERIODS: Final = 100  # of one run; beyond that, its last period grows
 
 
-def excused_ms(work: StepContext, live: LiveWorkflow, since_ms: int) -> int:
+def excused_ms(context: StepContext, live: LiveWorkflow, since_ms: int) -> int:
     """Return for how long rests and pacing have delayed a run since a time."""
-    state = work.state
+    state = context.state
     streaks = state.streaks
-    if (state.health.resting or state.is_paced) and streaks.reviewed_at_ms != work.now_ms:
-        review_delays(work)
+    if (state.health.resting or state.is_paced) and streaks.reviewed_at_ms != context.now_ms:
+        review_delays(context)
     periods = [*streaks.rest_delays.get(live.row.id, ()), *streaks.pacing_delays.get(live.row.id, ())]
     return covered_ms(sorted(periods), since_ms)
 
@@ -54,9 +54,9 @@ def _waits_since_ms(live: LiveWorkflow, entry: Entry) -> int:
     return live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM]) or 0
 
 
-def review_delays(work: StepContext) -> int:
+def review_delays(context: StepContext) -> int:
     """Record the delays since the last review, and end the rests that have caused enough. Return when the next will."""
-    state = work.state
+    state = context.state
     streaks = state.streaks
     for delays in (streaks.rest_delays, streaks.pacing_delays):
         for workflow in [workflow for workflow in delays if workflow not in state.workflows]:
@@ -82,17 +82,17 @@ def review_delays(work: StepContext) -> int:
             continue
         since_ms = max(streaks.reviewed_at_ms, _waits_since_ms(live, entry))
         if state.is_paced:
-            _add(streaks.pacing_delays.setdefault(live.row.id, []), since_ms, work.now_ms)
+            _add(streaks.pacing_delays.setdefault(live.row.id, []), since_ms, context.now_ms)
             continue
         devices = in_the_way[lane.kind.shape]
         since_ms = max(since_ms, rests_since_ms)
-        _add(streaks.rest_delays.setdefault(live.row.id, []), since_ms, work.now_ms)
+        _add(streaks.rest_delays.setdefault(live.row.id, []), since_ms, context.now_ms)
         left_ms = patience_left_ms(state, live, entry, is_proven=is_proven[lane.kind.shape])
         if left_ms <= 0:
             overdue.update(dict.fromkeys(devices))
-        next_at_ms = min(next_at_ms, work.now_ms + max(1, left_ms))
-    end_rests(work, overdue, "a run with a time limit needs the hardware")
-    streaks.reviewed_at_ms = work.now_ms
+        next_at_ms = min(next_at_ms, context.now_ms + max(1, left_ms))
+    end_rests(context, overdue, "a run with a time limit needs the hardware")
+    streaks.reviewed_at_ms = context.now_ms
     return next_at_ms
 
 

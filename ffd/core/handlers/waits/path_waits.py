@@ -14,7 +14,7 @@ from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Cause
 from ffd.core.workflow.files.path_claims import claims_of
 
 
-def claim_paths(work: StepContext, request: effects.Launch) -> str:
+def claim_paths(context: StepContext, request: effects.Launch) -> str:
     """Try to reserve the shared paths that a launch request uses. There are three outcomes:
 
     * The paths are free: reserve them and return "".
@@ -22,40 +22,40 @@ def claim_paths(work: StepContext, request: effects.Launch) -> str:
     * They will soon be free: add the request to `path_claims.waiting` and return "". The caller must not send a
       request that is waiting there, because `launch_waiting` does so later.
     """
-    paths = work.state.path_claims
+    paths = context.state.path_claims
     claims = claims_of(request)
     if not paths.conflict(claims):
         paths.hold(request.attempt, claims)
         return ""
 
-    leaving = {holder for holder in paths.holders() if _is_leaving(work, holder)}
+    leaving = {holder for holder in paths.holders() if _is_leaving(context, holder)}
     if message := paths.conflict(claims, ignored=leaving):
         return message
     paths.waiting[request.attempt] = request
     return ""
 
 
-def launch_waiting(work: StepContext) -> None:
+def launch_waiting(context: StepContext) -> None:
     """Launch the waiting attempts whose paths are now free, and stop any that can no longer get their paths."""
-    waiting = work.state.path_claims.waiting
+    waiting = context.state.path_claims.waiting
     for attempt, request in list(waiting.items()):
         del waiting[attempt]  # `claim_paths` puts it back if it has to wait longer.
-        current = work.state.current(attempt)
+        current = context.state.current(attempt)
         if current is None:
             continue
         _, _, item, _ = current
         if item.state != "launching":  # The attempt was stopped while it waited.
             continue
 
-        if message := claim_paths(work, request):
-            work.emit(ev.AttemptStopping(attempt, Cause("error", message), grace_ms=0))  # No program has started.
+        if message := claim_paths(context, request):
+            context.emit(ev.AttemptStopping(attempt, Cause("error", message), grace_ms=0))  # No program has started.
         elif attempt not in waiting:
-            work.effect(request)
+            context.effect(request)
 
 
-def _is_leaving(work: StepContext, attempt: AttemptId) -> bool:
+def _is_leaving(context: StepContext, attempt: AttemptId) -> bool:
     """Return whether the attempt has ended or is being cancelled, so that its paths will soon be free."""
-    current = work.state.current(attempt)
+    current = context.state.current(attempt)
     if current is None:
         return True  # It has ended in this step, and is about to release its paths.
     live, _, _, running = current

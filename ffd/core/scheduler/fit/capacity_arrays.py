@@ -39,10 +39,10 @@ class CapacityArrays:
         "whole",
     )
 
-    def __init__(self, space: ClusterCapacity) -> None:
-        count = len(space.order)
-        max_gpus = max((node_capacity.node.gpu_count for node_capacity in space.order), default=0)
-        self._capacity, self._synced_count = space, -1
+    def __init__(self, capacity: ClusterCapacity) -> None:
+        count = len(capacity.order)
+        max_gpus = max((node_capacity.node.gpu_count for node_capacity in capacity.order), default=0)
+        self._capacity, self._synced_count = capacity, -1
         self.slots, self.cpu, self.memory, self.disk, self.whole, self.gpu_slots, self.others = (
             np.zeros(count, np.int64) for _ in range(7)
         )  # `others` counts the GPUs used by external workloads.
@@ -53,14 +53,15 @@ class CapacityArrays:
         self.gpu_versions = [-1] * count
         self.closed = np.zeros(count, bool)
         self.mig: dict[str, Ints] = {}  # profile -> free slices
-        self.has_gpus = np.array([node_capacity.has_gpus for node_capacity in space.order], bool)
+        self.has_gpus = np.array([node_capacity.has_gpus for node_capacity in capacity.order], bool)
         kind_ids: dict[tuple[object, ...], int] = {}
         self.kinds = np.array(
-            [kind_ids.setdefault(node_capacity.kind, len(kind_ids)) for node_capacity in space.order], np.int64
+            [kind_ids.setdefault(node_capacity.kind, len(kind_ids)) for node_capacity in capacity.order], np.int64
         )
         self.kind_of: list[int] = self.kinds.tolist()
         first = {
-            kind: node_capacity.node for kind, node_capacity in zip(self.kind_of[::-1], space.order[::-1], strict=True)
+            kind: node_capacity.node
+            for kind, node_capacity in zip(self.kind_of[::-1], capacity.order[::-1], strict=True)
         }
         # One representative node for each distinct `NodeCapacity.kind`.
         self.kind_nodes: list[Node] = [first[kind] for kind in range(len(kind_ids))]
@@ -124,17 +125,17 @@ class CapacityArrays:
                     self.mig[profile] = np.zeros(len(self._capacity.order), np.int64)
                 self.mig[profile][node_capacity.index] = node_capacity.free_slices_count(profile)
 
-    def fit_counts(self, ask: Resources, at: Ints | slice) -> Ints:
+    def fit_counts(self, request: Resources, at: Ints | slice) -> Ints:
         """Return how many more replicas fit on the nodes with the indices `at`, ignoring constraints such as labels."""
-        counts = self._fit_counts_ignoring_gpus(ask, self.slots[at].copy(), at)
-        if ask.gpu_count and ask.gpu_millis == WHOLE_MILLIS:
-            np.minimum(counts, self.whole[at] // ask.gpu_count, out=counts)
-        elif ask.gpu_count:
-            parts = (np.maximum(self.gpu_millis[at], 0) // ask.gpu_millis).sum(axis=1)
-            np.minimum(counts, parts - self.others[at] * (WHOLE_MILLIS // ask.gpu_millis), out=counts)
-        if ask.mig_count:
-            slices = self.mig.get(ask.mig_profile)
-            counts[:] = 0 if slices is None else np.minimum(counts, slices[at] // ask.mig_count)
+        counts = self._fit_counts_ignoring_gpus(request, self.slots[at].copy(), at)
+        if request.gpu_count and request.gpu_millis == WHOLE_MILLIS:
+            np.minimum(counts, self.whole[at] // request.gpu_count, out=counts)
+        elif request.gpu_count:
+            parts = (np.maximum(self.gpu_millis[at], 0) // request.gpu_millis).sum(axis=1)
+            np.minimum(counts, parts - self.others[at] * (WHOLE_MILLIS // request.gpu_millis), out=counts)
+        if request.mig_count:
+            slices = self.mig.get(request.mig_profile)
+            counts[:] = 0 if slices is None else np.minimum(counts, slices[at] // request.mig_count)
         counts[self.closed[at]] = 0
         return np.maximum(counts, 0, out=counts)
 
@@ -160,18 +161,20 @@ class CapacityArrays:
                 np.minimum(slots, self.extended[label][indices], out=slots)
         return slots
 
-    def non_gpu_bottlenecks(self, ask: Resources) -> Ints:
+    def non_gpu_bottlenecks(self, request: Resources) -> Ints:
         """Return the indices of the nodes on which a resource other than GPUs limits this request.
 
         For example, a node has enough GPUs for 8 replicas but enough free memory for only 3. The check covers CPU,
         memory, disk, RDMA devices, extended resources and the limit on replicas (slots). Slots occupied by GPU replicas
         count as free.
         """
-        counts = self._fit_counts_ignoring_gpus(ask, self.slots + self.gpu_slots, slice(None))
-        return np.flatnonzero(counts < self.fit_counts_when_empty(ask))
+        counts = self._fit_counts_ignoring_gpus(request, self.slots + self.gpu_slots, slice(None))
+        return np.flatnonzero(counts < self.fit_counts_when_empty(request))
 
-    def fit_counts_when_empty(self, ask: Resources) -> Ints:
+    def fit_counts_when_empty(self, request: Resources) -> Ints:
         """Return how many replicas would fit on each node if it were empty, ignoring constraints such as labels."""
-        by_kind = np.array([NodeCapacity(without_others(node)).fit_count(ask) for node in self.kind_nodes], np.int64)
+        by_kind = np.array(
+            [NodeCapacity(without_others(node)).fit_count(request) for node in self.kind_nodes], np.int64
+        )
         counts: Ints = by_kind[self.kinds]
         return counts

@@ -22,7 +22,7 @@ from ffd.core.model import Node
 from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Entry
 from ffd.core.quota.admission import permanent_quota_block, spent_budget
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.role_request import RoleRequest, ask_of, parts_of
+from ffd.core.role_request import RoleRequest, parts_of, task_request
 from ffd.core.scheduler.fit.fit_index import fit_index_of
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.fit.role_feasibility import impossible_reason, no_host_text
@@ -39,9 +39,11 @@ _MAX_CHECKED_GANGS = 20  # tasks with gang roles per submission
 
 def unschedulable_reason(state: State, tenant: Tenant, task: Task, *, ignores_budget: bool = False) -> str:
     """Explain why a budget, quota or the nodes would keep the task from starting on an idle cluster, or return ""."""
-    if not ignores_budget and (spent := spent_budget(tenant, ask_of(task))) is not None:
+    if not ignores_budget and (spent := spent_budget(tenant, task_request(task))) is not None:
         return spent.text()
-    block = permanent_quota_block(state.tenancy, tenant, ask_of(task), task.gang.min_replicas or task.gang.replicas)
+    block = permanent_quota_block(
+        state.tenancy, tenant, task_request(task), task.gang.min_replicas or task.gang.replicas
+    )
     return block.text() if block is not None else infeasible_reason(state, task)
 
 
@@ -61,18 +63,18 @@ def infeasible_reason(state: State, task: Task) -> str:
     """
     if state.capacity.batch_pools:
         return no_pool_reason(state.capacity, task)
-    if type(ask_of(task)) is RoleRequest:
+    if type(task_request(task)) is RoleRequest:
         return _reason_with_all_nodes(state, task)
     return "" if needs_new_nodes(state, task) else _cached_reason(state, task, (task.resources, task.gang), ())
 
 
 def needs_new_nodes(state: State, task: Task) -> bool:
     """Return whether the task can run only after a node pool has grown or spare nodes have joined."""
-    ask, gang = task.resources, task.gang
-    if type(ask_of(task)) is RoleRequest or state.capacity.batch_pools:
-        return bool(_cached_reason(state, task, (ask, gang), ())) and not infeasible_reason(state, task)
-    fits = pool_fits(state.capacity, ask, gang, gang.min_replicas or gang.replicas)
-    if not (fits or state.capacity.spare_nodes) or not _cached_reason(state, task, (ask, gang), ()):
+    request, gang = task.resources, task.gang
+    if type(task_request(task)) is RoleRequest or state.capacity.batch_pools:
+        return bool(_cached_reason(state, task, (request, gang), ())) and not infeasible_reason(state, task)
+    fits = pool_fits(state.capacity, request, gang, gang.min_replicas or gang.replicas)
+    if not (fits or state.capacity.spare_nodes) or not _cached_reason(state, task, (request, gang), ()):
         return False
     return bool(fits) or _fits_with_spare_nodes(state, task)
 
@@ -145,23 +147,27 @@ def _is_conditional(spec: Spec, task: Task) -> bool:
 
 def _fits_with_spare_nodes(state: State, task: Task) -> bool:
     """Return whether the task would fit on the empty cluster once all spare nodes have joined."""
-    capacity, ask, gang = state.capacity, task.resources, task.gang
-    key = ("spare", ask, gang)
+    capacity, request, gang = state.capacity, task.resources, task.gang
+    key = ("spare", request, gang)
     if key not in capacity.feasibility_cache:
         absent = tuple(node for node in capacity.spare_nodes if node.name not in capacity.nodes)
-        places = find_places(capacity.emptied().with_extra_nodes(absent), ask, gang, gang.min_replicas or gang.replicas)
+        places = find_places(
+            capacity.emptied().with_extra_nodes(absent), request, gang, gang.min_replicas or gang.replicas
+        )
         capacity.feasibility_cache[key] = "too large" if places is None else ""
     return not capacity.feasibility_cache[key]
 
 
 def gpu_problems_for(state: State, task: Task) -> str:
     """Describe the problems that withhold GPUs which the task could otherwise use, or return ""."""
-    asks = [ask for ask, _ in parts_of(ask_of(task), 1) if ask.has_gpus]
+    requests = [request for request, _ in parts_of(task_request(task), 1) if request.has_gpus]
     texts = []
-    for node in state.capacity.faulty if asks else ():
+    for node in state.capacity.faulty if requests else ():
         if has_undetected_gpus(node):
             texts.append(f"on {node.name}, {node.gpu_problem}")
-        elif any(not unmet_constraint(without_others(node), ask) for ask in asks) and (text := blocking_text(node)):
+        elif any(not unmet_constraint(without_others(node), request) for request in requests) and (
+            text := blocking_text(node)
+        ):
             texts.append(f"on {node.name}, {text}")
     return some(texts) if texts else ""
 
@@ -169,7 +175,7 @@ def gpu_problems_for(state: State, task: Task) -> str:
 def missing_gpus_reason(state: State, task: Task) -> str:
     """Describe the lost or undetected GPUs if the task cannot run without more GPUs, or return ""."""
     capacity = state.capacity
-    if not capacity.faulty or not ask_of(task).has_gpus:
+    if not capacity.faulty or not task_request(task).has_gpus:
         return ""
     if infeasible_reason(state, task):  # Only GPUs that are not in the inventory could change that.
         return gpu_problems_for(state, task) if any(map(has_undetected_gpus, capacity.faulty)) else ""
@@ -179,7 +185,7 @@ def missing_gpus_reason(state: State, task: Task) -> str:
         with empty.trial():
             for node in capacity.faulty:
                 empty.adjust_gpus(node.name, node.lost_gpus, -1)
-            places = find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas)
+            places = find_places(empty, task_request(task), task.gang, task.gang.min_replicas or task.gang.replicas)
         capacity.feasibility_cache[key] = gpu_problems_for(state, task) if places is None else ""
     return capacity.feasibility_cache[key]
 
@@ -187,7 +193,7 @@ def missing_gpus_reason(state: State, task: Task) -> str:
 def infeasible_reason_on_open_nodes(state: State, task: Task) -> str:
     """Explain why the task would not fit on the currently schedulable nodes even if they were empty, or return ""."""
     capacity = state.capacity
-    tolerate = [taint for request, _ in parts_of(ask_of(task), 1) for taint in request.tolerate]
+    tolerate = [taint for request, _ in parts_of(task_request(task), 1) for taint in request.tolerate]
     closed = tuple(name for name in capacity.closed if name in capacity.nodes)
     closed += tuple(
         node_capacity.node.name for node_capacity in capacity.unhealthy if condition_text(node_capacity.node, tolerate)
@@ -253,29 +259,29 @@ def missing_label_text(state: State, gang: Gang, nodes: list[Node], adjective: s
     return names and f"{adjective} nodes without a topology label for {topology} are separate domains: {names}"
 
 
-def unfit_counts(state: State, ask: Resources) -> dict[str, int]:
+def unfit_counts(state: State, request: Resources) -> dict[str, int]:
     """Count the nodes that could not host a replica even when empty, grouped by reason.
 
     A status such as `is cordoned` is given as the reason only if the node otherwise matches the request.
     """
     capacity = state.capacity
     arrays = fit_index_of(capacity).arrays
-    without_labels = msgspec.structs.replace(ask, node_labels=())
+    without_labels = msgspec.structs.replace(request, node_labels=())
     by_kind = [mismatch_reason(node, without_labels) for node in arrays.kind_nodes]
     sizes = np.bincount(arrays.kinds, minlength=len(by_kind)).tolist() if by_kind else []
     counts: dict[str, int] = {}
     for reason, size in zip(by_kind, sizes, strict=True):
         if reason:
             counts[reason] = counts.get(reason, 0) + size
-    if ask.node_labels:
+    if request.node_labels:
         for node_capacity in capacity.order:
             node = node_capacity.node
-            if any(node.labels.get(key) != value for key, value in ask.node_labels):
-                reason = mismatch_reason(node, ask)  # It tests the labels first.
+            if any(node.labels.get(key) != value for key, value in request.node_labels):
+                reason = mismatch_reason(node, request)  # It tests the labels first.
                 counts[reason] = counts.get(reason, 0) + 1
     for name in capacity.closed:
         closed_node = capacity.nodes.get(name)
-        if closed_node is not None and not mismatch_reason(closed_node.node, ask):
+        if closed_node is not None and not mismatch_reason(closed_node.node, request):
             status = _closed_status(state, closed_node)
             counts[status] = counts.get(status, 0) + 1
     return dict(sorted(counts.items()))
@@ -296,15 +302,15 @@ def _closed_status(state: State, node_capacity: NodeCapacity) -> str:
     return "is quarantined" if mark.quarantine == "closed" else "is resting"
 
 
-def closed_hosts(state: State, ask: Resources) -> list[str]:
+def closed_hosts(state: State, request: Resources) -> list[str]:
     """List the unschedulable nodes that could otherwise host a replica, and say why each is unschedulable."""
     nodes, closed = state.capacity.nodes, dict(state.capacity.closed)
     for node_capacity in state.capacity.unhealthy:
-        condition = condition_text(node_capacity.node, ask.tolerate)
+        condition = condition_text(node_capacity.node, request.tolerate)
         if condition:
             closed.setdefault(node_capacity.node.name, condition)
     return [
         f"{name} {reason}"
         for name, reason in closed.items()
-        if name in nodes and could_host(without_others(nodes[name].node), ask)
+        if name in nodes and could_host(without_others(nodes[name].node), request)
     ]

@@ -54,24 +54,24 @@ class FitVectors:
         "_scorer",
         "_stamp",
         "_synced_count",
-        "ask",
         "capacity",
         "cluster",
         "fit_counts",
         "histogram",
         "hosts",
+        "request",
         "score",
         "total",
         "used_at",
     )
 
     def __init__(
-        self, space: ClusterCapacity, mirror: CapacityArrays, scorer: Scorer, ask: Resources, models: Choice
+        self, capacity: ClusterCapacity, mirror: CapacityArrays, scorer: Scorer, request: Resources, models: Choice
     ) -> None:
-        self.cluster, self.ask = space, ask
+        self.cluster, self.request = capacity, request
         self._arrays, self._scorer = mirror, scorer
-        self.hosts = _hosts(space, mirror, ask, models)
-        count = len(space.order)
+        self.hosts = _hosts(capacity, mirror, request, models)
+        count = len(capacity.order)
         self.fit_counts: Ints = np.zeros(count, np.int64)
         self.score: NDArray[np.float64] = np.full(count, -np.inf)
         self.total = 0
@@ -80,7 +80,7 @@ class FitVectors:
         self._synced_count = -1  # `ClusterCapacity.change_count` at the last sync
         self._stamp = -1  # `Scorer.stamp` at the last sync
         self._domains: dict[str, Ints] = {}  # topology level -> replicas that fit in each domain
-        self.capacity: Ints = mirror.fit_counts_when_empty(ask) * self.hosts
+        self.capacity: Ints = mirror.fit_counts_when_empty(request) * self.hosts
         self.histogram: list[int] = []
 
     def sync(self) -> None:
@@ -105,7 +105,7 @@ class FitVectors:
 
     def _update_all(self) -> None:
         self._arrays.sync()
-        self.fit_counts = self._arrays.fit_counts(self.ask, slice(None))
+        self.fit_counts = self._arrays.fit_counts(self.request, slice(None))
         self.fit_counts[~self.hosts] = 0
         self.total = int(self.fit_counts.sum())
         self._update_histogram()
@@ -115,7 +115,7 @@ class FitVectors:
 
     def _update_nodes(self, indices: Ints) -> None:
         self._arrays.sync()
-        counts = self._arrays.fit_counts(self.ask, indices)
+        counts = self._arrays.fit_counts(self.request, indices)
         counts[~self.hosts[indices]] = 0
         before = self.fit_counts[indices]
         delta = counts - before
@@ -132,11 +132,11 @@ class FitVectors:
 
     def _score_nodes(self, indices: Ints) -> None:
         if indices.size:
-            self.score[indices] = self._scorer.scores(self.ask, indices)
+            self.score[indices] = self._scorer.scores(self.request, indices)
 
     def _update_node(self, index: int) -> None:
         node_capacity = self.cluster.order[index]
-        count = node_capacity.fit_count(self.ask) if self.hosts[index] else 0
+        count = node_capacity.fit_count(self.request) if self.hosts[index] else 0
         before = int(self.fit_counts[index])
         delta = count - before
         if delta:
@@ -146,7 +146,7 @@ class FitVectors:
             self.histogram[count] += 1
             for level_name, sums in self._domains.items():
                 sums[self.cluster.topology.level(level_name).ids[index]] += delta
-        self._set_score(index, self._scorer.score(node_capacity, self.ask) if count else -inf)
+        self._set_score(index, self._scorer.score(node_capacity, self.request) if count else -inf)
 
     def _set_score(self, index: int, score: float) -> None:
         """Set a node's score, and keep track of which node has the highest score.
@@ -182,7 +182,7 @@ class FitVectors:
 
     def places(self, index: int, replicas: int) -> Sequence[Place]:
         """Return placements for `replicas` replicas on one node, using the best-scoring GPUs."""
-        return assign(self.cluster.order[index], self.ask, replicas, self._scorer.shared)
+        return assign(self.cluster.order[index], self.request, replicas, self._scorer.shared)
 
 
 def _hosts(capacity: ClusterCapacity, arrays: CapacityArrays, request: Resources, models: Choice) -> NDArray[np.bool_]:
@@ -212,61 +212,63 @@ class FitIndex:
 
     __slots__ = ("_capacity", "_clock", "_max_replicas", "_vectors", "arrays", "groups", "scorer")
 
-    def __init__(self, space: ClusterCapacity) -> None:
-        self._capacity = space
-        self.arrays = CapacityArrays(space)
-        self.scorer = scorer_of(space, self.arrays)
+    def __init__(self, capacity: ClusterCapacity) -> None:
+        self._capacity = capacity
+        self.arrays = CapacityArrays(capacity)
+        self.scorer = scorer_of(capacity, self.arrays)
         self.groups = NodeGroups(self.arrays.kind_nodes)
         self._vectors: dict[tuple[Resources, Choice], FitVectors] = {}
         self._clock = 0  # lookup counter for LRU eviction
         self._max_replicas: dict[Resources, int] = {}
 
-    def vectors(self, ask: Resources, models: Choice) -> FitVectors:
+    def vectors(self, request: Resources, models: Choice) -> FitVectors:
         """Return up-to-date fit counts and node scores for a request, creating them on first use."""
-        vectors = self._vectors.get((ask, models))
+        vectors = self._vectors.get((request, models))
         if vectors is None:
             if len(self._vectors) >= MAX_CACHED_REQUESTS:
                 del self._vectors[min(self._vectors, key=lambda key: self._vectors[key].used_at)]
-            vectors = self._vectors[ask, models] = FitVectors(self._capacity, self.arrays, self.scorer, ask, models)
+            vectors = self._vectors[request, models] = FitVectors(
+                self._capacity, self.arrays, self.scorer, request, models
+            )
         self._clock += 1
         vectors.used_at = self._clock
         vectors.sync()
         return vectors
 
-    def _max_replicas_per_node(self, ask: Resources) -> int:
+    def _max_replicas_per_node(self, request: Resources) -> int:
         """Return the most replicas of a request that any one empty node could host."""
-        count = self._max_replicas.get(ask)
+        count = self._max_replicas.get(request)
         if count is None:
             if len(self._max_replicas) >= MAX_CACHED_REQUESTS:
                 self._max_replicas.clear()
-            counts = self.arrays.fit_counts_when_empty(ask) * _hosts(self._capacity, self.arrays, ask, None)
-            count = self._max_replicas[ask] = int(counts.max(initial=0))
+            counts = self.arrays.fit_counts_when_empty(request) * _hosts(self._capacity, self.arrays, request, None)
+            count = self._max_replicas[request] = int(counts.max(initial=0))
         return count
 
 
-def fit_index_of(space: ClusterCapacity) -> FitIndex:
+def fit_index_of(capacity: ClusterCapacity) -> FitIndex:
     """Return the cluster's cache of node scores and replica counts (`FitIndex`), creating it on first use."""
-    fit_index = space.memo
+    fit_index = capacity.memo
     if fit_index is None:
-        fit_index = space.memo = FitIndex(space)
+        fit_index = capacity.memo = FitIndex(capacity)
     assert isinstance(fit_index, FitIndex)
     return fit_index
 
 
-def non_gpu_bottleneck_nodes(space: ClusterCapacity, ask: Resources) -> frozenset[str]:
+def non_gpu_bottleneck_nodes(capacity: ClusterCapacity, request: Resources) -> frozenset[str]:
     """Return the names of the nodes on which this GPU request is limited by another resource, such as CPU or memory."""
-    arrays = fit_index_of(space).arrays
+    arrays = fit_index_of(capacity).arrays
     arrays.sync()
-    return frozenset(space.order[index].node.name for index in arrays.non_gpu_bottlenecks(ask).tolist())
+    return frozenset(capacity.order[index].node.name for index in arrays.non_gpu_bottlenecks(request).tolist())
 
 
-def has_non_gpu_bottleneck(space: ClusterCapacity, ask: Resources) -> bool:
+def has_non_gpu_bottleneck(capacity: ClusterCapacity, request: Resources) -> bool:
     """Return whether this GPU request is limited on any node by another resource, such as CPU or memory.
 
     The answer for a gang with unequal roles is always yes, because its replicas also compete with each other.
     """
-    if type(ask) is RoleRequest:
+    if type(request) is RoleRequest:
         return True
-    arrays = fit_index_of(space).arrays
+    arrays = fit_index_of(capacity).arrays
     arrays.sync()
-    return bool(arrays.non_gpu_bottlenecks(ask).size)
+    return bool(arrays.non_gpu_bottlenecks(request).size)

@@ -111,26 +111,26 @@ class Fragments:
         after = remaining >= self._millis
         return counts - before + after, sums - before * free[:, None] + after * remaining
 
-    def gain(self, kind: int, met: int, met_after: int, free: Ints, ask: Resources) -> float:
+    def gain(self, kind: int, met: int, met_after: int, free: Ints, request: Resources) -> float:
         """Return how much placing a replica would reduce a node's GPU fragmentation.
 
         A request for part of a GPU is assumed to use the GPU that gives the largest reduction.
         """
-        if ask.gpu_count and ask.gpu_millis < WHOLE_MILLIS:
-            return float(self.gpu_gains(kind, met, met_after, free, ask).max())
-        taken = ask.gpu_count * WHOLE_MILLIS
+        if request.gpu_count and request.gpu_millis < WHOLE_MILLIS:
+            return float(self.gpu_gains(kind, met, met_after, free, request).max())
+        taken = request.gpu_count * WHOLE_MILLIS
         counts, sums = self.usable_gpus(free[None, :])
         before = self.usable_millis(self._shares[kind, met], counts, sums)
-        after = self.usable_millis(self._shares[kind, met_after], counts - ask.gpu_count, sums - taken)
+        after = self.usable_millis(self._shares[kind, met_after], counts - request.gpu_count, sums - taken)
         return float((after - before)[0]) + taken
 
-    def gpu_gains(self, kind: int, met: int, met_after: int, free: Ints, ask: Resources) -> Floats:
+    def gpu_gains(self, kind: int, met: int, met_after: int, free: Ints, request: Resources) -> Floats:
         """Return, for each GPU of one node, how much placing a fractional request there would reduce fragmentation.
 
         The value is -inf for a GPU on which the request does not fit.
         """
         counts, sums = self.usable_gpus(free[None, :])
         before = self.usable_millis(self._shares[kind, met], counts, sums)
-        after = self.after_shared(counts, sums, free, ask.gpu_millis)
-        gains = self.usable_millis(self._shares[kind, met_after], *after) - before + ask.gpu_millis
-        return np.where(free >= ask.gpu_millis, gains, -np.inf)
+        after = self.after_shared(counts, sums, free, request.gpu_millis)
+        gains = self.usable_millis(self._shares[kind, met_after], *after) - before + request.gpu_millis
+        return np.where(free >= request.gpu_millis, gains, -np.inf)

@@ -51,27 +51,27 @@ class NodeGroups:
     def share_network(self, kinds: Sequence[int]) -> bool:
         return len({self._nodes[kind].rdma_network for kind in kinds} - {""}) < 2
 
-    def accepted(self, ask: Resources, models: Models) -> list[Choice]:
+    def accepted(self, request: Resources, models: Models) -> list[Choice]:
         """Return the nodes for each GPU name in the request, in its order, within the `models` that quotas allow."""
-        if not ask.gpu_types or not ask.has_gpus:
+        if not request.gpu_types or not request.has_gpus:
             return [models]
         if not self._has_products:
-            return [(name,) for name in ask.gpu_types if models is None or name in models]
-        key = (ask.gpu_types, models)
+            return [(name,) for name in request.gpu_types if models is None or name in models]
+        key = (request.gpu_types, models)
         if key not in self._accepted:
             if len(self._accepted) >= MAX_CACHED_REQUESTS:
                 self._accepted.clear()
-            self._accepted[key] = [self._simplest(kinds) for kinds in self._scopes(ask, models) if kinds]
+            self._accepted[key] = [self._simplest(kinds) for kinds in self._scopes(request, models) if kinds]
         return self._accepted[key]
 
-    def tiers(self, ask: Resources, models: Models) -> list[list[Choice]]:
+    def tiers(self, request: Resources, models: Models) -> list[list[Choice]]:
         """Return the groups of each tier in order of preference. A tier is omitted if it equals the next one."""
-        key = (ask.gpu_types, ask.has_gpus, ask.rdma, models)
+        key = (request.gpu_types, request.has_gpus, request.rdma, models)
         tiers = self._tiers.get(key)
         if tiers is None:
             if len(self._tiers) >= MAX_CACHED_REQUESTS:
                 self._tiers.clear()
-            tiers = self._tiers[key] = self._build_tiers(ask, models)
+            tiers = self._tiers[key] = self._build_tiers(request, models)
         return tiers
 
     def models_in(self, choice: Choice) -> set[str]:
@@ -80,29 +80,31 @@ class NodeGroups:
             return set(choice)
         return {self._nodes[kind].gpu_type for kind in (self._with_gpus if choice is None else choice)}
 
-    def _build_tiers(self, ask: Resources, models: Models) -> list[list[Choice]]:
-        scopes = self._scopes(ask, models)
+    def _build_tiers(self, request: Resources, models: Models) -> list[list[Choice]]:
+        scopes = self._scopes(request, models)
         tiers = [scopes]
-        if ask.has_gpus:
+        if request.has_gpus:
             variants = _split(scopes, lambda kind: self.variants[kind])
             known = [kinds for kinds in variants if self.is_known[kinds[0]]]
             tiers = [known, variants, _split(scopes, lambda kind: (self._nodes[kind].gpu_type,)), scopes]
-        whole = {} if ask.gpu_types else {tuple(scopes[0]): models}  # This shares the fit vectors of a single replica.
+        whole = (
+            {} if request.gpu_types else {tuple(scopes[0]): models}
+        )  # This shares the fit vectors of a single replica.
         choices: list[list[Choice]] = []
         for tier in tiers:
-            groups = [part for kinds in tier for part in (self._by_network(kinds) if ask.rdma else [kinds])]
+            groups = [part for kinds in tier for part in (self._by_network(kinds) if request.rdma else [kinds])]
             distinct = dict.fromkeys(tuple(kinds) for kinds in groups if kinds or kinds is scopes[0])
-            named = [whole[kinds] if kinds in whole else self._simplest(kinds, ask.has_gpus) for kinds in distinct]
+            named = [whole[kinds] if kinds in whole else self._simplest(kinds, request.has_gpus) for kinds in distinct]
             if named not in choices[-1:]:
                 choices.append(named)
         return choices
 
-    def _scopes(self, ask: Resources, models: Models) -> list[list[int]]:
+    def _scopes(self, request: Resources, models: Models) -> list[list[int]]:
         """Return the kinds of node for each GPU name in the request, or one list if it has no names."""
-        if not ask.has_gpus:
+        if not request.has_gpus:
             return [list(range(len(self._nodes)))]
         allowed = [kind for kind in self._with_gpus if models is None or self._nodes[kind].gpu_type in models]
-        by_name = [[kind for kind in allowed if matches_any(self._nodes[kind], (name,))] for name in ask.gpu_types]
+        by_name = [[kind for kind in allowed if matches_any(self._nodes[kind], (name,))] for name in request.gpu_types]
         return by_name or [allowed]
 
     def _by_network(self, kinds: list[int]) -> list[list[int]]:

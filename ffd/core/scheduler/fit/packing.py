@@ -17,32 +17,32 @@ Counts = list[tuple[int, int]]  # (node index, number of replicas)
 
 
 def model_choices(
-    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
+    capacity: ClusterCapacity, request: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
 ) -> list[Choice]:
     """Return the alternative sets of nodes for a gang, in order of preference. All replicas use the same set.
 
     The GPUs in each set are as equal as the gang's size allows (see `node_groups`).
     """
-    fit_index = fit_index_of(space)
+    fit_index = fit_index_of(capacity)
     if replicas == 1 or fit_index.groups.is_uniform:
-        return fit_index.groups.accepted(ask, models)
-    return best_tier(space, ask, gang, replicas, domains, models)
+        return fit_index.groups.accepted(request, models)
+    return best_tier(capacity, request, gang, replicas, domains, models)
 
 
 def best_tier(
-    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
+    capacity: ClusterCapacity, request: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
 ) -> list[Choice]:
     """Return the groups of the first tier that could hold the replicas on an empty cluster.
 
     The tier of an elastic gang is that of its minimum size, so the gang shrinks instead of mixing GPUs. If no group of
     that tier could hold all `replicas`, return those that could hold the minimum.
     """
-    fit_index = fit_index_of(space)
-    tiers = fit_index.groups.tiers(ask, models)
+    fit_index = fit_index_of(capacity)
+    tiers = fit_index.groups.tiers(request, models)
     sizes = (replicas, gang.min_replicas) if 0 < gang.min_replicas < replicas else (replicas,)
     for tier in tiers[:-1]:
         for size in sizes:
-            choices = [each for each in tier if _fits_when_empty(fit_index.vectors(ask, each), gang, size, domains)]
+            choices = [each for each in tier if _fits_when_empty(fit_index.vectors(request, each), gang, size, domains)]
             if choices:
                 return choices
     return tiers[-1]

@@ -21,8 +21,8 @@ and modifies only the caches in `fit_index`. See `role_placement` for gangs whos
 
 The functions share these arguments:
 
-    space      the cluster's nodes and their free capacity
-    ask        the resources of each replica, or a `RoleRequest` if the gang's roles need different resources
+    capacity   the cluster's nodes and their free capacity
+    request    the resources of each replica, or a `RoleRequest` if the gang's roles need different resources
     replicas   the size to try, which can be below `gang.replicas` for an elastic gang
     domains    the allowed topology domains, such as the rack of a task that the gang must run near; empty allows all
     models     the GPU models for which the gang has quota; None allows all
@@ -57,8 +57,8 @@ from ffd.core.spec import Gang, Resources
 
 
 def find_places(
-    space: ClusterCapacity,
-    ask: Resources,
+    capacity: ClusterCapacity,
+    request: Resources,
     gang: Gang,
     replicas: int,
     domains: frozenset[str] = frozenset(),
@@ -69,41 +69,41 @@ def find_places(
     For a task that accepts `[H100, A100]`, try the nodes with H100s and then those with A100s. If the chosen nodes turn
     out to differ in their GPUs or RDMA networks, search again among nodes that match each other.
     """
-    if _needs_role_placement(space, ask, gang, replicas, domains, models):
-        with PlacingRoles(space):
-            return RolePlacement(space, ask, gang, domains, models).find()
+    if _needs_role_placement(capacity, request, gang, replicas, domains, models):
+        with PlacingRoles(capacity):
+            return RolePlacement(capacity, request, gang, domains, models).find()
 
-    fit_index = fit_index_of(space)
+    fit_index = fit_index_of(capacity)
     # A task that names no GPU model has a single set: all nodes that `models` allows.
-    node_sets = fit_index.groups.accepted(ask, models) if ask.gpu_types else (models,)
+    node_sets = fit_index.groups.accepted(request, models) if request.gpu_types else (models,)
     for node_set in node_sets:
-        places = _place(fit_index.vectors(ask, node_set), gang, replicas, domains)
+        places = _place(fit_index.vectors(request, node_set), gang, replicas, domains)
         if places is None:
             continue
         cannot_mix_hardware = replicas == 1 or fit_index.groups.is_uniform
-        if cannot_mix_hardware or _is_uniform(space, ask, places):
+        if cannot_mix_hardware or _is_uniform(capacity, request, places):
             return places
-        places = _improve_mixed_placement(space, ask, gang, replicas, domains, models, places, node_set)
+        places = _improve_mixed_placement(capacity, request, gang, replicas, domains, models, places, node_set)
         if places is not None:
             return places
     return None
 
 
 def _needs_role_placement(
-    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
+    capacity: ClusterCapacity, request: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
 ) -> bool:
     """Return whether a gang's roles must be placed one by one, instead of as interchangeable replicas."""
-    if type(ask) is RoleRequest:
+    if type(request) is RoleRequest:
         return True
     if not gang.roles or replicas != gang.replicas:  # Placement by role always places the whole gang.
         return False
     # The roles request the same resources. If no GPU model could hold them all, each role may get its own model.
-    return is_placed_by_role(space, ask, gang, domains, models)
+    return is_placed_by_role(capacity, request, gang, domains, models)
 
 
 def _improve_mixed_placement(
-    space: ClusterCapacity,
-    ask: Resources,
+    capacity: ClusterCapacity,
+    request: Resources,
     gang: Gang,
     replicas: int,
     domains: frozenset[str],
@@ -118,31 +118,31 @@ def _improve_mixed_placement(
 
     `searched_node_set` is the set of nodes in which `mixed_places` was found.
     """
-    fit_index = fit_index_of(space)
-    for node_set in model_choices(space, ask, gang, replicas, domains, models):
+    fit_index = fit_index_of(capacity)
+    for node_set in model_choices(capacity, request, gang, replicas, domains, models):
         if node_set == searched_node_set:
             return mixed_places  # The mix is acceptable, and a second search would find the same places.
-        places = _place(fit_index.vectors(ask, node_set), gang, replicas, domains)
+        places = _place(fit_index.vectors(request, node_set), gang, replicas, domains)
         if places is not None:
             return places
     return None
 
 
-def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...]) -> bool:
+def _is_uniform(capacity: ClusterCapacity, request: Resources, places: tuple[Place, ...]) -> bool:
     """Return whether the nodes in `places` are alike enough to run one gang.
 
     They need equal GPUs if the gang uses GPUs, and a common RDMA network if it uses RDMA. Nodes that report the same
     hardware form a *kind*. GPUs of an unknown model may differ even within a kind.
     """
-    fit_index = fit_index_of(space)
+    fit_index = fit_index_of(capacity)
     groups = fit_index.groups
     kind_of = fit_index.arrays.kind_of
-    node_kinds = list({kind_of[space.nodes[place.node].index] for place in places})
+    node_kinds = list({kind_of[capacity.nodes[place.node].index] for place in places})
     if len(node_kinds) == 1 and groups.is_known[node_kinds[0]]:
         return True
 
-    has_equal_gpus = not ask.has_gpus or groups.are_equal(node_kinds)
-    if has_equal_gpus and (not ask.rdma or groups.share_network(node_kinds)):
+    has_equal_gpus = not request.has_gpus or groups.are_equal(node_kinds)
+    if has_equal_gpus and (not request.rdma or groups.share_network(node_kinds)):
         return True
 
     # Even unknown hardware is uniform if the whole gang is on one node.
@@ -150,31 +150,35 @@ def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...
 
 
 def is_needless_mix(
-    space: ClusterCapacity,
-    ask: Resources,
+    capacity: ClusterCapacity,
+    request: Resources,
     gang: Gang,
     places: tuple[Place, ...],
     domains: frozenset[str],
     models: Models,
 ) -> bool:
     """Return whether `places` mix hardware that `find_places` would no longer mix. Gangs with roles are not checked."""
-    fit_index = fit_index_of(space)
-    if gang.roles or fit_index.groups.is_uniform or _is_uniform(space, ask, places):
+    fit_index = fit_index_of(capacity)
+    if gang.roles or fit_index.groups.is_uniform or _is_uniform(capacity, request, places):
         return False
-    indices = [space.nodes[place.node].index for place in places]
-    choices = model_choices(space, ask, gang, len(places), domains, models)
-    return not any(fit_index.vectors(ask, node_set).capacity[indices].all() for node_set in choices)
+    indices = [capacity.nodes[place.node].index for place in places]
+    choices = model_choices(capacity, request, gang, len(places), domains, models)
+    return not any(fit_index.vectors(request, node_set).capacity[indices].all() for node_set in choices)
 
 
-def has_capacity(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:
+def has_capacity(capacity: ClusterCapacity, request: Resources, counts: Mapping[str, int]) -> bool:
     """Return whether equal replicas fit now, where `counts` maps each node name to its number of replicas."""
-    return all(name in space.nodes and space.nodes[name].fit_count(ask) >= count for name, count in counts.items())
+    return all(
+        name in capacity.nodes and capacity.nodes[name].fit_count(request) >= count for name, count in counts.items()
+    )
 
 
-def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> tuple[Place, ...]:
+def places_on(capacity: ClusterCapacity, request: Resources, counts: Mapping[str, int]) -> tuple[Place, ...]:
     """Return placements for `counts[node]` replicas on each node. The caller must check that they fit."""
-    shared = fit_index_of(space).scorer.shared
-    return tuple(place for name, count in counts.items() for place in assign(space.nodes[name], ask, count, shared))
+    shared = fit_index_of(capacity).scorer.shared
+    return tuple(
+        place for name, count in counts.items() for place in assign(capacity.nodes[name], request, count, shared)
+    )
 
 
 def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:

@@ -17,7 +17,7 @@ import numpy as np
 from ffd.core.cluster.capacity import ClusterCapacity, mismatch_reason
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.resources import MODEL_PREFIX, add_amounts, amount_text, amounts, capacity_of
-from ffd.core.role_request import RoleRequest, gang_ask
+from ffd.core.role_request import RoleRequest, gang_request
 from ffd.core.scheduler.fit.fit_index import fit_index_of
 from ffd.core.scheduler.fit.packing import ANY, COMPACT
 from ffd.core.scheduler.fit.placement import find_places
@@ -30,12 +30,12 @@ _WHERE = {ANY: "", COMPACT: " on whole nodes", SAME_NODE: " on one node"}
 
 def impossible_reason(empty: ClusterCapacity, gang: Gang) -> str:
     """Explain why a gang with roles cannot fit on the cluster `empty`. Return "" if it fits or if that is unknown."""
-    ask = gang_ask(Resources(), gang)
-    if type(ask) is RoleRequest:
-        placement = RolePlacement(empty, ask, gang, frozenset(), None)
+    request = gang_request(Resources(), gang)
+    if type(request) is RoleRequest:
+        placement = RolePlacement(empty, request, gang, frozenset(), None)
         places, is_conclusive = placement.find(), placement.is_conclusive
     else:
-        places, is_conclusive = find_places(empty, ask, gang, gang.replicas), True
+        places, is_conclusive = find_places(empty, request, gang, gang.replicas), True
     if places is not None:
         return ""
     topology = gang.topology if gang.topology_required else ANY
@@ -93,12 +93,12 @@ def no_host_text(empty: ClusterCapacity, request: Resources) -> str:
     return "; ".join(causes) or "there are no nodes"
 
 
-def fits_on_one_node(space: ClusterCapacity, ask: Resources, replicas: int) -> bool:
+def fits_on_one_node(capacity: ClusterCapacity, request: Resources, replicas: int) -> bool:
     """Return whether some node could hold a whole gang if it were empty."""
-    cache, key = space.feasibility_cache, (SAME_NODE, ask)
+    cache, key = capacity.feasibility_cache, (SAME_NODE, request)
     if key not in cache:
         if len(cache) >= MAX_CACHED_RESULTS:
             cache.clear()
-        places = find_places(space.emptied(), ask, Gang(replicas, topology=SAME_NODE), replicas)
+        places = find_places(capacity.emptied(), request, Gang(replicas, topology=SAME_NODE), replicas)
         cache[key] = "too large" if places is None else ""
     return not cache[key]

@@ -33,17 +33,23 @@ class RolePlacement:
     """One try to place a gang on the capacity that is free now. The arguments are those of `find_places`."""
 
     def __init__(
-        self, space: ClusterCapacity, ask: Resources, gang: Gang, domains: frozenset[str], models: Models
+        self, capacity: ClusterCapacity, request: Resources, gang: Gang, domains: frozenset[str], models: Models
     ) -> None:
-        self._space, self._ask, self._gang, self._domains, self._models = space, ask, gang, domains, models
+        self._capacity, self._request, self._gang, self._domains, self._models = (
+            capacity,
+            request,
+            gang,
+            domains,
+            models,
+        )
         self.is_conclusive = False  # whether the last search has considered every placement
 
     def find(self) -> tuple[Place, ...] | None:
         """Return a place for each replica in rank order, or None."""
-        least = _least_mixing(self._space, self._gang)
+        least = _least_mixing(self._capacity, self._gang)
         places = self.find_with(least)
         if places is None:
-            mixing = mixing_of(self._space, self._ask, self._gang, self._domains, self._models)
+            mixing = mixing_of(self._capacity, self._request, self._gang, self._domains, self._models)
             if mixing != least:
                 places = self.find_with(mixing)
         return places
@@ -51,8 +57,8 @@ class RolePlacement:
     def find_with(self, mixing: int) -> tuple[Place, ...] | None:
         """Return the result of `find` for a given mixing (see `role_scopes`)."""
         gang, has_skipped_scopes = self._gang, False
-        scopes = Scopes(self._space, self._ask, gang, self._domains, self._models, mixing)
-        search = PackingSearch(self._space, [group.ask for group in scopes.groups])
+        scopes = Scopes(self._capacity, self._request, gang, self._domains, self._models, mixing)
+        search = PackingSearch(self._capacity, [group.request for group in scopes.groups])
         for topology in dict.fromkeys((gang.topology, gang.topology if gang.topology_required else ANY)):
             for count, parts in enumerate(scopes.of(topology)):
                 if count == MAX_SCOPES:
@@ -70,7 +76,7 @@ class RolePlacement:
         order = list(range(len(parts)))
         for _ in parts:
             packing: Packing = [{} for _ in parts]
-            with self._space.trial():
+            with self._capacity.trial():
                 for group in order:
                     packing[group] = allocate_part(parts[group], topology)
                     if not packing[group]:
@@ -92,8 +98,8 @@ class RolePlacement:
             by_rank.update(zip(group.ranks, (place for index, _ in nodes for place in by_node[index]), strict=True))
         places = tuple([by_rank[rank] for rank in range(len(by_rank))])
         # Beside other workloads, whose GPUs are unknown, whether shared GPUs fit can depend on the order of the check.
-        is_uncertain = any(is_shared(group.ask) for group in scopes.groups)
-        return None if is_uncertain and self._space.placement_error(places, self._ask) else places
+        is_uncertain = any(is_shared(group.request) for group in scopes.groups)
+        return None if is_uncertain and self._capacity.placement_error(places, self._request) else places
 
 
 def allocate_part(part: Part, topology: str) -> dict[int, list[Place]]:
@@ -106,51 +112,58 @@ def allocate_part(part: Part, topology: str) -> dict[int, list[Place]]:
         counts = on_fewest_nodes(vectors, part.members, part.size)
     by_node = {index: list(vectors.places(index, count)) for index, count in counts or ()}
     for places in by_node.values():
-        vectors.cluster.allocate(tuple(places), vectors.ask)
+        vectors.cluster.allocate(tuple(places), vectors.request)
     return by_node
 
 
 def is_placed_by_role(
-    space: ClusterCapacity, ask: Resources, gang: Gang, domains: frozenset[str], models: Models
+    capacity: ClusterCapacity, request: Resources, gang: Gang, domains: frozenset[str], models: Models
 ) -> bool:
     """Return whether a whole gang needs `RolePlacement`.
 
     Roles with equal requests need it only if no equal GPUs could hold them all, so that each role gets its own.
     """
-    if type(ask) is RoleRequest:
+    if type(request) is RoleRequest:
         return True
     return (
-        _least_mixing(space, gang) == TOGETHER and TOGETHER < mixing_of(space, ask, gang, domains, models) < ANY_MIXING
+        _least_mixing(capacity, gang) == TOGETHER
+        and TOGETHER < mixing_of(capacity, request, gang, domains, models) < ANY_MIXING
     )
 
 
-def mixing_of(space: ClusterCapacity, ask: Resources, gang: Gang, domains: frozenset[str], models: Models) -> int:
+def mixing_of(
+    capacity: ClusterCapacity, request: Resources, gang: Gang, domains: frozenset[str], models: Models
+) -> int:
     """Return the lowest mixing with which the gang fits on the empty cluster, or `ANY_MIXING` if none was found.
 
     On a cluster of equal GPUs, it is always 0.
     """
-    if fit_index_of(space).groups.is_uniform:
+    if fit_index_of(capacity).groups.is_uniform:
         return 0
-    cache = space.feasibility_cache
-    key = "mixing", ask, gang, domains, tuple(models.millis.items()) if isinstance(models, ModelLimits) else models
+    cache = capacity.feasibility_cache
+    key = "mixing", request, gang, domains, tuple(models.millis.items()) if isinstance(models, ModelLimits) else models
     if key not in cache:
         if len(cache) >= MAX_CACHED_RESULTS:
             cache.clear()
-        cache[key] = str(_search_mixing(space.emptied(), ask, gang, domains, models))
+        cache[key] = str(_search_mixing(capacity.emptied(), request, gang, domains, models))
     return int(cache[key])
 
 
-def _search_mixing(empty: ClusterCapacity, ask: Resources, gang: Gang, domains: frozenset[str], models: Models) -> int:
-    find_with = RolePlacement(empty, ask, gang, domains, models).find_with
+def _search_mixing(
+    empty: ClusterCapacity, request: Resources, gang: Gang, domains: frozenset[str], models: Models
+) -> int:
+    find_with = RolePlacement(empty, request, gang, domains, models).find_with
     for mixing in range(_least_mixing(empty, gang), 1):
         if find_with(mixing):
             return mixing
-    most = Scopes(empty, ask, gang, domains, models, ANY_MIXING).mixable_count
+    most = Scopes(empty, request, gang, domains, models, ANY_MIXING).mixable_count
     if not most or not find_with(most):
         return ANY_MIXING
     return next(filter(find_with, range(1, most)), most)
 
 
-def _least_mixing(space: ClusterCapacity, gang: Gang) -> int:
-    has_choice = sum(role.resources.has_gpus for role in gang.roles) > 1 and not fit_index_of(space).groups.is_uniform
+def _least_mixing(capacity: ClusterCapacity, gang: Gang) -> int:
+    has_choice = (
+        sum(role.resources.has_gpus for role in gang.roles) > 1 and not fit_index_of(capacity).groups.is_uniform
+    )
     return TOGETHER if has_choice else 0

@@ -28,7 +28,7 @@ from ffd.core.cluster.node_pools import PoolFit, members
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.model import Node, NodePool
 from ffd.core.resources import Amounts, add_amounts, amounts_on
-from ffd.core.role_request import by_node, gang_ask, groups_of
+from ffd.core.role_request import by_node, gang_request, groups_of
 from ffd.core.scheduler.fit.placement import find_places
 from ffd.core.scheduler.fit.role_placement import MAX_CACHED_RESULTS
 from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, _GangRole
@@ -77,8 +77,8 @@ def layout_on(capacity: ClusterCapacity, pools: Sequence[NodePool], gang: Gang) 
 
 
 def _best_layout(capacity: ClusterCapacity, pools: Sequence[NodePool], gang: Gang) -> PoolLayout | None:
-    ask = gang_ask(Resources(), gang)
-    usable = [pool for pool in pools if ask.has_gpus or not _has_gpus(pool)]
+    request = gang_request(Resources(), gang)
+    usable = [pool for pool in pools if request.has_gpus or not _has_gpus(pool)]
     if not usable or (gang.topology_with and gang.topology_required):
         return None
     offered = [(pool, min(gang.replicas, pool.max_nodes_count)) for pool in usable]
@@ -88,7 +88,7 @@ def _best_layout(capacity: ClusterCapacity, pools: Sequence[NodePool], gang: Gan
     pooled = {member.index for pool in capacity.pools for member in members(capacity, pool)}
     fixed = [each.node for each in capacity.order if each.index not in pooled and not each.is_closed]
     if layout is None:
-        needs_pools = find_places(_cluster_of(capacity, fixed), ask, gang, gang.replicas) is None
+        needs_pools = find_places(_cluster_of(capacity, fixed), request, gang, gang.replicas) is None
         return _layout_beside(capacity, offered, fixed, gang) if needs_pools else None
     needed = Counter[str]()  # by pool: the nodes whose GPUs the gang uses
     for part in layout.parts:
@@ -106,26 +106,28 @@ def _layout_beside(
     capacity: ClusterCapacity, offered: list[tuple[NodePool, int]], fixed: list[Node], gang: Gang
 ) -> PoolLayout | None:
     """Place a gang on the `offered` number of new nodes of each pool and on `fixed`. Return the parts on new nodes."""
-    ask = gang_ask(Resources(), gang)
+    request = gang_request(Resources(), gang)
     new = [(node, pool) for pool, count in offered for node in _new_nodes(pool, count)]
     pool_of = {node.name: pool for node, pool in new}
-    space = _cluster_of(capacity, [*(node for node, _ in new), *fixed])
-    places = find_places(space, ask, gang, gang.replicas)
+    cluster = _cluster_of(capacity, [*(node for node, _ in new), *fixed])
+    places = find_places(cluster, request, gang, gang.replicas)
     usage: Amounts = {}
     counts: Counter[tuple[str, Resources, int]] = Counter()
-    for name, (on_node, request) in by_node(ask, places).items() if places is not None else ():
-        add_amounts(usage, amounts_on(request, len(on_node), (space.nodes[name].node.gpu_type,)), 1)
+    for name, (on_node, on_node_request) in by_node(request, places).items() if places is not None else ():
+        add_amounts(usage, amounts_on(on_node_request, len(on_node), (cluster.nodes[name].node.gpu_type,)), 1)
         if name in pool_of:
-            counts[pool_of[name].name, request, len(on_node)] += 1
+            counts[pool_of[name].name, on_node_request, len(on_node)] += 1
     by_name = {pool.name: pool for pool, _ in offered}
-    parts = [_part(by_name[name], request, size, count) for (name, request, size), count in counts.items()]
+    parts = [
+        _part(by_name[name], on_node_request, size, count) for (name, on_node_request, size), count in counts.items()
+    ]
     return PoolLayout(parts, usage) if parts else None
 
 
-def _part(pool: NodePool, ask: Resources, size: int, count: int) -> PoolPart:
-    groups = groups_of(ask, size)
+def _part(pool: NodePool, request: Resources, size: int, count: int) -> PoolPart:
+    groups = groups_of(request, size)
     roles = tuple(_GangRole(f"group{k}", len(ranks), request) for k, (request, ranks) in enumerate(groups))
-    largest = groups[0].ask
+    largest = groups[0].request
     total = Resources(
         gpu_count=-(-sum(role.replicas * role.resources.held_gpu_millis for role in roles) // WHOLE_MILLIS),
         mig_profile=largest.mig_profile,

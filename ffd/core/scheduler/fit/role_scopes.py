@@ -70,14 +70,14 @@ class _Option(NamedTuple):
     variants: frozenset[Variant]
 
 
-def needs_of(ask: Resources) -> tuple[int, ...]:
+def needs_of(request: Resources) -> tuple[int, ...]:
     """Return the GPUs, CPUs, memory, disk and slots of one replica, as in `free_amounts`."""
-    return ask.held_gpu_millis, ask.cpu_millis, ask.held_memory_bytes, ask.disk_bytes, 1
+    return request.held_gpu_millis, request.cpu_millis, request.held_memory_bytes, request.disk_bytes, 1
 
 
-def free_amounts(space: ClusterCapacity) -> Ints:
+def free_amounts(capacity: ClusterCapacity) -> Ints:
     """Return a row for each node, with its free amounts of the resources in `needs_of`."""
-    arrays = fit_index_of(space).arrays
+    arrays = fit_index_of(capacity).arrays
     arrays.sync()
     gpus = np.maximum(arrays.gpu_millis, 0).sum(axis=1)
     free: Ints = np.maximum(np.stack([gpus, arrays.cpu, arrays.memory, arrays.disk, arrays.slots], axis=1), 0)
@@ -95,8 +95,8 @@ class Scopes:
 
     def __init__(
         self,
-        space: ClusterCapacity,
-        ask: Resources,
+        capacity: ClusterCapacity,
+        request: Resources,
         gang: Gang,
         domains: frozenset[str],
         models: Models,
@@ -104,15 +104,15 @@ class Scopes:
         *,
         is_future: bool = False,
     ) -> None:
-        is_by_role = mixing != TOGETHER and not fit_index_of(space).groups.is_uniform
+        is_by_role = mixing != TOGETHER and not fit_index_of(capacity).groups.is_uniform
         self.groups = (
-            _split_by_role(groups_of(ask, gang.replicas), gang) if is_by_role else groups_of(ask, gang.replicas)
+            _split_by_role(groups_of(request, gang.replicas), gang) if is_by_role else groups_of(request, gang.replicas)
         )
         self.is_complete = True
-        self._space, self._gang, self._domains, self._models = space, gang, domains, models
+        self._capacity, self._gang, self._domains, self._models = capacity, gang, domains, models
         self._mixing, self._is_future = mixing, is_future
-        self._free = free_amounts(space)
-        self._needs = np.array([needs_of(group.ask) for group in self.groups], float)
+        self._free = free_amounts(capacity)
+        self._needs = np.array([needs_of(group.request) for group in self.groups], float)
         self._needs *= np.array([[len(group.ranks)] for group in self.groups])
         self._options = [self._options_of(group) for group in self.groups]
 
@@ -152,27 +152,31 @@ class Scopes:
     # ------------------------------------------------------------------------------------------------------- GPU models
 
     def _options_of(self, group: ReplicaGroup) -> list[_Option]:
-        ask, size, finder = group.ask, len(group.ranks), fit_index_of(self._space)
-        models = self._models if ask.gpu_count else None
+        request, size, finder = group.request, len(group.ranks), fit_index_of(self._capacity)
+        models = self._models if request.gpu_count else None
         if isinstance(models, ModelLimits):
-            models = tuple([model for model, millis in models.millis.items() if millis >= size * ask.held_gpu_millis])
-        is_together = self._mixing == TOGETHER and ask.has_gpus
+            models = tuple(
+                [model for model, millis in models.millis.items() if millis >= size * request.held_gpu_millis]
+            )
+        is_together = self._mixing == TOGETHER and request.has_gpus
         choose = best_tier if is_together else model_choices
-        choices: list[Choice] = choose(self._space, ask, self._gang, size, self._domains, models)
-        if size == 1 and ask.gpu_count and not ask.gpu_types and not is_together:
+        choices: list[Choice] = choose(self._capacity, request, self._gang, size, self._domains, models)
+        if size == 1 and request.gpu_count and not request.gpu_types and not is_together:
             choices = [(model,) for model in sorted(finder.groups.models_in(models))]  # Each has its own quota.
         may_mix = self._mixing > 0 and size > 1 and not finder.groups.is_uniform
-        loose = [choice for tier in finder.groups.tiers(ask, models) for choice in tier] if may_mix else []
+        loose = [choice for tier in finder.groups.tiers(request, models) for choice in tier] if may_mix else []
         options = []
         for position, choice in enumerate(dict.fromkeys([*choices, *loose])):
-            vectors = finder.vectors(ask, choice)
+            vectors = finder.vectors(request, choice)
             if self._counts(vectors).sum() >= size:
                 kinds = np.flatnonzero(np.bincount(finder.arrays.kinds[vectors.hosts])).tolist()
-                used = sorted({finder.arrays.kind_nodes[kind].gpu_type for kind in kinds}) if ask.gpu_count else []
+                used = sorted({finder.arrays.kind_nodes[kind].gpu_type for kind in kinds}) if request.gpu_count else []
                 variants = frozenset([finder.groups.variants[kind] for kind in kinds])
                 if len(variants) == 1 or not is_together:
                     is_mixed = choice not in choices
-                    options.append(_Option(vectors, tuple(used), is_mixed, position if ask.gpu_types else 0, variants))
+                    options.append(
+                        _Option(vectors, tuple(used), is_mixed, position if request.gpu_types else 0, variants)
+                    )
         return options
 
     def _combinations(self) -> list[tuple[_Option, ...]]:
@@ -206,7 +210,7 @@ class Scopes:
         return True
 
     def _gpu_millis_by_model(self) -> dict[str, int]:
-        arrays = fit_index_of(self._space).arrays
+        arrays = fit_index_of(self._capacity).arrays
         by_kind = np.bincount(arrays.kinds, weights=None if self._is_future else self._free[:, 0]).tolist()
         supply: dict[str, int] = {}
         for node, amount in zip(arrays.kind_nodes, by_kind, strict=True):
@@ -218,20 +222,22 @@ class Scopes:
 
     def _by_network(self, options: tuple[_Option, ...]) -> Iterator[list[Mask]]:
         """Yield the usable nodes of each group, once for each RDMA network that the groups with `rdma` could share."""
-        arrays = fit_index_of(self._space).arrays
+        arrays = fit_index_of(self._capacity).arrays
         hosts = [self._counts(option.vectors) > 0 for option in options]
         networks = sorted({node.rdma_network for node in arrays.kind_nodes} - {""})
-        if len(networks) < 2 or sum(group.ask.rdma for group in self.groups) < 2:
+        if len(networks) < 2 or sum(group.request.rdma for group in self.groups) < 2:
             yield hosts
             return
         for network in networks:
             inside = np.array([node.rdma_network in ("", network) for node in arrays.kind_nodes])[arrays.kinds]
-            yield [mask & inside if group.ask.rdma else mask for group, mask in zip(self.groups, hosts, strict=True)]
+            yield [
+                mask & inside if group.request.rdma else mask for group, mask in zip(self.groups, hosts, strict=True)
+            ]
 
     def _by_domain(self, topology: str, options: tuple[_Option, ...], hosts: list[Mask]) -> Iterator[Ints]:
         """Yield the nodes of each topology domain that may be large enough. Without a topology, yield all nodes."""
-        level = None if topology in (ANY, COMPACT) else self._space.topology.level(topology)
-        ids = np.zeros(len(self._space.order), np.int64) if level is None else level.ids
+        level = None if topology in (ANY, COMPACT) else self._capacity.topology.level(topology)
+        ids = np.zeros(len(self._capacity.order), np.int64) if level is None else level.ids
         counts = [
             np.bincount(ids, self._counts(each.vectors) * mask) for each, mask in zip(options, hosts, strict=True)
         ]
@@ -255,8 +261,10 @@ def _split_by_role(groups: tuple[ReplicaGroup, ...], gang: Gang) -> tuple[Replic
     role_of = [number for number, role in enumerate(gang.roles) for _ in range(role.replicas)]
     split: list[ReplicaGroup] = []
     for group in groups:
-        by_role = groupby(group.ranks, role_of.__getitem__) if role_of and group.ask.has_gpus else [(0, group.ranks)]
-        split += [ReplicaGroup(group.ask, tuple(ranks)) for _, ranks in by_role]
+        by_role = (
+            groupby(group.ranks, role_of.__getitem__) if role_of and group.request.has_gpus else [(0, group.ranks)]
+        )
+        split += [ReplicaGroup(group.request, tuple(ranks)) for _, ranks in by_role]
     return tuple(split)
 
 

@@ -36,17 +36,17 @@ Step = tuple[Pattern, Shares, tuple[bool, ...]]
 Packing = list[dict[int, list[Place]]]  # for each group, the places of its replicas by node index
 
 
-def is_shared(ask: Resources) -> bool:
-    return bool(ask.gpu_count) and ask.gpu_millis < WHOLE_MILLIS
+def is_shared(request: Resources) -> bool:
+    return bool(request.gpu_count) and request.gpu_millis < WHOLE_MILLIS
 
 
 class PackingSearch:
     """The searches for one gang, which share a work limit. The free capacity must be the same for all of them."""
 
-    def __init__(self, space: ClusterCapacity, asks: Sequence[Resources]) -> None:
-        self._space, self._asks = space, asks
+    def __init__(self, capacity: ClusterCapacity, requests: Sequence[Resources]) -> None:
+        self._capacity, self._requests = capacity, requests
         # Shared GPUs go first, because only for them does it matter which GPU a replica gets.
-        self._order = sorted(range(len(asks)), key=lambda group: not is_shared(asks[group]))
+        self._order = sorted(range(len(requests)), key=lambda group: not is_shared(requests[group]))
         self._work_left = MAX_WORK
         self._patterns: dict[Hashable, dict[Pattern, Shares]] = {}
 
@@ -56,7 +56,7 @@ class PackingSearch:
 
     def run(self, parts: Sequence[Part], *, is_compact: bool) -> Packing | None:
         """Return a packing of the `parts`, or None if there is none or the work limit is reached."""
-        limits = np.zeros((len(self._space.order), len(parts)), np.int64)  # how many replicas fit without the others
+        limits = np.zeros((len(self._capacity.order), len(parts)), np.int64)  # how many replicas fit without the others
         for group, part in enumerate(parts):
             part.vectors.sync()
             limits[part.members, group] = np.minimum(part.vectors.fit_counts[part.members], part.size)
@@ -64,8 +64,8 @@ class PackingSearch:
         indices = np.flatnonzero(limits.any(axis=1))
         indices = indices[np.argsort((limits[indices] > 0).sum(axis=1), kind="stable")]
         # For each position: the limits and the free amounts of that node and all later ones.
-        later = np.cumsum(np.hstack([limits, free_amounts(self._space)])[indices[::-1]], axis=0, dtype=float)[::-1]
-        needs = np.hstack([np.eye(len(parts)), np.array([needs_of(ask) for ask in self._asks], float)])
+        later = np.cumsum(np.hstack([limits, free_amounts(self._capacity)])[indices[::-1]], axis=0, dtype=float)[::-1]
+        needs = np.hstack([np.eye(len(parts)), np.array([needs_of(request) for request in self._requests], float)])
 
         def steps(position: int, left: Pattern, partial: tuple[bool, ...]) -> Iterator[Step]:
             if position == len(indices) or (np.array(left) @ needs > later[position]).any():
@@ -73,7 +73,7 @@ class PackingSearch:
             index = int(indices[position])
             alone: Pattern = tuple(limits[index].tolist())
             full = [int(part.vectors.capacity[index]) for part in parts] if is_compact else None
-            found = self._steps(self._patterns_of(self._space.order[index], alone), left, partial, full)
+            found = self._steps(self._patterns_of(self._capacity.order[index], alone), left, partial, full)
             # A replica is worth the share of the node that it would fill, times how scarce room for its group is.
             room = later[position].tolist()
             worth = [count / room[group] / alone[group] if alone[group] else 0.0 for group, count in enumerate(left)]
@@ -156,42 +156,42 @@ class PackingSearch:
             found.setdefault(counts, shares)
             return
         group = self._order[depth]
-        ask = self._asks[group]
-        room = min(limits[group] - counts[group], node.fit_count(ask))
-        if is_shared(ask):
+        request = self._requests[group]
+        room = min(limits[group] - counts[group], node.fit_count(request))
+        if is_shared(request):
             self._fill(node, limits, depth + 1, counts, shares, found, seen)
             by_free = {free: index for index, free in reversed(list(enumerate(node.gpu_millis)))}
             for free, index in by_free.items() if room else ():
-                if free >= ask.gpu_millis and (free < WHOLE_MILLIS or node.whole_count > 0):
-                    place, more = Place(node.node.name, (index,), ask.gpu_millis), counts[group] + 1
-                    node.allocate(place, ask)
+                if free >= request.gpu_millis and (free < WHOLE_MILLIS or node.whole_count > 0):
+                    place, more = Place(node.node.name, (index,), request.gpu_millis), counts[group] + 1
+                    node.allocate(place, request)
                     self._fill(node, limits, depth, _with(counts, group, more), (*shares, (group, index)), found, seen)
-                    node.release(place, ask)
+                    node.release(place, request)
         elif not any(limits[later] for later in self._order[depth + 1 :]):
             found.setdefault(_with(counts, group, room), shares)
         else:
-            places = assign(node, ask, room) if room else ()
+            places = assign(node, request, room) if room else ()
             self._fill(node, limits, depth + 1, counts, shares, found, seen)
             for count, place in enumerate(places, 1):
-                node.allocate(place, ask)
+                node.allocate(place, request)
                 self._fill(node, limits, depth + 1, _with(counts, group, count), shares, found, seen)
             for place in places:
-                node.release(place, ask)
+                node.release(place, request)
 
     def _packing(self, indices: list[int], path: list[Step]) -> Packing:
         """Assign GPUs to the replicas of the chosen patterns."""
-        packing: Packing = [{} for _ in self._asks]
-        with self._space.trial() as trial:
+        packing: Packing = [{} for _ in self._requests]
+        with self._capacity.trial() as trial:
             for index, (counts, shares, _) in zip(indices, path, strict=False):
-                node = self._space.order[index]
+                node = self._capacity.order[index]
                 for group in filter(counts.__getitem__, self._order):
-                    ask = self._asks[group]
-                    if is_shared(ask):
+                    request = self._requests[group]
+                    if is_shared(request):
                         gpus = [gpu for owner, gpu in shares if owner == group][: counts[group]]
-                        packing[group][index] = [Place(node.node.name, (gpu,), ask.gpu_millis) for gpu in gpus]
+                        packing[group][index] = [Place(node.node.name, (gpu,), request.gpu_millis) for gpu in gpus]
                     else:
-                        packing[group][index] = list(assign(node, ask, counts[group]))
-                    trial.allocate(tuple(packing[group][index]), ask)
+                        packing[group][index] = list(assign(node, request, counts[group]))
+                    trial.allocate(tuple(packing[group][index]), request)
         return packing
 
 

@@ -11,28 +11,30 @@ from ffd.core.scheduler.fit.placement import has_capacity, places_on
 from ffd.core.spec import Resources
 
 
-def fits_on_same_nodes(space: ClusterCapacity, places: tuple[Place, ...], ask: Resources) -> bool:
+def fits_on_same_nodes(capacity: ClusterCapacity, places: tuple[Place, ...], request: Resources) -> bool:
     """Return whether each replica fits now on its node in `places`, if necessary with other GPUs."""
-    if type(ask) is RoleRequest:
-        return places_on_same_nodes(space, places, ask) is not None
-    return has_capacity(space, ask, Counter([place.node for place in places]))
+    if type(request) is RoleRequest:
+        return places_on_same_nodes(capacity, places, request) is not None
+    return has_capacity(capacity, request, Counter([place.node for place in places]))
 
 
-def places_on_same_nodes(space: ClusterCapacity, places: tuple[Place, ...], ask: Resources) -> tuple[Place, ...] | None:
+def places_on_same_nodes(
+    capacity: ClusterCapacity, places: tuple[Place, ...], request: Resources
+) -> tuple[Place, ...] | None:
     """Assign free GPUs to the replicas on the nodes in `places`, or return None if they do not fit there now."""
-    if type(ask) is not RoleRequest:
+    if type(request) is not RoleRequest:
         counts = Counter([place.node for place in places])
-        return places_on(space, ask, counts) if has_capacity(space, ask, counts) else None
-    if not space.placement_error(places, ask):
+        return places_on(capacity, request, counts) if has_capacity(capacity, request, counts) else None
+    if not capacity.placement_error(places, request):
         return places  # A new assignment might pack shared GPUs less well.
     assigned = list(places)
-    with PlacingRoles(space), space.trial():
-        for group in groups_of(ask, len(places)):
+    with PlacingRoles(capacity), capacity.trial():
+        for group in groups_of(request, len(places)):
             ranks = sorted(group.ranks, key=lambda rank: places[rank].node)
-            found = places_on_same_nodes(space, tuple([places[rank] for rank in ranks]), group.ask)
+            found = places_on_same_nodes(capacity, tuple([places[rank] for rank in ranks]), group.request)
             if found is None:
                 return None
-            space.allocate(found, group.ask)
+            capacity.allocate(found, group.request)
             for rank, place in zip(ranks, found, strict=True):
                 assigned[rank] = place
     return tuple(assigned)

@@ -54,12 +54,12 @@ class Scorer(Protocol):
     def few_count(self) -> int:
         """The largest number of nodes for which separate `score` calls are faster than one `scores` call."""
 
-    def score(self, space: NodeCapacity, ask: Resources) -> float:
+    def score(self, capacity: NodeCapacity, request: Resources) -> float:
         """Score one node for a request. The result must match the vectorized `scores` method."""
 
-    def scores(self, ask: Resources, at: Ints) -> Floats: ...
+    def scores(self, request: Resources, at: Ints) -> Floats: ...
 
-    def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
+    def shared(self, capacity: NodeCapacity, free_millis: Sequence[int], request: Resources) -> int:
         """Return the index of the node's best GPU for a replica that requests only part of a GPU."""
 
 
@@ -72,28 +72,28 @@ class BestFit:
     stamp: int = 0
     few_count: int = MAX_SCALAR_NODES_WARM
 
-    def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
+    def __init__(self, capacity: ClusterCapacity, mirror: CapacityArrays) -> None:
         self._arrays = mirror
-        nodes = [node_capacity.node for node_capacity in space.order]
+        nodes = [node_capacity.node for node_capacity in capacity.order]
         cpu = max((node.cpu_millis for node in nodes), default=0)
         gpus = max((node.gpu_count for node in nodes), default=0)
         slots = max((node.slot_count for node in nodes), default=0)
         self._cpu, self._gpu = 0.5 / cpu if cpu else 0.0, 0.5 / (WHOLE_MILLIS * gpus) if gpus else 0.0
         self._slot = 1e-6 / slots if slots else 0.0
 
-    def score(self, space: NodeCapacity, ask: Resources) -> float:
-        free = space.cpu_millis * self._cpu + space.slots * self._slot
-        return -free - sum(space.gpu_millis) * self._gpu
+    def score(self, capacity: NodeCapacity, request: Resources) -> float:
+        free = capacity.cpu_millis * self._cpu + capacity.slots * self._slot
+        return -free - sum(capacity.gpu_millis) * self._gpu
 
-    def scores(self, ask: Resources, at: Ints) -> Floats:
+    def scores(self, request: Resources, at: Ints) -> Floats:
         arrays = self._arrays
         free = arrays.cpu[at] * self._cpu + arrays.slots[at] * self._slot
         free += arrays.gpu_millis[at].sum(axis=1) * self._gpu
         scores: Floats = -free
         return scores
 
-    def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
-        return tightest_shared(space, free_millis, ask)
+    def shared(self, capacity: NodeCapacity, free_millis: Sequence[int], request: Resources) -> int:
+        return tightest_shared(capacity, free_millis, request)
 
 
 class Gradient:
@@ -103,8 +103,8 @@ class Gradient:
     node, it caches the result by the node's free resources, because nodes keep returning to the same few states.
     """
 
-    def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
-        self._capacity, self._arrays = space, mirror
+    def __init__(self, capacity: ClusterCapacity, mirror: CapacityArrays) -> None:
+        self._capacity, self._arrays = capacity, mirror
         self._stamp, self._synced_count = -1, -1
         self._fragments = Fragments({}, [])
         self._cache: dict[tuple[object, ...], float] = {}
@@ -128,32 +128,32 @@ class Gradient:
 
     # ------------------------------------------------------------------------------------------------- Scoring one node
 
-    def score(self, space: NodeCapacity, ask: Resources) -> float:
-        return float(self.to_scores(np.array(self.gain(space, ask))))
+    def score(self, capacity: NodeCapacity, request: Resources) -> float:
+        return float(self.to_scores(np.array(self.gain(capacity, request))))
 
-    def gain(self, space: NodeCapacity, ask: Resources) -> float:
+    def gain(self, capacity: NodeCapacity, request: Resources) -> float:
         """Return how much placing one replica would reduce the node's GPU fragmentation."""
-        if not space.gpu_millis or not (ask.gpu_count or ask.cpu_millis) or not self._capacity.mix.typical:
+        if not capacity.gpu_millis or not (request.gpu_count or request.cpu_millis) or not self._capacity.mix.typical:
             return 0.0
-        state = self._state(space, ask)
+        state = self._state(capacity, request)
         _kind, bounds_before, bounds_after = state
-        if not ask.gpu_count and bounds_before == bounds_after:
+        if not request.gpu_count and bounds_before == bounds_after:
             return 0.0  # The remaining CPU still fits the same typical requests.
-        key = (*state, ask.gpu_count, ask.gpu_millis, tuple(sorted(space.gpu_millis)))
+        key = (*state, request.gpu_count, request.gpu_millis, tuple(sorted(capacity.gpu_millis)))
         self._lookup_count += 1
         gain = self._cache.get(key)
         if gain is None:
-            gain = self._store(key, self._fragments.gain(*state, np.array(space.gpu_millis), ask))
+            gain = self._store(key, self._fragments.gain(*state, np.array(capacity.gpu_millis), request))
         return gain
 
-    def shared(self, space: NodeCapacity, free_millis: Sequence[int], ask: Resources) -> int:
+    def shared(self, capacity: NodeCapacity, free_millis: Sequence[int], request: Resources) -> int:
         if not self._capacity.mix.typical:
-            return tightest_shared(space, free_millis, ask)
-        state = self._state(space, ask)
-        key = (*state, ask.gpu_millis, *free_millis)
+            return tightest_shared(capacity, free_millis, request)
+        state = self._state(capacity, request)
+        key = (*state, request.gpu_millis, *free_millis)
         gpu_index = self._cache.get(key)
         if gpu_index is None:
-            gains = self._fragments.gpu_gains(*state, np.array(free_millis), ask)
+            gains = self._fragments.gpu_gains(*state, np.array(free_millis), request)
             gpu_index = self._store(key, int(self.to_scores(gains).argmax()))
         return int(gpu_index)
 
@@ -189,10 +189,10 @@ class Gradient:
 
     # ----------------------------------------------------------------------------------------------- Vectorized scoring
 
-    def scores(self, ask: Resources, at: Ints) -> Floats:
-        return self.to_scores(self.gains(ask, at))
+    def scores(self, request: Resources, at: Ints) -> Floats:
+        return self.to_scores(self.gains(request, at))
 
-    def gains(self, ask: Resources, at: Ints) -> Floats:
+    def gains(self, request: Resources, at: Ints) -> Floats:
         """Return how much one replica would reduce fragmentation on each node whose index is in `at`.
 
         A fractional request is assumed to use the node's best GPU.
@@ -202,20 +202,20 @@ class Gradient:
         self._sync()
         arrays, fragments = self._arrays, self._fragments
         counts, sums, before = self._counts[at], self._sums[at], self._usable[at]
-        shares = fragments.shares(arrays.kinds[at], fragments.cpu_bounds_met(arrays.cpu[at] - ask.cpu_millis))
-        if not ask.gpu_count:
+        shares = fragments.shares(arrays.kinds[at], fragments.cpu_bounds_met(arrays.cpu[at] - request.cpu_millis))
+        if not request.gpu_count:
             return fragments.usable_millis(shares, counts, sums) - before
-        if ask.gpu_millis == WHOLE_MILLIS:
-            taken = ask.gpu_count * WHOLE_MILLIS
-            return fragments.usable_millis(shares, counts - ask.gpu_count, sums - taken) - before + taken
+        if request.gpu_millis == WHOLE_MILLIS:
+            taken = request.gpu_count * WHOLE_MILLIS
+            return fragments.usable_millis(shares, counts - request.gpu_count, sums - taken) - before + taken
         free = np.sort(arrays.gpu_millis[at], axis=1)
         differs = np.ones(free.shape, bool)
         differs[:, 1:] = free[:, 1:] != free[:, :-1]
-        rows, columns = np.nonzero(differs & (free >= ask.gpu_millis))
-        after = fragments.after_shared(counts[rows], sums[rows], free[rows, columns], ask.gpu_millis)
+        rows, columns = np.nonzero(differs & (free >= request.gpu_millis))
+        after = fragments.after_shared(counts[rows], sums[rows], free[rows, columns], request.gpu_millis)
         useful = fragments.usable_millis(shares[rows], *after)
         starts = np.flatnonzero(np.diff(rows, prepend=-1))
-        return np.maximum.reduceat(useful, starts) - before + ask.gpu_millis
+        return np.maximum.reduceat(useful, starts) - before + request.gpu_millis
 
     def _sync(self) -> None:
         capacity, arrays = self._capacity, self._arrays
@@ -253,22 +253,22 @@ class Blend(Gradient):
     terms improves GPU allocation by 0.1 to 0.3 percentage points.
     """
 
-    def __init__(self, space: ClusterCapacity, mirror: CapacityArrays) -> None:
-        super().__init__(space, mirror)
-        self._fit = BestFit(space, mirror)
+    def __init__(self, capacity: ClusterCapacity, mirror: CapacityArrays) -> None:
+        super().__init__(capacity, mirror)
+        self._fit = BestFit(capacity, mirror)
 
-    def score(self, space: NodeCapacity, ask: Resources) -> float:
-        is_cpu_only = not (space.has_gpus or ask.gpu_count or ask.mig_count)
-        score = (CPU_ONLY_BONUS if is_cpu_only else self.gain(space, ask)) - FRONT_WEIGHT * space.index
-        if ask.gpu_millis == WHOLE_MILLIS or not self._capacity.mix.typical:
-            score += FIT_WEIGHT * self._fit.score(space, ask)
+    def score(self, capacity: NodeCapacity, request: Resources) -> float:
+        is_cpu_only = not (capacity.has_gpus or request.gpu_count or request.mig_count)
+        score = (CPU_ONLY_BONUS if is_cpu_only else self.gain(capacity, request)) - FRONT_WEIGHT * capacity.index
+        if request.gpu_millis == WHOLE_MILLIS or not self._capacity.mix.typical:
+            score += FIT_WEIGHT * self._fit.score(capacity, request)
         return score
 
-    def scores(self, ask: Resources, at: Ints) -> Floats:
-        scores = self.gains(ask, at) - FRONT_WEIGHT * at
-        if ask.gpu_millis == WHOLE_MILLIS or not self._capacity.mix.typical:
-            scores += FIT_WEIGHT * self._fit.scores(ask, at)
-        if not (ask.gpu_count or ask.mig_count):
+    def scores(self, request: Resources, at: Ints) -> Floats:
+        scores = self.gains(request, at) - FRONT_WEIGHT * at
+        if request.gpu_millis == WHOLE_MILLIS or not self._capacity.mix.typical:
+            scores += FIT_WEIGHT * self._fit.scores(request, at)
+        if not (request.gpu_count or request.mig_count):
             scores[~self._arrays.has_gpus[at]] += CPU_ONLY_BONUS
         return scores
 
@@ -276,8 +276,8 @@ class Blend(Gradient):
         return gains
 
 
-def scorer_of(space: ClusterCapacity, mirror: CapacityArrays) -> Scorer:
+def scorer_of(capacity: ClusterCapacity, mirror: CapacityArrays) -> Scorer:
     """Create the scorer selected by the `scheduling.placement` setting."""
-    if space.policy.placement == "bestfit":
-        return BestFit(space, mirror)
-    return Gradient(space, mirror) if space.policy.placement == "fgd" else Blend(space, mirror)
+    if capacity.policy.placement == "bestfit":
+        return BestFit(capacity, mirror)
+    return Gradient(capacity, mirror) if capacity.policy.placement == "fgd" else Blend(capacity, mirror)

@@ -404,29 +404,29 @@ class KubernetesRuntime(PodStreams):
             raise
         self._create_errors.pop(order.attempt, None)
 
-    async def _launch_attempt(self, order: Launch, credentials: Credentials) -> None:
-        ranks = self._attempts.get(order.attempt, {})
-        missing = [rank for rank in range(len(order.places)) if rank not in ranks]
+    async def _launch_attempt(self, launch: Launch, credentials: Credentials) -> None:
+        ranks = self._attempts.get(launch.attempt, {})
+        missing = [rank for rank in range(len(launch.places)) if rank not in ranks]
         for replica in list(ranks.values()):
             self._resend_status(replica)
-        if order.report_only:  # Start nothing. A tombstone reports each missing replica as lost.
+        if launch.report_only:  # Start nothing. A tombstone reports each missing replica as lost.
             await gather_all(
-                [self._creator.create_tombstone((order.attempt, rank), "lost", order.project) for rank in missing]
+                [self._creator.create_tombstone((launch.attempt, rank), "lost", launch.project) for rank in missing]
             )
             return
         if missing:
-            await self._creator.create(order, missing, credentials)
-        self._creator.remember(order, credentials)
-        self._creator.quota_line.leave(order.attempt)
-        if any(each.secret_values for each in order.roles or (order,)):
-            await for_each(self._attempts.get(order.attempt, {}).values(), partial(self._provide_secrets, order))
-        await self._assemble(order)
+            await self._creator.create(launch, missing, credentials)
+        self._creator.remember(launch, credentials)
+        self._creator.quota_line.leave(launch.attempt)
+        if any(each.secret_values for each in launch.roles or (launch,)):
+            await for_each(self._attempts.get(launch.attempt, {}).values(), partial(self._provide_secrets, launch))
+        await self._assemble(launch)
 
-    async def _provide_secrets(self, order: Launch, replica: Replica) -> None:
+    async def _provide_secrets(self, launch: Launch, replica: Replica) -> None:
         assert self._api is not None
         if replica.outcome.stage != "waiting" or replica.has_secret:
             return
-        if problem := await create_secret(self._api, replica.pod, order.for_rank(replica.key[1])):
+        if problem := await create_secret(self._api, replica.pod, launch.for_rank(replica.key[1])):
             self._stopper.fail_launch(replica, "error", problem)
         replica.has_secret = True
 

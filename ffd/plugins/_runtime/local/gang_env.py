@@ -19,21 +19,21 @@ HOST = "127.0.0.1"
 _WAIT_SCRIPT = str(Path(__file__).with_name("wait_for_rank0.py"))
 
 
-def variables(order: Launch, rank: int, folder: str, ports: Sequence[int] = ()) -> dict[str, str]:
+def variables(launch: Launch, rank: int, folder: str, ports: Sequence[int] = ()) -> dict[str, str]:
     """Return the environment variables that let a gang's replicas find each other, such as `MASTER_ADDR`.
 
     `folder` is the attempt's directory, which stores the gang's port number and host file. A gang with roles uses
     `ports` instead (see `gang_roles.role_variables`), and has a host file for each role.
     """
-    hosts = [HOST] * len(order.places)
-    if order.role is None:
-        env = rendezvous_variables(order, rank, hosts, _read_or_create(f"{folder}/port", _free_port))
+    hosts = [HOST] * len(launch.places)
+    if launch.role is None:
+        env = rendezvous_variables(launch, rank, hosts, _read_or_create(f"{folder}/port", _free_port))
     else:
-        env = role_variables(order, rank, hosts, ports)
+        env = role_variables(launch, rank, hosts, ports)
     # One line per machine, in the format of Open MPI, DeepSpeed and Horovod.
-    env["FFD_HOSTFILE"] = f"{folder}/hosts-{order.role.name}" if order.role else f"{folder}/hosts"
+    env["FFD_HOSTFILE"] = f"{folder}/hosts-{launch.role.name}" if launch.role else f"{folder}/hosts"
     _read_or_create(env["FFD_HOSTFILE"], lambda: f"{HOST} slots={env['WORLD_SIZE']}\n")
-    if order.launcher == "mpi" and MPI_DEFAULTS.keys().isdisjoint(order.env):
+    if launch.launcher == "mpi" and MPI_DEFAULTS.keys().isdisjoint(launch.env):
         env.update(MPI_DEFAULTS)
     return env
 

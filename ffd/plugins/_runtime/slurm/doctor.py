@@ -84,8 +84,8 @@ def _describe(pool: Pool) -> str:
 
 async def _try_worker(runtime: SlurmRuntime, pool: Pool) -> Finding:
     allocations, _, listener = runtime._open_parts
-    ask = Resources(cpu_millis=1000)
-    await runtime.demand((_BatchWaiting(ask, Gang(), 1, 60_000, pool.offer.name, node_kind=pool.kind),))
+    request = Resources(cpu_millis=1000)
+    await runtime.demand((_BatchWaiting(request, Gang(), 1, 60_000, pool.offer.name, node_kind=pool.kind),))
     with anyio.move_on_after(WAIT_S):
         while not (nodes := await runtime.inventory()):
             if failures := allocations.health.failures(only_paused=False):

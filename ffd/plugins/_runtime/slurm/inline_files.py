@@ -23,22 +23,22 @@ class InlineFiles:
         self._shared = SharedFiles(runs_dir)
         self._workflows: set[int] = set()  # those that may have been given files, to spare the others the file system
 
-    def provide(self, order: Launch, keys: Sequence[Key]) -> None:
+    def provide(self, launch: Launch, keys: Sequence[Key]) -> None:
         """Write and reserve the files of all these replicas, or of none. The errors are those of `SharedFiles`."""
-        is_private = order.staging is not None and order.staging.is_private
-        if is_private or not (order.base_dir or order.workdir.startswith("/")):
+        is_private = launch.staging is not None and launch.staging.is_private
+        if is_private or not (launch.base_dir or launch.workdir.startswith("/")):
             return
-        files = files_of_all_roles(order) if order.roles else order.files
-        cwd = os.path.join(order.base_dir, order.workdir)
+        files = files_of_all_roles(launch) if launch.roles else launch.files
+        cwd = os.path.join(launch.base_dir, launch.workdir)
         if not files or not os.path.isdir(cwd):  # the worker reports a missing directory
             return
-        self._workflows.add(order.attempt.workflow)
-        launch = msgspec.structs.replace(order, files=files)
+        self._workflows.add(launch.attempt.workflow)
+        with_files = msgspec.structs.replace(launch, files=files)
         try:
             for key in keys:
                 prefix = replica_path(self._root, *key)
                 os.makedirs(os.path.dirname(prefix), mode=0o700, exist_ok=True)
-                self._shared.provide(launch, prefix, cwd)
+                self._shared.provide(with_files, prefix, cwd)
         except BaseException:
             for key in keys:
                 self._shared.release(replica_path(self._root, *key))

@@ -311,12 +311,12 @@ def _part_for(bins: list[list[Resources]], pool: Pool) -> Node:
     )
 
 
-def _need(ask: Resources, whole: Node) -> tuple[Fraction, Fraction]:
+def _need(request: Resources, whole: Node) -> tuple[Fraction, Fraction]:
     """Return the CPUs and the bytes of memory to request for one replica."""
-    of_gpus = gpu_share(ask) / (whole.gpu_count or 1)
-    cpus = max(Fraction(1), Fraction(ask.cpu_millis, 1000) or of_gpus * whole.slot_count * DEFAULT_SHARE)
+    of_gpus = gpu_share(request) / (whole.gpu_count or 1)
+    cpus = max(Fraction(1), Fraction(request.cpu_millis, 1000) or of_gpus * whole.slot_count * DEFAULT_SHARE)
     default_bytes = (of_gpus or cpus / whole.slot_count) * whole.memory_bytes * DEFAULT_SHARE
-    return cpus, Fraction(ask.held_memory_bytes) if ask.memory_bytes else default_bytes + ask.shm_bytes
+    return cpus, Fraction(request.held_memory_bytes) if request.memory_bytes else default_bytes + request.shm_bytes
 
 
 def _share(part: Node, pool: Pool) -> Fraction:

@@ -116,10 +116,10 @@ class Replicas:
 
     def promised_nodes(self) -> set[str]:
         """Return the nodes of the launches that wait for an image."""
-        return {place.node for in_use, order, _ in self._waiting.values() if in_use is None for place in order.places}
+        return {place.node for in_use, launch, _ in self._waiting.values() if in_use is None for place in launch.places}
 
     def awaited_images(self) -> set[str]:
-        return {image for _, order, _ in self._waiting.values() for image in _images(order)}
+        return {image for _, launch, _ in self._waiting.values() for image in _images(launch)}
 
     def _place(self, names: Mapping[Key, str]) -> None:
         self._places.update(names)
@@ -128,23 +128,23 @@ class Replicas:
 
     # -------------------------------------------------------------------------------------------- starting and stopping
 
-    def launch(self, order: Launch, credentials: Credentials) -> None:
+    def launch(self, launch: Launch, credentials: Credentials) -> None:
         """Send each rank to the worker of its node, or report it again. Raise OSError if a disk fails."""
-        keys = [(order.attempt, rank) for rank in range(len(order.places))]
-        new = {key: order.places[key[1]].node for key in keys if key not in self._places.values}
-        images = _images(order) if new and not order.report_only else []
+        keys = [(launch.attempt, rank) for rank in range(len(launch.places))]
+        new = {key: launch.places[key[1]].node for key in keys if key not in self._places.values}
+        images = _images(launch) if new and not launch.report_only else []
         if not self._preparations.is_done(images):
-            self._waiting[order.attempt] = None, order, credentials
+            self._waiting[launch.attempt] = None, launch, credentials
             return
         try:
             if problem := self._preparations.error(images):
                 raise Unstartable(problem)
-            needs_ports = order.is_gang or order.roles
-            ports = self._ports.assign(order.attempt, port_count(order) or 1) if needs_ports else []
-            if not order.report_only:
-                self._files.provide(order, list(new))
+            needs_ports = launch.is_gang or launch.roles
+            ports = self._ports.assign(launch.attempt, port_count(launch) or 1) if needs_ports else []
+            if not launch.report_only:
+                self._files.provide(launch, list(new))
         except FileInUse as in_use:
-            self._waiting[order.attempt] = in_use.with_traceback(None), order, credentials
+            self._waiting[launch.attempt] = in_use.with_traceback(None), launch, credentials
             return
         except Unstartable as error:
             for key in new:
@@ -164,12 +164,12 @@ class Replicas:
                 message = "ffd was upgraded before the task started"
                 self._end(ReplicaExited(*key, kind="preempted", message=message, at_ms=_now_ms()))
             else:
-                worker.replicas.setdefault(key, order.keeps_checkpoint)
+                worker.replicas.setdefault(key, launch.keeps_checkpoint)
                 by_worker[worker].append(key[1])
-        hosts = [self._address_of(place.node) for place in order.places]
+        hosts = [self._address_of(place.node) for place in launch.places]
         for worker, ranks in by_worker.items():
-            start = protocol.Start(order, ranks, credentials(), hosts, ports, self.is_tunnelled)
-            self._starts |= {(order.attempt, rank): start for rank in ranks}
+            start = protocol.Start(launch, ranks, credentials(), hosts, ports, self.is_tunnelled)
+            self._starts |= {(launch.attempt, rank): start for rank in ranks}
             if worker.is_ready:
                 worker.send(start)
 
@@ -178,13 +178,13 @@ class Replicas:
         return worker.hello.address if worker and worker.hello else node.rpartition(".")[0]
 
     def start_waiting(self) -> None:
-        for attempt, (in_use, order, credentials) in list(self._waiting.items()):
+        for attempt, (in_use, launch, credentials) in list(self._waiting.items()):
             if in_use is None or not self._files.is_blocked(in_use):
                 del self._waiting[attempt]
                 try:
-                    self.launch(order, credentials)
+                    self.launch(launch, credentials)
                 except OSError as error:
-                    for rank in range(len(order.places)):
+                    for rank in range(len(launch.places)):
                         self._report(LaunchFailed(attempt, rank, "launch", f"cannot start: {error}", _now_ms()))
 
     def stop(self, attempt: AttemptId, ranks: Iterable[int], grace_ms: int, reason: str) -> None:
@@ -369,8 +369,8 @@ def _left_by(worker: Worker, key: Key) -> ReplicaExited:
     return ReplicaExited(*key, kind="node-lost", message=message, at_ms=_now_ms())
 
 
-def _images(order: Launch) -> list[str]:
-    return [role.image for role in order.roles] or [order.image]
+def _images(launch: Launch) -> list[str]:
+    return [role.image for role in launch.roles] or [launch.image]
 
 
 def _without_worker(key: Key, node: str) -> ReplicaExited:

@@ -101,20 +101,20 @@ class VirtualCluster:
         self._running: dict[tuple[AttemptId, int], Running] = {}
         self._ended: dict[AttemptId, dict[int, ReplicaExited]] = {}  # Exit reports by attempt and rank.
 
-    def start(self, order: Launch, rank: int) -> bool:
+    def start(self, launch: Launch, rank: int) -> bool:
         """Start a replica, or re-send its status if it was started before. Return True if the replica is new."""
-        key = (order.attempt, rank)
-        if self._resend_exit(order.attempt, rank):
+        key = (launch.attempt, rank)
+        if self._resend_exit(launch.attempt, rank):
             return False
         if key not in self._running:
-            if order.report_only:
+            if launch.report_only:
                 message = "the cluster has no record of the replica"
-                self._end(key, ReplicaExited(order.attempt, rank, kind="node-lost", message=message))
+                self._end(key, ReplicaExited(launch.attempt, rank, kind="node-lost", message=message))
                 return False
-            self._run(order, rank)
+            self._run(launch, rank)
             return True
         self._report(
-            ReplicaStarted(order.attempt, rank, self.clock.now_ms(), self._reported_placement(self._running[key].node))
+            ReplicaStarted(launch.attempt, rank, self.clock.now_ms(), self._reported_placement(self._running[key].node))
         )
         return False
 

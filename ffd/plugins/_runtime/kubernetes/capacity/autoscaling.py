@@ -69,16 +69,16 @@ def placeholder_pod(settings: KubernetesSettings, waiting: Waiting, owner: dict[
     pool, gang = settings.pools[waiting.pool], waiting.gang
     resource = Catalog(settings).plugin_resource(pool.allocatable) or settings.gpu_resource
     settings = msgspec.structs.replace(settings, gpu_resource=resource)
-    asks = [(role.resources, role.replicas) for role in gang.roles] or [(waiting.resources, gang.replicas)]
+    requests = [(role.resources, role.replicas) for role in gang.roles] or [(waiting.resources, gang.replicas)]
     totals: dict[str, dict[str, Decimal]] = {"requests": {}, "limits": {}}
-    for ask, count in asks:
-        one = container_resources(settings, ask, pool.labels | pool.node_selector, template_of(settings, ask))
+    for request, count in requests:
+        one = container_resources(settings, request, pool.labels | pool.node_selector, template_of(settings, request))
         for kind, total in totals.items():
             total |= {name: total.get(name, 0) + quantity(amount) * count for name, amount in one[kind].items()}
     # Kubernetes rejects a limit below the request, which occurs if only some gang roles have a memory limit.
     totals["limits"] = {name: max(limit, totals["requests"][name]) for name, limit in totals["limits"].items()}
     resources = {kind: {name: f"{amount:f}" for name, amount in total.items()} for kind, total in totals.items()}
-    tolerated = set.intersection(*({*settings.tolerate, *ask.tolerate} for ask, _ in asks))
+    tolerated = set.intersection(*({*settings.tolerate, *request.tolerate} for request, _ in requests))
     container = {"name": "placeholder", "image": settings.placeholder_image, "resources": resources}
     spec = {
         "restartPolicy": "Never",

@@ -148,10 +148,10 @@ class QuotaLine:
             shortage.other_roles = known
             _check_size(gang, shortage, parse_resources(match["most"]))
 
-    def watch_deadline(self, order: Launch, reason: str) -> None:
+    def watch_deadline(self, launch: Launch, reason: str) -> None:
         """Tell the core if a gang or a single pod is still waiting for the quota when its `timeout.queue` expires."""
-        if order.queue_until_ms:
-            self._report_after(order.queue_until_ms / 1000 - time.time(), QuotaAwaited(order.attempt, reason))
+        if launch.queue_until_ms:
+            self._report_after(launch.queue_until_ms / 1000 - time.time(), QuotaAwaited(launch.attempt, reason))
 
     def _report_after(self, delay_s: float, report: QuotaAwaited) -> None:
         def send() -> None:

@@ -34,13 +34,13 @@ NCCL_SWITCH = "NCCL_MNNVL_ENABLE"
 _LEVELS = ("nvlink", "nvidia.com/gpu.clique")
 
 
-def spanning_ranks(order: Launch, needs_channel: Callable[[Launch, int], bool]) -> list[int]:
+def spanning_ranks(launch: Launch, needs_channel: Callable[[Launch, int], bool]) -> list[int]:
     """Return the ranks with GPUs if they are on several nodes, and the gang asks for NVLink or needs a channel."""
-    if order.gang is None:
+    if launch.gang is None:
         return []
-    ranks = [rank for rank in range(len(order.places)) if order.for_rank(rank).resources.gpu_count]
-    is_wanted = order.gang.topology in _LEVELS or any(needs_channel(order, rank) for rank in ranks)
-    return ranks if is_wanted and len({order.places[rank].node for rank in ranks}) > 1 else []
+    ranks = [rank for rank in range(len(launch.places)) if launch.for_rank(rank).resources.gpu_count]
+    is_wanted = launch.gang.topology in _LEVELS or any(needs_channel(launch, rank) for rank in ranks)
+    return ranks if is_wanted and len({launch.places[rank].node for rank in ranks}) > 1 else []
 
 
 class ComputeDomains:
@@ -48,35 +48,35 @@ class ComputeDomains:
         self._api = api
         self._settings = settings
 
-    def template_name(self, order: Launch) -> str:
-        return f"{gang_name(self._settings, order.attempt)}-channel"
+    def template_name(self, launch: Launch) -> str:
+        return f"{gang_name(self._settings, launch.attempt)}-channel"
 
-    async def obstacle(self, order: Launch, namespace: str, nodes: Mapping[int, Node]) -> str:
+    async def obstacle(self, launch: Launch, namespace: str, nodes: Mapping[int, Node]) -> str:
         """Return why a gang cannot get a domain, or "" if it can. `nodes` has each GPU replica's node."""
         if self._settings.gang_backend in BACKENDS_WITHOUT_CLAIMS:
             return f"ffd makes no claims with the {self._settings.gang_backend} gang backend"
         for rank, node in nodes.items():
-            if order.for_rank(rank).resources.gpu_count < node.gpu_count:
+            if launch.for_rank(rank).resources.gpu_count < node.gpu_count:
                 return f"each replica with GPUs must request all {node.gpu_count} GPUs of its node"
-        error = await self._post(order, namespace, len(nodes), None)
+        error = await self._post(launch, namespace, len(nodes), None)
         return f"Kubernetes rejected it ({error.message})" if error else ""
 
-    async def create(self, order: Launch, pods: Mapping[int, Pod]) -> None:
+    async def create(self, launch: Launch, pods: Mapping[int, Pod]) -> None:
         """Create the domain if the gang's pods claim its channel. Raise Unstartable if Kubernetes rejects it."""
         count = sum(any(claim.name == CLAIM for claim in pod.spec.resource_claims) for pod in pods.values())
-        if count and (error := await self._post(order, pods[0].metadata.namespace, count, pods[0])):
+        if count and (error := await self._post(launch, pods[0].metadata.namespace, count, pods[0])):
             raise Unstartable(f"Kubernetes rejected the gang's ComputeDomain: {error.message}")
 
-    async def _post(self, order: Launch, namespace: str, nodes_count: int, owner: Pod | None) -> Refused | None:
+    async def _post(self, launch: Launch, namespace: str, nodes_count: int, owner: Pod | None) -> Refused | None:
         """Create a domain, or only try to if it has no owner yet. Return the rejection, if any."""
         metadata: dict[str, Any] = {
-            "name": gang_name(self._settings, order.attempt),
+            "name": gang_name(self._settings, launch.attempt),
             "labels": {OWNER: self._settings.name},
         }
         if owner is not None:
             reference = {"apiVersion": "v1", "kind": "Pod", "name": owner.metadata.name, "uid": owner.metadata.uid}
             metadata["ownerReferences"] = [reference]
-        spec = {"numNodes": nodes_count, "channel": {"resourceClaimTemplate": {"name": self.template_name(order)}}}
+        spec = {"numNodes": nodes_count, "channel": {"resourceClaimTemplate": {"name": self.template_name(launch)}}}
         domain = {"apiVersion": f"{GROUP}/{VERSION}", "kind": "ComputeDomain", "metadata": metadata, "spec": spec}
         path = collection(f"/apis/{GROUP}/{VERSION}", namespace, "computedomains")
         try:

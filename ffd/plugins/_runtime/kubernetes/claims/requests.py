@@ -102,29 +102,29 @@ class DeviceRequests:
         self._planned: dict[str, list[dict[str, Counter[str]]]] | None = None
         self._live_uids: dict[AttemptId, set[str]] = {}
 
-    async def prepare(self, order: Launch, ranks: Sequence[int], namespace: str) -> None:
+    async def prepare(self, launch: Launch, ranks: Sequence[int], namespace: str) -> None:
         """Plan the claims of `ranks` and create their templates.
 
         Raises NoQuota if the claims must wait for a ResourceQuota, or Unstartable if they can never be created.
         """
         if not self._inventory.is_synced and (
-            compute_domains.spanning_ranks(order, self._needs_channel)
-            or any(self._lacks_devices(order, rank) for rank in ranks)
+            compute_domains.spanning_ranks(launch, self._needs_channel)
+            or any(self._lacks_devices(launch, rank) for rank in ranks)
         ):
             raise Unavailable("the cluster's ResourceSlices have not been listed yet")
         if not self._inventory.has_devices:
             return
-        channels = await self._channels(order, namespace)
-        pod_template = self._settings.templates.get(order.template)
+        channels = await self._channels(launch, namespace)
+        pod_template = self._settings.templates.get(launch.template)
         other_count = len(pod_template.resource_claims) if pod_template else 0
-        plans = self._plans.setdefault(order.attempt, {})
+        plans = self._plans.setdefault(launch.attempt, {})
         for rank in ranks:
             plans.pop(rank, None)
         self._planned = None
         self._live_uids.clear()
         for rank in ranks:
-            node, ask = order.places[rank].node, order.for_rank(rank).resources
-            requests = self._requests(node, ask)
+            node, request = launch.places[rank].node, launch.for_rank(rank).resources
+            requests = self._requests(node, request)
             if self._planned is not None:
                 self._planned[node].append({name: each.roots for name, each in requests.items()})
             templates = {
@@ -135,10 +135,10 @@ class DeviceRequests:
             if requests or rank in channels or other_count:
                 plans[rank] = Plan(namespace, node, requests, templates, channels.get(rank, ""), other_count)
         if not plans:
-            self.release(order.attempt)
+            self.release(launch.attempt)
         if new := [plans[rank] for rank in ranks if rank in plans]:
             needed = sum((plan.charge(self._inventory.classes) for plan in new), Counter[str]())
-            promised = self._promised(order.attempt, namespace)  # First, so that a new claim is not missed by both.
+            promised = self._promised(launch.attempt, namespace)  # First, so that a new claim is not missed by both.
             check_quotas(await quotas_in(self._api, namespace), needed, promised)
             distinct = {template["metadata"]["name"]: template for plan in new for template in plan.templates.values()}
             await gather_all([ensure_template(self._api, namespace, template) for template in distinct.values()])
@@ -176,57 +176,57 @@ class DeviceRequests:
             if all(variable["name"] != compute_domains.NCCL_SWITCH for variable in env):
                 env.append({"name": compute_domains.NCCL_SWITCH, "value": "0"})
 
-    async def assemble(self, order: Launch, pods: Mapping[int, Pod]) -> None:
+    async def assemble(self, launch: Launch, pods: Mapping[int, Pod]) -> None:
         """Create what the claims of a complete gang still need. Raise Unstartable if that is impossible."""
-        await self._domains.create(order, pods)
+        await self._domains.create(launch, pods)
 
     def release(self, attempt: AttemptId) -> None:
         """Drop the plans of an attempt whose pods will not be created or scheduled."""
         self._plans.pop(attempt, None)
 
-    def _needs_channel(self, order: Launch, rank: int) -> bool:
+    def _needs_channel(self, launch: Launch, rank: int) -> bool:
         """Return whether NCCL would try to reach a replica's peers through an NVLink fabric.
 
         The exception is a template with its own claims, which may already hold the node's only channel.
         """
-        template = self._settings.templates.get(order.template)
-        if len(order.places) == 1 or (template and template.resource_claims):
+        template = self._settings.templates.get(launch.template)
+        if len(launch.places) == 1 or (template and template.resource_claims):
             return False
-        node = self._nodes.get(order.places[rank].node)
+        node = self._nodes.get(launch.places[rank].node)
         return node is not None and "nvlink" in node.labels
 
-    def _lacks_devices(self, order: Launch, rank: int) -> bool:
+    def _lacks_devices(self, launch: Launch, rank: int) -> bool:
         """Return whether a replica needs devices that the inventory does not show on its node."""
-        node, ask = self._nodes.get(order.places[rank].node), order.for_rank(rank).resources
+        node, request = self._nodes.get(launch.places[rank].node), launch.for_rank(rank).resources
         if node is None:
             return False
-        return (ask.has_gpus and not (node.gpu_count or node.mig)) or (ask.rdma and not node.rdma)
+        return (request.has_gpus and not (node.gpu_count or node.mig)) or (request.rdma and not node.rdma)
 
-    async def _channels(self, order: Launch, namespace: str) -> dict[int, str]:
+    async def _channels(self, launch: Launch, namespace: str) -> dict[int, str]:
         """Return the template of the ComputeDomain's channel for each rank that gets one.
 
         Warn the user if the cluster uses ComputeDomains, but the gang cannot get one.
         """
-        names = {rank: order.places[rank].node for rank in compute_domains.spanning_ranks(order, self._needs_channel)}
+        names = {rank: launch.places[rank].node for rank in compute_domains.spanning_ranks(launch, self._needs_channel)}
         nodes = {rank: node for rank, name in names.items() if (node := self._nodes.get(name)) is not None}
         if not names or not self._inventory.has_channel_class:
             return {}
         if lacking := next((name for name in names.values() if not self._nodes.devices_of(name).has_channel), ""):
             obstacle = f"NVIDIA's DRA driver offers no IMEX channel on node {lacking}"
         else:
-            obstacle = await self._domains.obstacle(order, namespace, nodes)
+            obstacle = await self._domains.obstacle(launch, namespace, nodes)
         # With a preferred topology, the nodes may have no NVLink between them anyway.
         if obstacle and any("nvlink" in node.labels for node in nodes.values()):
-            self._report(_NvlinkUnavailable(order.attempt, f"the gang has no ComputeDomain, because {obstacle}"))
-        return {} if obstacle else dict.fromkeys(names, self._domains.template_name(order))
+            self._report(_NvlinkUnavailable(launch.attempt, f"the gang has no ComputeDomain, because {obstacle}"))
+        return {} if obstacle else dict.fromkeys(names, self._domains.template_name(launch))
 
-    def _requests(self, node: str, ask: Resources) -> dict[str, Request]:
+    def _requests(self, node: str, request: Resources) -> dict[str, Request]:
         """Return the DRA devices that a replica needs on a node. Align them if DRA offers both its GPUs and NICs."""
-        if not (ask.has_gpus or ask.rdma):
+        if not (request.has_gpus or request.rdma):
             return {}
-        devices, limits = self._nodes.devices_of(node), container_resources(self._settings, ask, {})["limits"]
+        devices, limits = self._nodes.devices_of(node), container_resources(self._settings, request, {})["limits"]
         requests = {
-            name: Request(group, Counter({"": int(limits[name])}), _memory_bytes(ask, group))
+            name: Request(group, Counter({"": int(limits[name])}), _memory_bytes(request, group))
             for name, group in devices.groups.items()
             if name in limits
         }
@@ -329,6 +329,6 @@ def _roots_of(pod: Pod) -> Roots:
         return {}
 
 
-def _memory_bytes(ask: Resources, group: Group) -> int:
+def _memory_bytes(request: Resources, group: Group) -> int:
     """Return the memory to select by. The scheduler has accepted the node, so never ask for more than it has."""
-    return min(ask.gpu_memory_bytes, group.memory_bytes)
+    return min(request.gpu_memory_bytes, group.memory_bytes)

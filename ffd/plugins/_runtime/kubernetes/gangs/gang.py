@@ -54,11 +54,11 @@ class Gangs(Protocol):
         """Run the backend's checks for `ffd doctor`."""
         ...
 
-    def prepare(self, pod: Json, order: Launch, rank: int) -> None:
+    def prepare(self, pod: Json, launch: Launch, rank: int) -> None:
         """Add the backend's fields to a pod manifest before the pod is created."""
         ...
 
-    async def assemble(self, order: Launch, pod: Pod) -> None:
+    async def assemble(self, launch: Launch, pod: Pod) -> None:
         """Create any Kubernetes objects that the gang needs, such as a PodGroup.
 
         The runtime calls this once all of the gang's pods exist. `pod` is any one of those pods. Raise

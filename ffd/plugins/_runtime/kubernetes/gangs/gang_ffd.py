@@ -75,12 +75,12 @@ class FfdGangs:
     async def check(api: Api, settings: KubernetesSettings, namespace: str) -> list[Finding]:
         return []
 
-    def prepare(self, pod: Json, order: Launch, rank: int) -> None:
-        pod["spec"]["affinity"] = node_affinity(order.places[rank].node)
-        if len(order.places) > 1:
+    def prepare(self, pod: Json, launch: Launch, rank: int) -> None:
+        pod["spec"]["affinity"] = node_affinity(launch.places[rank].node)
+        if len(launch.places) > 1:
             pod["spec"]["schedulingGates"] = GATES
 
-    async def assemble(self, order: Launch, pod: Pod) -> None:
+    async def assemble(self, launch: Launch, pod: Pod) -> None:
         """Do nothing, because this backend needs no objects other than the pods."""
 
     def release(self, pod: Pod, node: str) -> Json | None:

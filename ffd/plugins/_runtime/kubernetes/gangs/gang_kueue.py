@@ -140,7 +140,7 @@ class KueueGangs(FfdGangs):
 
     # ------------------------------------------------------------------------------------------------------ starting
 
-    def prepare(self, pod: Json, order: Launch, rank: int) -> None:
+    def prepare(self, pod: Json, launch: Launch, rank: int) -> None:
         """Add the Kueue labels, a scheduling gate and a node selector to a pod manifest.
 
         Kueue tracks quota per class of nodes (resource flavor). The selector copies labels from the node that ffd
@@ -148,11 +148,11 @@ class KueueGangs(FfdGangs):
         """
         metadata = pod["metadata"]
         metadata["labels"] |= {
-            QUEUE: expand_tenant(self._settings.queue, order.project),
-            NAME: gang_name(self._settings, order.attempt),
+            QUEUE: expand_tenant(self._settings.queue, launch.project),
+            NAME: gang_name(self._settings, launch.attempt),
         }
-        metadata["annotations"][COUNT] = str(len(order.places))
-        labels = self._labels_of(order.places[rank].node)
+        metadata["annotations"][COUNT] = str(len(launch.places))
+        labels = self._labels_of(launch.places[rank].node)
         keys = {key for flavor in self._flavors.values() for key in flavor.spec.node_labels}
         selector = pod["spec"].get("nodeSelector", {})
         pod["spec"]["nodeSelector"] = {**selector, **{key: labels[key] for key in sorted(keys) if key in labels}}
@@ -160,9 +160,9 @@ class KueueGangs(FfdGangs):
         if "ports" in pod["spec"]["containers"][0]:
             metadata["annotations"][ROLE_HASH] = _pod_set_name(pod["spec"])
 
-    async def assemble(self, order: Launch, pod: Pod) -> None:
+    async def assemble(self, launch: Launch, pod: Pod) -> None:
         """Raise Unstartable if Kueue cannot describe the gang. Kueue creates the Workload itself."""
-        hashes = {each.metadata.annotations.get(ROLE_HASH) for each in self._pods_of(order.attempt).values()}
+        hashes = {each.metadata.annotations.get(ROLE_HASH) for each in self._pods_of(launch.attempt).values()}
         if len(hashes) > MAX_POD_SETS:
             raise Unstartable(
                 f"Kueue admits at most {MAX_POD_SETS} kinds of pods together, but the gang has {len(hashes)} "

@@ -81,22 +81,22 @@ class PodGroups(FfdGangs):
         else:
             self._groups.pop(key, None)
 
-    def prepare(self, pod: Json, order: Launch, rank: int) -> None:
-        super().prepare(pod, order, rank)
-        if len(order.places) > 1:
-            pod["spec"]["schedulingGroup"] = {"podGroupName": gang_name(self._settings, order.attempt)}
+    def prepare(self, pod: Json, launch: Launch, rank: int) -> None:
+        super().prepare(pod, launch, rank)
+        if len(launch.places) > 1:
+            pod["spec"]["schedulingGroup"] = {"podGroupName": gang_name(self._settings, launch.attempt)}
 
-    async def assemble(self, order: Launch, pod: Pod) -> None:
-        if len(order.places) == 1:
+    async def assemble(self, launch: Launch, pod: Pod) -> None:
+        if len(launch.places) == 1:
             return
         if pod.spec.scheduling_group is None:
             raise Unstartable(f"{DROPPED.message}; {DROPPED.hint}")
         group = {
             "apiVersion": f"{GROUP}/{self._version}",
             "kind": "PodGroup",
-            "metadata": {"name": gang_name(self._settings, order.attempt)},
+            "metadata": {"name": gang_name(self._settings, launch.attempt)},
             "spec": {
-                "schedulingPolicy": {"gang": {"minCount": len(order.places)}},
+                "schedulingPolicy": {"gang": {"minCount": len(launch.places)}},
                 "disruptionMode": VERSIONS[self._version],
             },
         }

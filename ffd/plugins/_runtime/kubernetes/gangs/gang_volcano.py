@@ -167,19 +167,19 @@ class VolcanoGangs(FfdGangs):
 
     # --------------------------------------------------------------------------------------------------------- starting
 
-    def prepare(self, pod: Json, order: Launch, rank: int) -> None:
-        join_group(pod, gang_name(self._cluster.settings, order.attempt))
-        pod["spec"]["affinity"] = node_affinity(order.places[rank].node)
+    def prepare(self, pod: Json, launch: Launch, rank: int) -> None:
+        join_group(pod, gang_name(self._cluster.settings, launch.attempt))
+        pod["spec"]["affinity"] = node_affinity(launch.places[rank].node)
 
-    async def assemble(self, order: Launch, pod: Pod) -> None:
+    async def assemble(self, launch: Launch, pod: Pod) -> None:
         api, settings, metadata = self._cluster.api, self._cluster.settings, pod.metadata
         if GROUP_NAME not in metadata.annotations:  # The pod was created before this backend was enabled.
             return
         if (existing := self._group_of(pod)) is not None:  # An earlier leader created the group.
             self._on_group(existing, True)
             return
-        pods = self._cluster.pods_of(order.attempt)
-        samples = [(pods[role.first_rank], role.replicas) for role in order.roles] or [(pod, len(order.places))]
+        pods = self._cluster.pods_of(launch.attempt)
+        samples = [(pods[role.first_rank], role.replicas) for role in launch.roles] or [(pod, len(launch.places))]
         total: Counter[str] = Counter()
         for sample, count in samples:
             spec = (await api.call("GET", path_of(sample), AdmittedPod)).spec
@@ -195,9 +195,9 @@ class VolcanoGangs(FfdGangs):
                 "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid}],
             },
             "spec": {
-                "minMember": len(order.places),
+                "minMember": len(launch.places),
                 "minResources": {name: f"{Decimal(millis) / 1000:f}" for name, millis in total.items()},
-                "queue": expand_tenant(settings.queue, order.project),
+                "queue": expand_tenant(settings.queue, launch.project),
                 "priorityClassName": spec.priority_class_name,
             },
         }

@@ -51,8 +51,8 @@ class CleanupDelay:
         self._retry_due_s = 0.0
         self._quota_refused_at_s = 0.0
 
-    def on_launch(self, order: Launch) -> None:
-        self._starting[order.attempt] = len(order.places)
+    def on_launch(self, launch: Launch) -> None:
+        self._starting[launch.attempt] = len(launch.places)
 
     def on_quota_refusal(self, attempt: AttemptId) -> None:
         """End all current waits, in case the finished pods use the quota."""

@@ -40,14 +40,14 @@ class HostMaps:
         self._api = api
         self._refused: set[AttemptId] = set()
 
-    async def is_available(self, order: Launch, namespace: str) -> bool:
+    async def is_available(self, launch: Launch, namespace: str) -> bool:
         """Return whether to try a ConfigMap for a gang that has no pods yet."""
-        if order.attempt in self._refused:
+        if launch.attempt in self._refused:
             return False
         for quota in await quotas_in(self._api, namespace):
             for name in quota.status.hard.keys() & QUOTA_NAMES:
                 if quantity(quota.status.hard[name]) - quantity(quota.status.used.get(name, "0")) <= SPARE_MAPS_COUNT:
-                    self._refuse(order.attempt, f"the quota {quota.metadata.name} has too little room for {name}")
+                    self._refuse(launch.attempt, f"the quota {quota.metadata.name} has too little room for {name}")
                     return False
         return True
 

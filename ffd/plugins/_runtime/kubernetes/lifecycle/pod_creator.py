@@ -74,7 +74,7 @@ class _Request(NamedTuple):
         service: The gang's own Service, or "" if it uses the shared one.
     """
 
-    order: Launch
+    launch: Launch
     credentials: dict[str, str]
     map_name: str = ""
     service: str = ""
@@ -119,20 +119,20 @@ class PodCreator:
         self.quota_line = QuotaLine(cluster.api, tracker.report)
         self.withdrawn: set[str] = set()
 
-    async def create(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+    async def create(self, launch: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
         """Create the pods of `ranks`, and report those that can never be created. Raise NoQuota if they must wait."""
-        create = self._create_gang if len(order.places) > 1 else self._create_pods
+        create = self._create_gang if len(launch.places) > 1 else self._create_pods
         try:
-            await self.devices.prepare(order, ranks, self._pods.namespace_of(order.project))
+            await self.devices.prepare(launch, ranks, self._pods.namespace_of(launch.project))
         except Unstartable as error:
-            self._fail(order, error)
+            self._fail(launch, error)
             return
         try:
-            await create(order, ranks, credentials)
+            await create(launch, ranks, credentials)
         except Unstartable as error:
-            self._fail(order, error)
+            self._fail(launch, error)
         except NoQuota:  # Holding a place in both lines could be a deadlock.
-            self.devices.release(order.attempt)
+            self.devices.release(launch.attempt)
             raise
 
     def abandon(self, attempt: AttemptId) -> None:
@@ -143,12 +143,12 @@ class PodCreator:
         self.services.forget(attempt)
         self._large_gangs.pop(attempt, None)
 
-    def remember(self, order: Launch, credentials: Credentials) -> None:
+    def remember(self, launch: Launch, credentials: Credentials) -> None:
         """Keep what `restore_sdk` needs and, until the attempt is abandoned, what `restore_host_map` needs."""
         if self._authority is None:
             self._authority = credentials().get("FFD_CA", "")
-        if any(map(is_map_owner, self._pods_of(order.attempt).values())):
-            self._large_gangs[order.attempt] = order, credentials
+        if any(map(is_map_owner, self._pods_of(launch.attempt).values())):
+            self._large_gangs[launch.attempt] = launch, credentials
 
     async def restore_sdk(self, namespace: str) -> None:
         if self._authority is not None:
@@ -157,40 +157,40 @@ class PodCreator:
     async def restore_host_map(self, attempt: AttemptId) -> None:
         owner = next(filter(is_map_owner, self._pods_of(attempt).values()), None)
         if owner is not None and attempt in self._large_gangs:
-            order, credentials = self._large_gangs[attempt]
-            request = _Request(order, credentials(), map_of(owner), own_service_of(owner))
+            launch, credentials = self._large_gangs[attempt]
+            request = _Request(launch, credentials(), map_of(owner), own_service_of(owner))
             await self._host_maps.restore(owner, partial(self._host_lists, request))
 
     async def restore_service(self, attempt: AttemptId) -> None:
         await self.services.restore_own(self._pods_of(attempt).values())
 
-    def _fail(self, order: Launch, error: Unstartable) -> None:
-        self.devices.release(order.attempt)
-        for rank in range(len(order.places)):
-            self._tracker.report(LaunchFailed(order.attempt, rank, "error", str(error), now_ms()))
+    def _fail(self, launch: Launch, error: Unstartable) -> None:
+        self.devices.release(launch.attempt)
+        for rank in range(len(launch.places)):
+            self._tracker.report(LaunchFailed(launch.attempt, rank, "error", str(error), now_ms()))
 
-    async def _create_pods(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+    async def _create_pods(self, launch: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
         env = credentials()
         self._authority = env.get("FFD_CA", "")
-        if refusal := await self._pods.provide_sdk(self._pods.namespace_of(order.project), self._authority):
+        if refusal := await self._pods.provide_sdk(self._pods.namespace_of(launch.project), self._authority):
             raise Unstartable(f"Kubernetes rejected the ConfigMap with ffd's SDK, which every pod needs: {refusal}")
-        request = _Request(order, env)
-        if len(order.places) > 1:
-            if not self._pods_of(order.attempt):
+        request = _Request(launch, env)
+        if len(launch.places) > 1:
+            if not self._pods_of(launch.attempt):
                 await self._create_owner(request, ranks[0])
-            request = request._replace(service=await self._provide_service(order.attempt))
+            request = request._replace(service=await self._provide_service(launch.attempt))
             request = request._replace(map_name=await self._provide_host_map(request))
-        existing = self._tracker.replicas_of(order.attempt)
+        existing = self._tracker.replicas_of(launch.attempt)
         await for_each([rank for rank in ranks if rank not in existing], partial(self._launch, request))
 
     async def _create_owner(self, request: _Request, rank: int) -> None:
         """Create the pod of `rank` ahead of the others if it must own a Service or a ConfigMap for its gang."""
-        order = request.order
-        namespace = self._pods.namespace_of(order.project)
-        service = await self.services.choose_name(order.attempt, namespace)
+        launch = request.launch
+        namespace = self._pods.namespace_of(launch.project)
+        service = await self.services.choose_name(launch.attempt, namespace)
         map_name = ""
-        if len(order.places) > MAX_INLINE_COUNT and await self._host_maps.is_available(order, namespace):
-            map_name = new_map_name(name_of(self._settings, (order.attempt, rank)))
+        if len(launch.places) > MAX_INLINE_COUNT and await self._host_maps.is_available(launch, namespace):
+            map_name = new_map_name(name_of(self._settings, (launch.attempt, rank)))
         if service or map_name:
             await self._launch(request._replace(service=service, map_name=map_name), rank, owns_service=bool(service))
 
@@ -203,7 +203,7 @@ class PodCreator:
 
     async def _provide_host_map(self, request: _Request) -> str:
         """Create the gang's ConfigMap and return its name, or return "" if the pods need their own host lists."""
-        attempt = request.order.attempt
+        attempt = request.launch.attempt
         pods = self._pods_of(attempt).values()
         owner = next(filter(is_map_owner, pods), None)
         if owner is None:
@@ -221,26 +221,26 @@ class PodCreator:
 
     def _host_lists(self, request: _Request) -> dict[str, str]:
         """Return the data of the gang's ConfigMap."""
-        order = request.order
+        launch = request.launch
         lists: dict[str, str] = {}
-        for rank in [role.first_rank for role in order.roles] or [0]:
+        for rank in [role.first_rank for role in launch.roles] or [0]:
             with contextlib.suppress(Unstartable):  # `_launch` reports this for the role that it concerns.
-                lists |= move_lists_to_map(self._build(request, rank), order.for_rank(rank), request.map_name)
+                lists |= move_lists_to_map(self._build(request, rank), launch.for_rank(rank), request.map_name)
         return lists
 
-    async def _create_gang(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+    async def _create_gang(self, launch: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
         """Create a gang's missing pods. If the namespace's quota has no room for all of them, keep none."""
-        namespace, batch = self._pods.namespace_of(order.project), ranks
+        namespace, batch = self._pods.namespace_of(launch.project), ranks
         try:
-            await self.quota_line.check_turn(order, namespace, len(ranks))
-            for batch in self.quota_line.batches(order, namespace, ranks):
-                await self._create_pods(order, batch, credentials)
+            await self.quota_line.check_turn(launch, namespace, len(ranks))
+            for batch in self.quota_line.batches(launch, namespace, ranks):
+                await self._create_pods(launch, batch, credentials)
         except NoQuota as error:
-            await self._withdraw(order.attempt)
-            self.quota_line.record_rejection(order.for_rank(batch[0]), namespace, error)
+            await self._withdraw(launch.attempt)
+            self.quota_line.record_rejection(launch.for_rank(batch[0]), namespace, error)
             raise
-        pods = self._pods_of(order.attempt).values()
-        if (has_lost_map(pods) or has_lost_service(pods)) and await self._withdraw(order.attempt):
+        pods = self._pods_of(launch.attempt).values()
+        if (has_lost_map(pods) or has_lost_service(pods)) and await self._withdraw(launch.attempt):
             raise Unavailable("the gang's ConfigMap or Service is gone, so its pods are created again", code=QUEUED)
 
     async def _withdraw(self, attempt: AttemptId) -> bool:
@@ -262,13 +262,13 @@ class PodCreator:
         return True
 
     def _build(self, request: _Request, rank: int) -> dict[str, Any]:
-        labels = self._labels_of(request.order.places[rank].node)
-        launch = request.order.for_rank(rank)
+        labels = self._labels_of(request.launch.places[rank].node)
+        launch = request.launch.for_rank(rank)
         return self._builder.build(launch, rank, request.credentials, labels, request.service)
 
     async def _launch(self, request: _Request, rank: int, *, owns_service: bool = False) -> None:
         """Create one replica's pod."""
-        launch = request.order.for_rank(rank)
+        launch = request.launch.for_rank(rank)
         key = (launch.attempt, rank)
         try:
             pod = self._build(request, rank)

@@ -101,7 +101,7 @@ def tombstone_pod(settings: KubernetesSettings, key: Key, why: str, project: str
 
 def pod_of(
     settings: KubernetesSettings,
-    order: Launch,
+    launch: Launch,
     rank: int,
     credentials: dict[str, str],
     node_labels: Mapping[str, str] | None = None,
@@ -115,70 +115,70 @@ def pod_of(
 
     A relative `checkpoint.path`, such as `ckpt`, can become a `link` to the managed checkpoint directory. The task's
     inline `files` below that path are then written after the link exists (see `checkpoint_link`). If the task has a
-    task wrapper (`order.staging`), the wrapper creates the link and the files. Otherwise, a shell script does.
+    task wrapper (`launch.staging`), the wrapper creates the link and the files. Otherwise, a shell script does.
 
     If the task has no task wrapper and its checkpoint directory would be deleted with the pod, `WATCHING_RANK` makes
     the lead rank's relay warn about that.
 
     Raises Unstartable if the task cannot run on Kubernetes as defined in its workflow file.
     """
-    image = order.image or settings.image
+    image = launch.image or settings.image
     if not image:
         raise Unstartable("the task has no image; set `image` in the task, or ask the operator to set kubernetes.image")
-    template = permitted_template(settings, order)
+    template = permitted_template(settings, launch)
     user_id = settings.user_id if template.user_id is None else template.user_id
     use_entrypoint = settings.use_entrypoint if template.use_entrypoint is None else template.use_entrypoint
-    pod = base_manifest(settings, (order.attempt, rank), order.project, template)
-    pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
-    order = with_default_env(settings.env | template.env, order)
-    volumes, mounts = volumes_and_mounts(settings, order)
-    link = "" if checkpoint_path(settings, order) else checkpoint_link.path_to_link(order)
-    order, files = checkpoint_link.split_files(order, link)
-    command = container_command(settings, order, checkpoint_link.link_script(order, link, files))
+    pod = base_manifest(settings, (launch.attempt, rank), launch.project, template)
+    pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: launch.handle}
+    launch = with_default_env(settings.env | template.env, launch)
+    volumes, mounts = volumes_and_mounts(settings, launch)
+    link = "" if checkpoint_path(settings, launch) else checkpoint_link.path_to_link(launch)
+    launch, files = checkpoint_link.split_files(launch, link)
+    command = container_command(settings, launch, checkpoint_link.link_script(launch, link, files))
     wrapper_env: dict[str, str] = {}
-    if order.staging:
+    if launch.staging:
         extra = {"checkpoint": link, "files": files, "original_checkpoint": ORIGINAL_CHECKPOINT}
-        command, wrapper_env = staged_command(settings, order, command, python or PythonSettings(), extra)
-    elif checkpoint_storage.is_deleted_with_pod(settings, order):
-        wrapper_env = {WATCHING_RANK: str(order.lead_rank)}
+        command, wrapper_env = staged_command(settings, launch, command, python or PythonSettings(), extra)
+    elif checkpoint_storage.is_deleted_with_pod(settings, launch):
+        wrapper_env = {WATCHING_RANK: str(launch.lead_rank)}
     container = {
         "name": CONTAINER,
         "image": image,
         "args" if use_entrypoint else "command": command,
-        "env": container_env(settings, order, rank, credentials | wrapper_env, service),
-        "resources": container_resources(settings, sidecar.task_share(order.resources), node_labels or {}, template),
+        "env": container_env(settings, launch, rank, credentials | wrapper_env, service),
+        "resources": container_resources(settings, sidecar.task_share(launch.resources), node_labels or {}, template),
         "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": mounts,
         "securityContext": container_security_context(user_id, template.capabilities),
     }
-    if order.workdir and not starts_in_private_dir(order):
-        container["workingDir"] = f"/{order.workdir.lstrip('/')}"
-    hook = hook_file(is_script=runs_in_shell(order), has_substitution=has_substitution(order.script))
+    if launch.workdir and not starts_in_private_dir(launch):
+        container["workingDir"] = f"/{launch.workdir.lstrip('/')}"
+    hook = hook_file(is_script=runs_in_shell(launch), has_substitution=has_substitution(launch.script))
     container["lifecycle"] = {"preStop": {"exec": {"command": ["/bin/sh", f"{SDK_DIR}/{hook}"]}}}
     pod["spec"] = {
         "restartPolicy": "Never",
         "enableServiceLinks": False,
         "automountServiceAccountToken": False,
         # This grace period applies when something other than ffd deletes the pod.
-        "terminationGracePeriodSeconds": max(GRACE_S, math.ceil(order.grace_ms / 1000)),
+        "terminationGracePeriodSeconds": max(GRACE_S, math.ceil(launch.grace_ms / 1000)),
         "shareProcessNamespace": True,  # Otherwise the program would be PID 1, which ignores unhandled signals.
         "containers": [container],
         "volumes": volumes,
         "securityContext": pod_security_context(user_id, use_fs_group=settings.use_fs_group),
-        "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *order.resources.tolerate)],
+        "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *launch.resources.tolerate)],
         "imagePullSecrets": [{"name": name} for name in settings.pull_secrets],
     }
-    pod["spec"] |= _optional_fields(settings, template, order.project)
-    if len(order.places) > 1:
+    pod["spec"] |= _optional_fields(settings, template, launch.project)
+    if len(launch.places) > 1:
         pod["spec"] |= {"hostname": pod["metadata"]["name"], "subdomain": service or settings.name}
         pod["metadata"]["labels"][SERVICE] = service or settings.name
-    if order.is_gang:
-        add_hosts(pod, needs_own_address=runs_own_launcher(order) and len(order.places) > 1)
-    share = sidecar.own_share(settings, order.resources, template.pod)
+    if launch.is_gang:
+        add_hosts(pod, needs_own_address=runs_own_launcher(launch) and len(launch.places) > 1)
+    share = sidecar.own_share(settings, launch.resources, template.pod)
     sidecar.attach(pod, settings, share, container_security_context(user_id))
-    if order.role:
-        _add_role(pod, order)
+    if launch.role:
+        _add_role(pod, launch)
     return with_overlay(pod, template.pod)
 
 

@@ -69,7 +69,9 @@ def _share_of(settings: KubernetesSettings) -> _Share:
     return _Share(round(settings.sidecar_cpus_count * 1000), settings.sidecar_memory_bytes, disk_bytes)
 
 
-def with_sidecar_share(settings: KubernetesSettings, ask: Resources, item_fields: Collection[str] = ()) -> Resources:
+def with_sidecar_share(
+    settings: KubernetesSettings, request: Resources, item_fields: Collection[str] = ()
+) -> Resources:
     """Add each of the sidecar's resources that a request has no room for. `item_fields` are known only for each item.
 
     The sidecar's files count only against a pod that has a disk limit.
@@ -80,50 +82,52 @@ def with_sidecar_share(settings: KubernetesSettings, ask: Resources, item_fields
         return 0 if has_room and settings.cpu_limit_percent != GUARANTEED_PERCENT else share
 
     share = _share_of(settings)
-    cpu_millis = added("cpus", ask.cpu_millis, share.cpu_millis)
-    memory_bytes = added("memory", ask.memory_bytes, share.memory_bytes)
-    disk_bytes = added("disk", ask.disk_bytes, share.disk_bytes) if ask.disk_bytes or "disk" in item_fields else 0
+    cpu_millis = added("cpus", request.cpu_millis, share.cpu_millis)
+    memory_bytes = added("memory", request.memory_bytes, share.memory_bytes)
+    disk_bytes = (
+        added("disk", request.disk_bytes, share.disk_bytes) if request.disk_bytes or "disk" in item_fields else 0
+    )
     return replace(
-        ask,
-        cpu_millis=ask.cpu_millis + cpu_millis,
-        memory_bytes=ask.memory_bytes + memory_bytes,
-        disk_bytes=ask.disk_bytes + disk_bytes,
+        request,
+        cpu_millis=request.cpu_millis + cpu_millis,
+        memory_bytes=request.memory_bytes + memory_bytes,
+        disk_bytes=request.disk_bytes + disk_bytes,
         sidecar_cpu_millis=cpu_millis,
         sidecar_memory_bytes=memory_bytes,
         sidecar_disk_bytes=disk_bytes,
     )
 
 
-def with_extra_containers(ask: Resources, overlay: Json) -> Resources:
+def with_extra_containers(request: Resources, overlay: Json) -> Resources:
     """Add the requests of a template's extra containers to a task's, as part of the sidecar's share."""
     cpu_millis = math.ceil(extra_request(overlay, "cpu") * 1000)
     memory_bytes = math.ceil(extra_request(overlay, "memory"))
     return replace(
-        ask,
-        cpu_millis=ask.cpu_millis + cpu_millis,
-        memory_bytes=ask.memory_bytes + memory_bytes,
-        sidecar_cpu_millis=ask.sidecar_cpu_millis + cpu_millis,
-        sidecar_memory_bytes=ask.sidecar_memory_bytes + memory_bytes,
+        request,
+        cpu_millis=request.cpu_millis + cpu_millis,
+        memory_bytes=request.memory_bytes + memory_bytes,
+        sidecar_cpu_millis=request.sidecar_cpu_millis + cpu_millis,
+        sidecar_memory_bytes=request.sidecar_memory_bytes + memory_bytes,
     )
 
 
-def own_share(settings: KubernetesSettings, ask: Resources, overlay: Json) -> Resources:
+def own_share(settings: KubernetesSettings, request: Resources, overlay: Json) -> Resources:
     """Return a stored request in which the sidecar's share excludes the extra containers.
 
     The share then comes from the settings. A subtraction could leave nothing if the template has changed since.
     """
     if not (extra_request(overlay, "cpu") or extra_request(overlay, "memory")):
-        return ask
-    return with_sidecar_share(settings, task_share(ask))
+        return request
+    return with_sidecar_share(settings, task_share(request))
 
 
-def task_share(ask: Resources) -> Resources:
+def task_share(request: Resources) -> Resources:
     """Return a stored request without what was added for the sidecar."""
     return replace(
-        ask,
-        cpu_millis=ask.cpu_millis - ask.sidecar_cpu_millis,
-        memory_bytes=ask.memory_bytes - ask.sidecar_memory_bytes,
-        disk_bytes=ask.disk_bytes - ask.sidecar_disk_bytes,
+        request,
+        cpu_millis=request.cpu_millis - request.sidecar_cpu_millis,
+        memory_bytes=request.memory_bytes - request.sidecar_memory_bytes,
+        disk_bytes=request.disk_bytes - request.sidecar_disk_bytes,
         sidecar_cpu_millis=0,
         sidecar_memory_bytes=0,
         sidecar_disk_bytes=0,
@@ -135,13 +139,17 @@ def explain_rejection(message: str) -> str:
     return f"{message} ({NOT_NATIVE_HINT})" if NOT_NATIVE in message else message
 
 
-def attach(pod: Json, settings: KubernetesSettings, ask: Resources, security_context: Json) -> None:
+def attach(pod: Json, settings: KubernetesSettings, request: Resources, security_context: Json) -> None:
     """Add the sidecar to a pod, and run the task's command in the relay."""
     spec = pod["spec"]
     (task,) = spec["containers"]
-    stored = (ask.sidecar_cpu_millis, ask.sidecar_memory_bytes, ask.sidecar_disk_bytes)  # The settings may be newer.
+    stored = (
+        request.sidecar_cpu_millis,
+        request.sidecar_memory_bytes,
+        request.sidecar_disk_bytes,
+    )  # The settings may be newer.
     share = _Share(*(added or current for added, current in zip(stored, _share_of(settings), strict=True)))
-    _make_room(task["resources"]["requests"], ask, share)
+    _make_room(task["resources"]["requests"], request, share)
     pod["metadata"]["annotations"].setdefault(DEFAULT_CONTAINER, task["name"])
     pod["metadata"]["annotations"][MASKED] = "true"
     python, spool = {"name": "sidecar", "mountPath": SIDECAR_DIR}, {"name": "sidecar-log", "mountPath": SPOOL}
@@ -154,7 +162,7 @@ def attach(pod: Json, settings: KubernetesSettings, ask: Resources, security_con
             "command": [f"{IMAGE_PYTHON_DIR}/bin/python3", "-I", "-S", "-c", START % "shipper", SPOOL],
             "lifecycle": {"postStart": {"exec": {"command": [BUSYBOX, "sh", "-ec", COPY]}}},
             "env": [variable for variable in task["env"] if variable["name"] in VARIABLES],
-            "resources": _resources(settings, share, bool(task_share(ask).disk_bytes)),
+            "resources": _resources(settings, share, bool(task_share(request).disk_bytes)),
             "volumeMounts": [*shared, python, {**spool, "readOnly": True}],
             "securityContext": {**security_context, "readOnlyRootFilesystem": True},
         }
@@ -166,14 +174,14 @@ def attach(pod: Json, settings: KubernetesSettings, ask: Resources, security_con
     spec["volumes"] += [{"name": mount["name"], "emptyDir": {}} for mount in (python, spool)]
 
 
-def _make_room(requests: dict[str, str], ask: Resources, share: _Share) -> None:
-    """Reduce the `requests` of the task's container by the part of the sidecar's share that was not added to `ask`."""
-    if "cpu" in requests and not ask.sidecar_cpu_millis:
-        requests["cpu"] = f"{max(0, ask.cpu_millis - share.cpu_millis)}m"
-    if "memory" in requests and not ask.sidecar_memory_bytes:
-        requests["memory"] = str(max(0, ask.held_memory_bytes - share.memory_bytes))
-    if "ephemeral-storage" in requests and not ask.sidecar_disk_bytes:
-        requests["ephemeral-storage"] = str(max(0, ask.disk_bytes - share.disk_bytes))
+def _make_room(requests: dict[str, str], request: Resources, share: _Share) -> None:
+    """Reduce the task container's `requests` by the part of the sidecar's share that was not added to `request`."""
+    if "cpu" in requests and not request.sidecar_cpu_millis:
+        requests["cpu"] = f"{max(0, request.cpu_millis - share.cpu_millis)}m"
+    if "memory" in requests and not request.sidecar_memory_bytes:
+        requests["memory"] = str(max(0, request.held_memory_bytes - share.memory_bytes))
+    if "ephemeral-storage" in requests and not request.sidecar_disk_bytes:
+        requests["ephemeral-storage"] = str(max(0, request.disk_bytes - share.disk_bytes))
 
 
 def _resources(settings: KubernetesSettings, share: _Share, has_disk_limit: bool) -> Json:

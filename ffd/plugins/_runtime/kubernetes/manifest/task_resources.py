@@ -62,16 +62,16 @@ def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Res
     Raises Refusal if the task's scratch volumes conflict with its template, or if it chooses its own GPUs.
     """
     check_variables(task.env, task.secrets)
-    ask, template = task.resources, settings.templates.get(task.template, PodTemplate())
+    request, template = task.resources, settings.templates.get(task.template, PodTemplate())
     if task.scratch_dirs and may_use(template.offer(), project):  # Other projects must learn nothing of the template.
         check_scratch_dirs(task.scratch_dirs, task.template, template.pod)
     labels = {key: value for key, value in settings.node_selector.items() if key not in template.node_selector}
-    if settings.reserve_gpu_nodes and not ask.has_gpus and settings.gpu_resource not in ask.tolerate:
+    if settings.reserve_gpu_nodes and not request.has_gpus and settings.gpu_resource not in request.tolerate:
         labels[CPU_ONLY] = "true"
     if template.resources:
         labels[f"{FITS_TEMPLATE}.{task.template}"] = "true"
-    cpu_millis = ask.cpu_millis or round(settings.cpus_per_gpu_count * 1000) * ask.gpu_count
-    memory_bytes = ask.memory_bytes or settings.memory_per_gpu_bytes * ask.gpu_count
+    cpu_millis = request.cpu_millis or round(settings.cpus_per_gpu_count * 1000) * request.gpu_count
+    memory_bytes = request.memory_bytes or settings.memory_per_gpu_bytes * request.gpu_count
     has_memory = memory_bytes or "memory" in task.request_fields
     has_huge_pages = any(name.startswith("hugepages-") for name in template.resources)
     is_fast_network = task.template == settings.fast_network_template
@@ -81,15 +81,15 @@ def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Res
     if _mounts_checkpoint_claim(task):
         claims.add(settings.checkpoint_claim)
     namespace = expand_tenant(settings.namespace, project)
-    ask = replace(
-        ask,
+    request = replace(
+        request,
         cpu_millis=cpu_millis,
         memory_bytes=memory_bytes,
-        node_labels=tuple(sorted({*ask.node_labels, *labels.items()})),
+        node_labels=tuple(sorted({*request.node_labels, *labels.items()})),
         claims=tuple(sorted(claim_key(settings, namespace, claim) for claim in claims if claim)),
     )
-    ask = with_sidecar_share(settings, ask, task.request_fields)
-    return with_extra_containers(ask, template.pod)
+    request = with_sidecar_share(settings, request, task.request_fields)
+    return with_extra_containers(request, template.pod)
 
 
 def check_variables(env: Collection[str], secrets: Collection[str]) -> None:
@@ -118,10 +118,10 @@ def _literal_start(text: Text) -> str:
     return text if isinstance(text, str) else text.parts[0]
 
 
-def template_of(settings: KubernetesSettings, ask: Resources) -> PodTemplate:
+def template_of(settings: KubernetesSettings, request: Resources) -> PodTemplate:
     """Return the template whose extended resources a stored request needs, or an empty template."""
     templates = settings.templates.items()
-    needed = (template for name, template in templates if (f"{FITS_TEMPLATE}.{name}", "true") in ask.node_labels)
+    needed = (template for name, template in templates if (f"{FITS_TEMPLATE}.{name}", "true") in request.node_labels)
     return next(needed, PodTemplate())
 
 
