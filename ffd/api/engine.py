@@ -60,6 +60,7 @@ from ffd.protocol.report_pace import ReportPace
 from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, StoragePage, TaskInputs, WatchPage
 from ffd.protocol.work_queue import TakenValue
+from ffd.views.attempts import ItemLogs
 from ffd.views.shell_source import ShellSource
 
 
@@ -409,6 +410,10 @@ class Engine(Protocol):
         """Return the IDs of all attempts to run one task instance (item), oldest first."""
         ...
 
+    async def item_logs(self, workflow: int, task: str, item: int) -> ItemLogs:
+        """Return the attempts of an item, or of a task's only item if `item` is -1, without replaying the workflow."""
+        ...
+
     async def series(self, workflow: int, query: SeriesQuery, may_use: Callable[[str], bool]) -> SeriesPage:
         """Return one page of metric series.
 
@@ -557,11 +562,14 @@ class Engine(Protocol):
         """Stream events like `watch`, but in the public format defined in `views.public_events`."""
         ...
 
-    async def story(self, workflow: int, token: str = "", limit: int = 1000) -> WatchPage:
+    async def story(
+        self, workflow: int, token: str = "", limit: int = 1000, only: Callable[[str, AttemptId], bool] | None = None
+    ) -> WatchPage:
         """Read up to about `limit` events from the event log, starting after the position `token`.
 
         The events are in the daemon's internal format. If `workflow` is 0, include the events of all workflows and the
-        cluster. A result without events means that there are no more events yet.
+        cluster. A result without events means that there are no more events yet. `only` selects events by their kind
+        and subject. The token `LAST_EVENTS` selects the last `limit` events of a workflow.
         """
         ...
 

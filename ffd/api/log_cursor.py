@@ -1,12 +1,16 @@
 """Encode a reader's position in many replicas' logs as a single cursor string, for resuming a log stream.
 
-For each task instance (item), a cursor records the last attempt whose logs were fully delivered. It also records byte
-offsets for partly delivered attempts. For example:
+The attempts of a workflow are ordered by the positions of their admissions in the event log. A cursor records a
+position up to which all attempts were delivered, and lists the exceptions. Its length therefore depends on the number
+of logs that are being read, and not on the number of finished ones. For example:
 
-    roll/1=0-57,60;train/0/2/5@81920
+    ^912.3;roll/1!58-59;train/0/2/5@81920
 
-Here, attempt 1 is complete for items 0-57 and 60 of the task `roll`. For item 0 of `train`, rank 5 of attempt 2
-continues at byte 81920.
+Here, the attempts that were admitted up to event 912.3 are complete, except for three. Nothing has been delivered of
+attempt 1 of items 58 and 59 of the task `roll`. For item 0 of `train`, rank 5 of attempt 2 continues at byte 81920.
+
+The stream of a single item does not read the event log, and records its last complete attempt instead. `roll/2=60` says
+that attempts 1 and 2 of item 60 are complete.
 
 Clients treat the cursor as opaque. It contains no spaces, and it fits in an HTTP header as long as only a few logs are
 partly delivered.
@@ -15,63 +19,82 @@ partly delivered.
 from __future__ import annotations
 
 import re
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 
 MAX_ITEMS = 1_000_000  # limits decoding, because a short range can expand to many items
-_FINISHED_ENTRY = re.compile(r"([a-z0-9_]{1,64})/(\d{1,9})=([\d,-]+)")
+_POSITION_ENTRY = re.compile(r"\^(\d{1,18})\.(\d{1,18})")
+_ITEMS_ENTRY = re.compile(r"([a-z0-9_]{1,64})/(\d{1,9})([=!])([\d,-]+)")
 _OFFSET_ENTRY = re.compile(r"([a-z0-9_]{1,64})/(\d{1,9})/(\d{1,9})/(\d{1,9})@(\d{1,18})")
 _SPAN = re.compile(r"(\d{1,9})(?:-(\d{1,9}))?")
 
 
-class Cursor:
-    """A record of how much of each replica's log has been sent to one client, so that the stream can be resumed.
+Position = tuple[int, int]  # an event's commit number and its index in that commit
+_Key = tuple[str, int, int]  # an attempt's task, item and number
 
-    A task instance (item) that was retried has several attempts. Finishing one of them finishes the earlier ones too.
-    """
+
+class Cursor:
+    """A record of how much of each replica's log has been sent to one client, so that the stream can be resumed."""
 
     def __init__(self) -> None:
-        self._finished: dict[tuple[str, int], int] = {}
-        self._offsets: dict[tuple[str, int, int], dict[int, int]] = {}
-        self._finished_text: str | None = ""
+        self._position: Position = (0, 0)
+        self._unfinished: set[_Key] = set()  # the exceptions up to `_position`
+        self._expected: OrderedDict[_Key, Position] = OrderedDict()  # the known attempts after it, in order
+        self._finished: dict[tuple[str, int], int] = {}  # the last complete attempt of items without positions
+        self._finished_entries: list[str] = []  # the same, encoded
+        self._offsets: dict[_Key, dict[int, int]] = {}
 
     def offset(self, attempt: AttemptId, rank: int) -> int | None:
         """Return the offset at which to resume a replica's log, or None if none of the log has been delivered."""
-        return self._offsets.get((attempt.task, attempt.item, attempt.attempt), {}).get(rank)
+        return self._offsets.get(_key_of(attempt), {}).get(rank)
 
-    def is_finished(self, attempt: AttemptId) -> bool:
-        """Return whether all of the attempt's logs have been delivered."""
-        return self._finished.get((attempt.task, attempt.item), 0) >= attempt.attempt
+    def is_finished(self, attempt: AttemptId, position: Position | None = None) -> bool:
+        """Return whether all logs have been delivered of an attempt that was admitted at `position`, if known."""
+        if self._finished.get((attempt.task, attempt.item), 0) >= attempt.attempt:
+            return True
+        key = _key_of(attempt)
+        is_passed = position is not None and position <= self._position
+        return is_passed and key not in self._unfinished and key not in self._offsets
+
+    def expect(self, attempt: AttemptId, position: Position) -> None:
+        """Record that an attempt's logs will be delivered. Call this in the order of the positions."""
+        if position > self._position:
+            self._expected[_key_of(attempt)] = position
+        else:
+            self._unfinished.add(_key_of(attempt))
 
     def advance(self, attempt: AttemptId, rank: int, next_offset: int) -> None:
-        self._offsets.setdefault((attempt.task, attempt.item, attempt.attempt), {})[rank] = next_offset
+        self._offsets.setdefault(_key_of(attempt), {})[rank] = next_offset
 
     def finish(self, attempt: AttemptId) -> None:
-        """Record that the client has received all logs of this attempt and of the task instance's earlier attempts."""
-        self._offsets.pop((attempt.task, attempt.item, attempt.attempt), None)
-        if not self.is_finished(attempt):
-            self._finished[(attempt.task, attempt.item)] = attempt.attempt
-        self._finished_text = None
+        """Record that the client has received all logs of an attempt. An item's attempts finish in order."""
+        key = _key_of(attempt)
+        self._offsets.pop(key, None)
+        while key in self._expected:
+            passed, self._position = self._expected.popitem(last=False)
+            self._unfinished.add(passed)
+        if key in self._unfinished:
+            self._unfinished.remove(key)
+        else:
+            self._finished[attempt.task, attempt.item] = attempt.attempt
+            self._encode_finished()
 
     def encode(self) -> str:
-        if self._finished_text is None:
-            self._finished_text = ";".join(self._encode_finished())
-        partial = (
+        entries = ["^{}.{}".format(*self._position)] if self._position > (0, 0) else []
+        entries += self._finished_entries
+        entries += _items_entries(self._unfinished.difference(self._offsets), "!")
+        entries += (
             f"{task}/{item}/{attempt}/{rank}@{offset}"
             for (task, item, attempt), ranks in sorted(self._offsets.items())
             for rank, offset in sorted(ranks.items())
         )
-        return ";".join(filter(None, (self._finished_text, *partial)))
+        return ";".join(entries)
 
-    def _encode_finished(self) -> Iterator[str]:
-        groups: dict[tuple[str, int], list[int]] = {}
-        for (task, item), attempt in sorted(self._finished.items()):
-            groups.setdefault((task, attempt), []).append(item)
-        for (task, attempt), items in groups.items():
-            spans = (str(first) if first == last else f"{first}-{last}" for first, last in _spans(items))
-            yield f"{task}/{attempt}={','.join(spans)}"
+    def _encode_finished(self) -> None:
+        self._finished_entries = list(_items_entries(((*item, last) for item, last in self._finished.items()), "="))
 
     @classmethod
     def decode(cls, text: str) -> Cursor:
@@ -81,18 +104,36 @@ class Cursor:
         """
         cursor = cls()
         for entry in filter(None, text.split(";")):
-            if match := _FINISHED_ENTRY.fullmatch(entry):
-                task, number, spans = match.groups()
-                for item in _expand_spans(spans, MAX_ITEMS - len(cursor._finished)):
-                    cursor._finished[(task, item)] = int(number)
+            if match := _POSITION_ENTRY.fullmatch(entry):
+                cursor._position = (int(match[1]), int(match[2]))
+            elif match := _ITEMS_ENTRY.fullmatch(entry):
+                task, number, sign, spans = match.groups()
+                for item in _expand_spans(spans, MAX_ITEMS - len(cursor._finished) - len(cursor._unfinished)):
+                    if sign == "=":
+                        cursor._finished[task, item] = int(number)
+                    else:
+                        cursor._unfinished.add((task, item, int(number)))
             elif match := _OFFSET_ENTRY.fullmatch(entry):
                 task, index, number, rank, offset = match.groups()
-                attempt = AttemptId(0, task, int(index), int(number))
-                cursor.advance(attempt, int(rank), int(offset))
+                cursor.advance(AttemptId(0, task, int(index), int(number)), int(rank), int(offset))
             else:
                 raise _invalid_cursor()
-        cursor._finished_text = None
+        cursor._encode_finished()
         return cursor
+
+
+def _key_of(attempt: AttemptId) -> _Key:
+    return attempt.task, attempt.item, attempt.attempt
+
+
+def _items_entries(attempts: Iterable[_Key], sign: str) -> Iterator[str]:
+    """Encode attempts as one entry for each task and attempt number, such as `roll/1!0-57,60`."""
+    groups: dict[tuple[str, int], list[int]] = {}
+    for task, item, number in sorted(attempts):
+        groups.setdefault((task, number), []).append(item)
+    for (task, number), items in groups.items():
+        spans = (str(first) if first == last else f"{first}-{last}" for first, last in _spans(items))
+        yield f"{task}/{number}{sign}{','.join(spans)}"
 
 
 def _spans(items: Iterable[int]) -> list[tuple[int, int]]:

@@ -1,9 +1,10 @@
 """Read and stream task logs across replicas, attempts, items and tasks, without gaps or duplicates.
 
-Each stream has a follower, which watches the workflow's event log to learn when attempts start and end. The follower
-sends their existing output from the `LogStore` and then waits for more. Each replica's bytes arrive in order, and so do
-the attempts of each task instance (item). Logs that are being followed are interleaved. The others are sent one after
-another, in the order in which their attempts started, and then by rank.
+Each stream has a follower, which learns from the workflow's events when attempts start and end. For a single item, it
+asks for the past attempts instead of reading the event log from its start. The follower sends their existing output
+from the `LogStore` and then waits for more. Each replica's bytes arrive in order, and so do the attempts of each task
+instance (item). Logs that are being followed are interleaved. The others are sent one after another, in the order in
+which their attempts started, and then by rank.
 
 A slow client applies backpressure to its follower, but never to the task that writes the log.
 """
@@ -23,14 +24,14 @@ from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStre
 from ffd.api.connections.inflight import closing
 from ffd.api.engine import Engine
 from ffd.api.limits import ApiLimits, limit_exceeded, value_too_large
-from ffd.api.log_cursor import Cursor
-from ffd.core.handlers.preconditions import no_task
-from ffd.core.model import TERMINAL, AttemptId
-from ffd.core.pages import EventPage, TaskPage
+from ffd.api.log_cursor import Cursor, Position
+from ffd.core.model import AttemptId
+from ffd.core.pages import EventPage
 from ffd.errors import FfdError, Refusal, only_error
 from ffd.plugins.interfaces.optional import offset_after
 from ffd.plugins.ports import Chunk
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
+from ffd.views.attempts import LoggedAttempt
 
 FROM_THE_BEGINNING = "0.0"
 # Without their prefix, these two notices are values of `dropped_detail`.
@@ -82,12 +83,13 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
     cursor: str = ""
     until_at_ms: int = 0
 
-    def wants(self, event: EventPage) -> bool:
+    def wants(self, kind: str, subject: EventPage | AttemptId) -> bool:
+        """Return whether an event starts or ends one of the selected attempts."""
         return (
-            event.attempt > 0
-            and self.task in ("", event.task)
-            and self.item in (-1, event.item)
-            and self.attempt in (0, event.attempt)
+            kind in ("ItemAdmitted", "AttemptRunning", "AttemptEnded")
+            and self.task in ("", subject.task)
+            and self.item in (-1, subject.item)
+            and self.attempt in (0, subject.attempt)
         )
 
     def ends_with(self, event: EventPage) -> bool:
@@ -191,7 +193,7 @@ async def follow(engine: Engine, query: LogQuery, limits: ApiLimits) -> AsyncIte
         )
     cursor = Cursor.decode(query.cursor)
     send, receive = anyio.create_memory_object_stream[_Message](limits.log_buffer_count)
-    follower = _Follower(engine, query, limits, Cursor.decode(query.cursor), send)
+    follower = _Follower(engine, query, limits, cursor, send)
     try:
         async with anyio.create_task_group() as group, receive:
             group.start_soon(follower.run)
@@ -249,7 +251,7 @@ class _AttemptProgress:
         self.previous = previous  # the item's previous attempt, which must be delivered first
         self.ended = False  # if true, stop at the current end of the log
         self.exited = False  # if true, all replicas have exited and the logs are final
-        self.has_run = False
+        self.has_run = False  # false also if that is unknown
         self.delivered = anyio.Event()
         self.ranks_left = len(ranks)
         self.waits: set[anyio.CancelScope] = set()
@@ -268,14 +270,14 @@ class _Follower:
     """
 
     def __init__(
-        self, engine: Engine, query: LogQuery, limits: ApiLimits, start: Cursor, send: MemoryObjectSendStream[_Message]
+        self, engine: Engine, query: LogQuery, limits: ApiLimits, cursor: Cursor, send: MemoryObjectSendStream[_Message]
     ) -> None:
         self._engine = engine
         self._query = query
         self._limits = limits
-        self._cursor = start  # the attempts to skip and the offsets to resume at
+        self._cursor = cursor  # `_batches` records in it what the client has received
         self._send = send
-        self._tasks: dict[str, TaskPage] = {}
+        self._is_one_item = False
         self._readings: dict[AttemptId, _AttemptProgress] = {}
         self._latest: dict[tuple[str, int], _AttemptProgress] = {}
         self._backlog: deque[tuple[_AttemptProgress, int]] = deque()
@@ -296,10 +298,18 @@ class _Follower:
     # ------------------------------------------------------------------------------------------------- discovery
 
     async def _discover(self, group: TaskGroup) -> None:
-        await self._load_tasks()
-        # Check this before reading the event log, so that the read includes every event up to the end.
-        has_ended = not self._query.follow or await self._has_ended()
-        token = await self._read_event_log(group, FROM_THE_BEGINNING)
+        query = self._query
+        if query.item >= 0 and not query.task:
+            raise Refusal("task is required when item is given", field="item")
+        # Ask this before reading the event log, so that the read includes every event up to the end. The end of a whole
+        # workflow is left to the event subscription.
+        found = await self._engine.item_logs(query.workflow, query.task, query.item) if query.task else None
+        has_ended = not query.follow or (found is not None and found.has_ended)
+        if found is None or found.attempts is None or query.until_at_ms:  # Only events say when an attempt started.
+            token = await self._read_event_log(group)
+        else:
+            self._add_item(group, found.attempts)
+            token = found.token
         has_ended = has_ended or self._attempt_ended
         while not has_ended:
             has_ended = True  # the watch ends with the workflow, unless a gap forces us to resubscribe
@@ -315,70 +325,55 @@ class _Follower:
         for reading in self._readings.values():
             reading.end(exited=False)
 
-    async def _load_tasks(self) -> None:
-        after, size = "", self._limits.page_count
-        while True:
-            tasks = await self._engine.tasks(self._query.workflow, after, size)
-            self._tasks.update((task.name, task) for task in tasks)
-            if len(tasks) < size:
-                break
-            after = tasks[-1].name
-        if self._query.task and self._query.task not in self._tasks:
-            handle = next((task.workflow for task in self._tasks.values()), "")
-            raise no_task(handle, self._query.task, list(self._tasks))
-        if self._query.item >= 0 and not self._query.task:
-            raise Refusal("task is required when item is given", field="item")
+    def _add_item(self, group: TaskGroup, attempts: list[LoggedAttempt]) -> None:
+        self._is_one_item = True
+        for attempt, replicas_count, has_ended in attempts:
+            if self._query.attempt in (0, attempt.attempt):
+                self._add_attempt(group, attempt, replicas_count, None)
+                if has_ended:
+                    self._end_attempt(attempt)
 
-    async def _has_ended(self) -> bool:
-        query = self._query
-        if query.item >= 0:
-            items = await self._engine.items(query.workflow, query.task, query.item - 1, 1)
-            return any(item.item == query.item and item.state in TERMINAL for item in items)
-        # For a whole workflow, return False and let the event subscription detect the end.
-        return bool(query.task) and self._tasks[query.task].ended_at_ms > 0
-
-    async def _read_event_log(self, group: TaskGroup, token: str) -> str:
+    async def _read_event_log(self, group: TaskGroup) -> str:
+        token = FROM_THE_BEGINNING
         while True:
-            page = await self._engine.story(self._query.workflow, token, self._limits.page_count)
+            page = await self._engine.story(self._query.workflow, token, self._limits.page_count, self._query.wants)
+            token = page.token
             if not page.events:
                 return token
-            token = page.token
             self._handle_events(group, page.events)
 
     def _handle_events(self, group: TaskGroup, events: tuple[EventPage, ...]) -> None:
-        for event in filter(self._query.wants, events):
-            attempt = AttemptId(self._query.workflow, event.task, event.item, event.attempt)
-            self._attempt_ended |= self._query.attempt > 0 and self._query.ends_with(event)
-            is_too_late = 0 < self._query.until_at_ms < event.at_ms and attempt not in self._readings
-            if is_too_late or self._cursor.is_finished(attempt):
+        for event in events:
+            if not self._query.wants(event.kind, event):
                 continue
-            reading = self._readings.get(attempt) or self._add_attempt(group, attempt, self._replicas_count(event))
-            reading.has_run |= event.kind == "AttemptRunning"
+            attempt = AttemptId(self._query.workflow, event.task, event.item, event.attempt)
             if event.kind == "AttemptEnded":
-                reading.end(exited=True)
+                self._end_attempt(attempt)
+            elif event.kind == "AttemptRunning":
+                if reading := self._readings.get(attempt):
+                    reading.has_run = True
+            elif not 0 < self._query.until_at_ms < event.at_ms:
+                position = None if self._is_one_item else (event.number, event.index)
+                self._add_attempt(group, attempt, len(event.data["places"]), position)
 
-    def _replicas_count(self, first_event: EventPage) -> int:
-        """Return how many replicas an attempt had, given the attempt's first event.
+    def _end_attempt(self, attempt: AttemptId) -> None:
+        self._attempt_ended |= self._query.attempt > 0 and self._query.item >= 0
+        if reading := self._readings.get(attempt):
+            reading.end(exited=True)
 
-        Count the replicas that the event lists, because the task may have been resized since. If the event lists none,
-        return the task's current number of replicas, or 0 if the task was removed.
-        """
-        if places := first_event.data.get("places"):
-            return len(places)
-        task = self._tasks.get(first_event.task)
-        return task.replicas if task else 0
-
-    def _add_attempt(self, group: TaskGroup, attempt: AttemptId, replicas_count: int) -> _AttemptProgress:
-        ranks = tuple(range(replicas_count))
-        if self._query.ranks:
-            ranks = tuple(rank for rank in ranks if rank in self._query.ranks)
+    def _add_attempt(
+        self, group: TaskGroup, attempt: AttemptId, replicas_count: int, position: Position | None
+    ) -> None:
+        """Queue the selected logs of an attempt that was admitted at `position`, unless they were found before."""
         item_key = (attempt.task, attempt.item)
-        reading = _AttemptProgress(attempt, ranks, self._latest.get(item_key))
-        self._readings[attempt] = self._latest[item_key] = reading
-        if not ranks:
-            if reading.previous is not None:
-                self._latest[item_key] = reading.previous  # The next attempt must still wait for that one.
-            self._finish(reading)
+        previous = self._latest.get(item_key)
+        is_known = previous is not None and previous.attempt.attempt >= attempt.attempt
+        ranks = tuple(rank for rank in range(replicas_count) if not self._query.ranks or rank in self._query.ranks)
+        if is_known or not ranks or self._cursor.is_finished(attempt, position):
+            return
+        if position is not None:
+            self._cursor.expect(attempt, position)
+        reading = self._readings[attempt] = self._latest[item_key] = _AttemptProgress(attempt, ranks, previous)
         if len(self._backlog) + len(ranks) > self._limits.log_backlog_count:
             hint = "follow a single task or item"
             raise limit_exceeded(
@@ -392,7 +387,6 @@ class _Follower:
             if self._readers_count < self._limits.log_streams_count:
                 self._readers_count += 1
                 group.start_soon(self._reader)
-        return reading
 
     # --------------------------------------------------------------------------------------------------- reading
 
@@ -419,7 +413,6 @@ class _Follower:
         self._readers_count -= 1
 
     def _finish(self, reading: _AttemptProgress) -> None:
-        self._cursor.finish(reading.attempt)
         del self._readings[reading.attempt]
         reading.previous = None
         reading.delivered.set()
@@ -479,11 +472,13 @@ class _Follower:
         """Return the gap that stands for a log of which this daemon finds nothing, or None if the log is empty."""
         attempt = reading.attempt
         loss = await _loss_of(self._engine, attempt, rank) if reading.exited else None
-        if loss is None or (size := _dropped_bytes(loss, offset)) is None or not (loss.size or reading.has_run):
+        if loss is None or (size := _dropped_bytes(loss, offset)) is None:
             return None
-        is_doubtful = (
-            not loss.size and rank and await self._engine.logs.ranks(attempt)
-        )  # an elastic gang may be smaller
+        if not loss.size and not (reading.has_run or self._is_one_item):
+            return None
+        is_doubtful = not loss.size and (
+            not reading.has_run or (rank and await self._engine.logs.ranks(attempt))  # an elastic gang may be smaller
+        )
         if is_doubtful and not await _has_run(self._engine, attempt, rank):
             return None
         name = attempt.task, attempt.item, attempt.attempt, rank

@@ -25,6 +25,7 @@ from grpclib.config import Configuration
 from grpclib.exceptions import StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from h2.events import StreamEnded
+from h2.settings import SettingCodes
 from hpack import Encoder
 from hyperframe.frame import GoAwayFrame
 
@@ -37,6 +38,7 @@ from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.write_coalescing import CoalescingProtocol
 
 PING_POLL_S = 0.25
+FRAME_BYTES = 256 << 10  # With the default of 16 KiB, handling frames is most of the cost of a long log.
 
 
 class StreamRefused(StreamTerminatedError):
@@ -62,6 +64,7 @@ class _Protocol(CoalescingProtocol):
         self._now_s = asyncio.get_running_loop().time
         h2 = self.connection._connection
         h2.encoder = _PlainEncoder()  # no header has been sent yet
+        h2.update_settings({SettingCodes.MAX_FRAME_SIZE: FRAME_BYTES})
         # If a later h2 lacks this table, GOAWAY closes the connection, and the calls are retried as after any loss.
         handlers = getattr(h2, "_frame_dispatch_table", {})
         if GoAwayFrame in handlers:

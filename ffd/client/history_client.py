@@ -95,7 +95,7 @@ class HistoryCalls:
 
         To continue reading, pass the result's `token` as `token`. A result without events means that there are no more
         events yet. If `ref` is "", read the events of all workflows and the cluster. This requires access to all
-        projects.
+        projects. The token "last" selects the last `limit` events of a workflow.
         """
         request = pb.StoryRequest(ref=ref, project=self._project, token=token, limit=limit)
         return from_proto(WatchPage, await self._connection.call(WorkflowsStub, "Story", request))

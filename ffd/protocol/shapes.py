@@ -272,6 +272,9 @@ class LogBatch(msgspec.Struct, frozen=True):
     cursor: str
 
 
+LAST_EVENTS = "last"  # in place of a token, selects the end of a workflow's event log
+
+
 class WatchPage(msgspec.Struct, frozen=True):
     """A batch (page) of events in the daemon's internal format. Events committed together are in the same page.
 

@@ -11,17 +11,66 @@ from the event log, which the caller reads in batches:
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core.model import AttemptId
+from ffd.core.model import TERMINAL, AttemptId, Item
 from ffd.core.pages import AttemptPage, ItemPage
+from ffd.core.state.apply import State
 from ffd.core.state.apply_clock import moved
+from ffd.core.workflow.skipped_attempts import attempt_numbers
 from ffd.views.measured_use import values_of
 
 STATES = {ev.AttemptLaunching: "launching", ev.AttemptRunning: "running", ev.AttemptStopping: "stopping"}
+
+
+class LoggedAttempt(NamedTuple):
+    """An attempt, with what a reader of its logs must know."""
+
+    attempt: AttemptId
+    replicas_count: int
+    has_ended: bool
+
+
+class ItemLogs(NamedTuple):
+    """What a reader of logs must know of one item, or of a whole fan-out.
+
+    Attributes:
+        item: The item's index, or -1 for a whole fan-out.
+        attempts: The item's attempts, oldest first, or None if they must be read from the event log.
+        has_ended: Whether the item or task that was asked for has ended.
+        token: A position in the event log that precedes all later changes.
+    """
+
+    item: int
+    attempts: list[LoggedAttempt] | None
+    has_ended: bool
+    token: str
+
+
+def item_logs(state: State, workflow: int, task: str, item: int, token: str) -> ItemLogs:
+    """Find the attempts of an item in its row. An `item` of -1 selects the whole task.
+
+    A row does not say how large earlier gangs were, or which attempts preceded a retry of the workflow.
+    """
+    live = state.workflows[workflow]
+    spec = live.dag.tasks[task]
+    own = live.tasks[task]
+    if item < 0 and spec.is_fanout:
+        return ItemLogs(-1, None, own.row.state in TERMINAL, token)
+    index = max(item, 0)
+    row = own.items[index] if index < len(own.items) else Item()
+    has_ended = own.row.state in TERMINAL or (item >= 0 and row.state in TERMINAL)
+    gangs = [spec.gang, *(request.gang for request in own.row.requests)]
+    if live.row.round > 1 or live.row.mended or any(gang.replicas > 1 for gang in gangs):
+        return ItemLogs(index, None, has_ended, token)
+    attempts = [
+        LoggedAttempt(AttemptId(workflow, task, index, number), 1, number < row.number or row.live is None)
+        for number in attempt_numbers(own, index, 1, row.number)
+    ]
+    return ItemLogs(index, attempts, has_ended, token)
 
 
 class Histories:
@@ -39,7 +88,10 @@ class Histories:
         self._revisions: dict[tuple[int, int], int] = {}  # by item index and attempt number
 
     def note(self, at_ms: int, events: Iterable[ev.AnyEvent]) -> None:
-        """Update the histories with the next events from the log, which all have the timestamp `at_ms`."""
+        """Update the histories with the next events from the log, which all have the timestamp `at_ms`.
+
+        `daemon.queries.attempt_histories` passes only the entries with events of the items, the workflow or the clock.
+        """
         for event in events:
             if isinstance(event, (ev.WorkflowAccepted, ev.WorkflowReopened, ev.WorkflowUpdated)):
                 if event.code:
@@ -112,12 +164,15 @@ class Histories:
         known = set(self._attempts[item][earlier].nodes)
         return [node for node in self._attempts[item][later].nodes if node not in known]
 
+    def attempts_of(self, item: int) -> tuple[AttemptPage, ...]:
+        return tuple(self._attempts.get(item, {}).values())
+
     def added_to(self, page: ItemPage) -> ItemPage:
         """Return a task instance's API response (`page`) with its attempts added, oldest first.
 
         If the response has no nodes or progress, they are filled in from the last attempt.
         """
-        attempts = tuple(self._attempts.get(page.item, {}).values())
+        attempts = self.attempts_of(page.item)
         if not attempts:
             return page
         nodes, progress = page.nodes or attempts[-1].nodes, page.progress or attempts[-1].progress

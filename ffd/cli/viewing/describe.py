@@ -6,7 +6,6 @@ The command combines several API responses. With `-o json`, each response appear
 from __future__ import annotations
 
 import textwrap
-from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -24,9 +23,11 @@ from ffd.display import details, document, formatting, terminal
 from ffd.display.results import final_output_lines, result_lines
 from ffd.display.run_files import files_text
 from ffd.display.time_split import failures_text, goodput_text
+from ffd.errors import Refusal
 from ffd.host.config.limits import PAGE_COUNT
 from ffd.protocol.ranking.objective import find_objective
 from ffd.protocol.ranking.trials import Ranking, rank
+from ffd.protocol.shapes import LAST_EVENTS
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 TASKS_SHOWN = 50
 ITEMS_SHOWN = 50
 EVENTS_SHOWN = 10
+EVENTS_FETCHED = 100  # Some of them are `INTERNAL`.
 SPEEDS_SHOWN = 10
 # Bookkeeping events that are not shown to users.
 INTERNAL = (
@@ -51,7 +53,6 @@ INTERNAL = (
 # fields stay unchanged, because they may be a user's own text.
 FIELDS_WITH_HINTS: dict[str, Callable[[str], str]] = {"Warning": hints.complete_warning, "Expiry": hints.complete}
 GANGS_SEARCHED = 3  # how many gangs are searched for a hang; each search reads that gang's history
-MAX_EVENT_PAGES = 20  # users can read longer event logs with `ffd events`
 
 
 @click.command(cls=ClientCommand)
@@ -182,16 +183,14 @@ async def _download_lines(client: Client, page: WorkflowPage) -> list[str]:
 
 
 async def _last_events(client: Client, workflow: str) -> list[EventPage]:
-    """Fetch a workflow's most recent events. Return an empty list if its event log is too long to scan."""
-    last: deque[EventPage] = deque(maxlen=EVENTS_SHOWN)
-    token = "0.0"
-    for _ in range(MAX_EVENT_PAGES):
-        page = await client.story(workflow, token=token)  # in the daemon's own format, which `-o json` prints
-        if not page.events:
-            return list(last)
-        last.extend(event for event in page.events if event.kind not in INTERNAL)
-        token = page.token
-    return []
+    """Fetch a workflow's most recent events, in the daemon's own format, which `-o json` prints."""
+    try:
+        page = await client.story(workflow, token=LAST_EVENTS, limit=EVENTS_FETCHED)
+    except Refusal as error:
+        if error.field != "token":
+            raise
+        return []  # A daemon before 0.12.0 can only read from the start.
+    return [event for event in page.events if event.kind not in INTERNAL][-EVENTS_SHOWN:]
 
 
 def _text(parts: dict[str, Any]) -> str:

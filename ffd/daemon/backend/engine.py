@@ -102,6 +102,7 @@ from ffd.protocol.removal_shapes import FileRemoval, Removal
 from ffd.protocol.series_shapes import SeriesPage, SeriesQuery
 from ffd.protocol.shapes import EventBatch, SnapshotHead, StoragePage, WatchPage
 from ffd.views import overview, workflows
+from ffd.views.attempts import ItemLogs, item_logs
 from ffd.views.overview import sees_nothing
 from ffd.views.shell_source import ShellSource, shell_source
 
@@ -360,6 +361,13 @@ class DaemonEngine(TaskCalls, TenantReads):
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
         return await self._read_task(workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item))
 
+    async def item_logs(self, workflow: int, task: str, item: int) -> ItemLogs:
+        token = str(self.require_leader().publisher.number)
+        logs = await self._read_task(workflow, task, lambda state: item_logs(state, workflow, task, item, token))
+        if logs.item < 0 or logs.attempts is not None:
+            return logs
+        return await self.require_leader().reads.histories.complete(workflow, task, logs)
+
     async def series(self, workflow: int, query: SeriesQuery, may_use: Callable[[str], bool]) -> SeriesPage:
         if self._series is None:
             return SeriesPage(warnings=("this daemon's runtime does not keep logs in files, so it stores no points",))
@@ -559,8 +567,10 @@ class DaemonEngine(TaskCalls, TenantReads):
     ) -> AsyncGenerator[EventBatch, None]:
         return watch_events(EventBatch, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
 
-    async def story(self, workflow: int, token: str = "", limit: int = 1000) -> WatchPage:
-        return await read_event_log(WatchPage, self.require_leader(), workflow, token, limit)
+    async def story(
+        self, workflow: int, token: str = "", limit: int = 1000, only: Callable[[str, AttemptId], bool] | None = None
+    ) -> WatchPage:
+        return await read_event_log(WatchPage, self.require_leader(), workflow, token, limit, only)
 
     async def past_events(self, workflow: int, token: str = "", limit: int = 1000) -> EventBatch:
         return await read_event_log(EventBatch, self.require_leader(), workflow, token, limit)

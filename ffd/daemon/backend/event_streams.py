@@ -6,9 +6,10 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from ffd.daemon.loaded_term import LoadedTerm
-from ffd.daemon.queries.publisher import P, Position, Scope, position_of
+from ffd.daemon.queries.publisher import EventFilter, P, Position, Scope, position_of
 from ffd.daemon.queries.removed_events import gap_token
 from ffd.errors import Refusal
+from ffd.protocol.shapes import LAST_EVENTS
 
 
 async def watch_events(
@@ -36,11 +37,14 @@ async def watch_events(
             yield page
 
 
-async def read_event_log(kind: type[P], term: LoadedTerm, workflow: int, token: str, limit: int) -> P:
-    after = position_of(token) or (0, 0)
+async def read_event_log(
+    kind: type[P], term: LoadedTerm, workflow: int, token: str, limit: int, only: EventFilter | None = None
+) -> P:
     if workflow:
         await check_exists(term, workflow)
-    return await term.publisher.read_event_log(kind, Scope(workflow), after, limit)
+        if token == LAST_EVENTS:
+            return await term.publisher.read_last_events(kind, workflow, limit)
+    return await term.publisher.read_event_log(kind, Scope(workflow), position_of(token) or (0, 0), limit, only)
 
 
 async def check_exists(term: LoadedTerm, workflow: int) -> None:

@@ -306,6 +306,22 @@ class History:
             return archived.read_story(after, limit) if archived else []
         return entries
 
+    async def read_story_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[StoryEntry]:
+        entries = await optional.read_story_backwards(self._store, before, workflow, limit)
+        if await self._archive.archived_as(workflow):
+            archived = await self._archive.read(workflow)
+            return archived.read_story_backwards(before, limit) if archived else []
+        return entries
+
+    async def search_story(
+        self, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
+    ) -> list[StoryEntry]:
+        entries = await optional.search_story(self._store, after, workflow, limit, markers)
+        if await self._archive.archived_as(workflow):
+            archived = await self._archive.read(workflow)
+            return archived.read_story(after, limit, markers) if archived else []
+        return entries
+
 
 def _object_key(listing: Listing, round: int) -> str:
     """Return the key of a workflow's object. The submission time tells apart databases that share a blob store."""

@@ -11,6 +11,7 @@ import zlib
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 
 import msgspec
 
@@ -44,6 +45,11 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def of(cls, entry: StoryEntry) -> Entry:
         return cls(entry.number, entry.index, entry.at_ms, len(entry.events), msgspec.msgpack.encode(entry.events))
 
+    def decoded(self, after: tuple[int, int] = (0, 0)) -> StoryEntry:
+        """Return the events that follow the position `after`."""
+        skipped = max(0, after[1] + 1 - self.index) if self.number == after[0] else 0
+        return StoryEntry(self.number, self.index + skipped, self.at_ms, _decode_events(self.events)[skipped:])
+
 
 class ArchivedWorkflow(Versions, frozen=True):
     """Everything that the store held about one finished workflow."""
@@ -53,17 +59,18 @@ class ArchivedWorkflow(Versions, frozen=True):
     entries: list[Entry]
     database: str = ""  # the ID of the database that archived it; earlier versions wrote none
 
-    def read_story(self, after: tuple[int, int], limit: int) -> list[StoryEntry]:
-        """Return event log entries, as `Store.read_story` does."""
+    def read_story(self, after: tuple[int, int], limit: int, markers: Sequence[bytes] = (b"",)) -> list[StoryEntry]:
+        """Return event log entries, as `Store.read_story` does. Skip those that contain none of `markers`."""
         first = bisect_left(
             self.entries, (after[0], after[1] + 1), key=lambda entry: (entry.number, entry.index + entry.count - 1)
         )
-        entries = []
-        for entry in self.entries[first : first + limit]:
-            skipped = max(0, after[1] + 1 - entry.index) if entry.number == after[0] else 0
-            events = _decode_events(entry.events)[skipped:]
-            entries.append(StoryEntry(entry.number, entry.index + skipped, entry.at_ms, events))
-        return entries
+        found = (entry for entry in self.entries[first:] if any(marker in entry.events for marker in markers))
+        return [entry.decoded(after) for entry in islice(found, limit)]
+
+    def read_story_backwards(self, before: tuple[int, int], limit: int) -> list[StoryEntry]:
+        """Return the entries that start before a position, newest first."""
+        end = bisect_left(self.entries, before, key=lambda entry: (entry.number, entry.index))
+        return [entry.decoded() for entry in reversed(self.entries[max(0, end - limit) : end])]
 
 
 def encode(listing: Listing, rows: Rows, entries: Sequence[Entry], database: str = "") -> bytes:

@@ -5,10 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 
+import msgspec
+
+from ffd.core.model import AttemptId
+from ffd.daemon.queries.publisher import LAST
+from ffd.daemon.write_path.commits import Commits
+from ffd.plugins.interfaces.optional import search_story
 from ffd.plugins.ports import WorkflowHistory
-from ffd.views.attempts import Histories
+from ffd.views.attempts import Histories, ItemLogs, LoggedAttempt
 
 MAX_FOLLOWED_ITEMS = 256
+ENTRIES_COUNT = 1_000  # of one read
 
 
 class AttemptHistories:
@@ -18,8 +25,9 @@ class AttemptHistories:
     request reads only the events since then.
     """
 
-    def __init__(self, store: WorkflowHistory) -> None:
+    def __init__(self, store: WorkflowHistory, commits: Commits) -> None:
         self._store = store
+        self._commits = commits
         self._followed: OrderedDict[tuple[int, str, range], _Cursor] = OrderedDict()
 
     async def read(self, workflow: int, task: str, items: range) -> Histories:
@@ -30,11 +38,30 @@ class AttemptHistories:
             if len(self._followed) > MAX_FOLLOWED_ITEMS:
                 self._followed.popitem(last=False)
         async with cursor.lock:
-            while entries := await self._store.read_story(cursor.position, workflow):
+            markers = _markers(workflow, task, items)
+            searched = (self._commits.durable, LAST)
+            while entries := await search_story(self._store, cursor.position, workflow, ENTRIES_COUNT, markers):
                 for entry in entries:
                     cursor.histories.note(entry.at_ms, entry.events)
                 cursor.position = (entries[-1].number, entries[-1].index + len(entries[-1].events))
+            cursor.position = max(cursor.position, searched)
         return cursor.histories
+
+    async def complete(self, workflow: int, task: str, logs: ItemLogs) -> ItemLogs:
+        """Add the attempts that the item's row could not tell."""
+        histories = await self.read(workflow, task, range(logs.item, logs.item + 1))
+        attempts = [
+            LoggedAttempt(AttemptId(workflow, task, logs.item, page.attempt), page.replicas, page.ended_at_ms > 0)
+            for page in histories.attempts_of(logs.item)
+        ]
+        return logs._replace(attempts=attempts)
+
+
+def _markers(workflow: int, task: str, items: range) -> list[bytes]:
+    """Return byte strings of which every stored event that `Histories` needs contains at least one."""
+    attempt = msgspec.msgpack.encode(AttemptId(workflow, task, items[0] if len(items) == 1 else 0, 0))
+    subject = attempt[:-1] if len(items) == 1 else attempt[:-2]  # Each 0 takes one byte.
+    return [subject, b"Workflow", b"ClockStepped"]
 
 
 class _Cursor:

@@ -23,10 +23,12 @@ from typing import Any, NamedTuple, TypeVar
 import anyio.lowlevel
 
 from ffd.core import events as ev
+from ffd.core.model import AttemptId
 from ffd.daemon.clock import Alarm, Clock
 from ffd.daemon.queries.ref_resolver import NO_OWNER, Owner, RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, copy_of
+from ffd.plugins.interfaces.optional import read_story_backwards
 from ffd.plugins.ports import Batch, StoryEntry, WorkflowHistory, is_within
 from ffd.protocol.shapes import EventBatch, WatchPage
 from ffd.views.public_events import public_event
@@ -38,6 +40,8 @@ LAST = 1 << 62  # an index that sorts after every event in a commit
 CATCH_UP_TIMES = 10  # a subscriber that missed more than this many full buffers gets a gap marker
 HasEnded = Callable[[], Awaitable[bool]]
 EVENT_LOG_READ_COUNT = 500  # event log entries per read
+FIRST_READ_COUNT = 16  # Reads start small, because one entry can hold thousands of events.
+EventFilter = Callable[[str, AttemptId], bool]  # selects an event by its kind and subject
 EVENTS_PER_YIELD = 200  # yield to the event loop after converting this many events
 PACE_MS = 25.0  # minimum interval between a subscriber's pages; the end of a workflow is sent immediately
 PAGE_EVENTS_COUNT = 200  # maximum events per page, unless a single commit has more
@@ -300,7 +304,9 @@ class Publisher:
         finally:
             self.unsubscribe(subscription)
 
-    async def read_event_log(self, kind: type[P], scope: Scope, after: Position, limit: int) -> P:
+    async def read_event_log(
+        self, kind: type[P], scope: Scope, after: Position, limit: int, only: EventFilter | None = None
+    ) -> P:
         """Read a batch of about `limit` events from the event log, starting after the position `after`.
 
         `kind` is the class of the result, which determines the event format. Events that were committed together are
@@ -308,12 +314,32 @@ class Publisher:
         """
         events: list[Any] = []
         async for commit in self._replay(scope, after, self.number):
-            if not all(isinstance(event, UNPUBLISHED) for _, event in commit.events):
-                events.extend((await self._page(kind, [commit])).events)
+            if selected := _published(commit.events, only):
+                events.extend((await self._page(kind, [commit._replace(events=selected)])).events)
             after = (commit.number, commit.events[-1][0])
             if len(events) >= limit:
                 break
         return kind(token_of(after), tuple(events))
+
+    async def read_last_events(self, kind: type[P], workflow: int, limit: int) -> P:
+        """Read the last `limit` events of a workflow, oldest first. The result's token is the current position."""
+        token = str(self.number)
+        before = (self.number, LAST)
+        events: list[Any] = []
+        entries_count = 1
+        while len(events) < limit:
+            entries = await read_story_backwards(self._store, before, workflow, entries_count)
+            for entry in entries:
+                unread = _published(_numbered(entry))
+                while unread and (wanted_count := limit - len(events)):
+                    page = await self._page(kind, [Commit(entry.number, entry.at_ms, unread[-wanted_count:])])
+                    events[:0] = page.events
+                    del unread[-wanted_count:]
+            if len(entries) < entries_count:
+                break
+            before = (entries[-1].number, entries[-1].index)
+            entries_count = min(4 * entries_count, EVENT_LOG_READ_COUNT)
+        return kind(token, tuple(events))
 
     def changes(self, scope: Scope) -> Changes:
         changes = Changes(self, scope)
@@ -366,7 +392,8 @@ class Publisher:
 
     async def _replay(self, scope: Scope, after: Position, until: int) -> AsyncIterator[Commit]:
         """Yield whole commits from the event log, oldest first, up to and including commit `until`."""
-        limit, pending = EVENT_LOG_READ_COUNT, Commit(0, 0, [])
+        limit = FIRST_READ_COUNT
+        pending = Commit(0, 0, [])
         while after[0] <= until:
             entries = await self._store.read_story(after, scope.workflow, limit)
             for entry in entries:
@@ -380,6 +407,7 @@ class Publisher:
             if len(entries) < limit or entries[-1].number > until:
                 break
             after = (entries[-1].number, entries[-1].index + len(entries[-1].events) - 1)
+            limit = min(2 * limit, EVENT_LOG_READ_COUNT)
         if pending.events:
             yield pending
 
@@ -414,6 +442,15 @@ async def _group_into_pages(commits: AsyncIterator[Commit]) -> AsyncIterator[lis
         remaining -= len(commit.events)
     if group:
         yield group
+
+
+def _published(events: list[Numbered], only: EventFilter | None = None) -> list[Numbered]:
+    """Select the events that clients can see and that `only` accepts."""
+    return [
+        (index, event)
+        for index, event in events
+        if not isinstance(event, UNPUBLISHED) and (only is None or only(type(event).__name__, ev.subject_of(event)))
+    ]
 
 
 def _numbered(entry: StoryEntry) -> list[Numbered]:

@@ -78,7 +78,7 @@ class Reads:
         self._commits = commits
         self._store = store
         self._limits = limits
-        self.histories = AttemptHistories(store)
+        self.histories = AttemptHistories(store, commits)
         self.last_metrics = LastMetricsReader(store)
         self._ended = SizedCache[int, State](CACHE_BYTES)
         self._outputs = SizedCache[tuple[int, int], bytes](OUTPUTS_CACHE_BYTES)  # by ID and round

@@ -7,6 +7,7 @@ only for `stop` and `checks`, which gained a parameter that older plugins do not
 from __future__ import annotations
 
 import inspect
+from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple, Protocol, TypeGuard, TypeVar, cast
@@ -108,6 +109,18 @@ class SupportsClusterEvents(Protocol):
 
     async def find_cluster_events(self, after: tuple[int, int], kind: str, limit: int) -> list[ports.StoryEntry]:
         """Return the entries that start after a position, belong to no workflow and may have an event class `kind`."""
+
+
+class SupportsEventSearch(Protocol):
+    """A store that finds some of a workflow's events without decoding the others."""
+
+    async def read_story_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[ports.StoryEntry]:
+        """Return the workflow's entries that start before a position, newest first."""
+
+    async def search_story(
+        self, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
+    ) -> list[ports.StoryEntry]:
+        """Do the work of `read_story`, but skip the entries whose encoded events contain none of `markers`."""
 
 
 class SupportsRankActivity(Protocol):
@@ -280,6 +293,29 @@ async def read_meta(store: Store, start: str, end: str, limit: int, reverse: boo
         return await store.read_meta(start, end, limit, reverse)
     meta = (await store.load(None)).rows.meta
     return sorted(((name, row) for name, row in meta.items() if row and start <= name < end), reverse=reverse)[:limit]
+
+
+async def read_story_backwards(
+    store: ports.WorkflowHistory, before: tuple[int, int], workflow: int, limit: int
+) -> list[ports.StoryEntry]:
+    """Read a workflow's entries newest first (see `SupportsEventSearch`). By default, read all and keep the last."""
+    if supports(store, SupportsEventSearch):
+        return await store.read_story_backwards(before, workflow, limit)
+    last: deque[ports.StoryEntry] = deque(maxlen=limit)
+    after = (0, 0)
+    while after < before and (entries := await store.read_story(after, workflow)):
+        last.extend(entry for entry in entries if (entry.number, entry.index) < before)
+        after = (entries[-1].number, entries[-1].index + len(entries[-1].events) - 1)
+    return list(reversed(last))
+
+
+async def search_story(
+    store: ports.WorkflowHistory, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
+) -> list[ports.StoryEntry]:
+    """Read a workflow's entries that may contain one of `markers` (see `SupportsEventSearch`). By default, all may."""
+    if supports(store, SupportsEventSearch):
+        return await store.search_story(after, workflow, limit, markers)
+    return await store.read_story(after, workflow, limit)
 
 
 def reads_ranges(store: Store) -> bool:

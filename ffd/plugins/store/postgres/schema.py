@@ -233,9 +233,14 @@ EVENT_LOG = f"""{_ENTRY} WHERE (e.number, e.idx) >= ($1::bigint, coalesce(
     AND e.workflow NOT IN (SELECT workflow FROM ffd.leaving) ORDER BY e.number, e.idx LIMIT $3"""
 CLUSTER_EVENT_LOG = f"""{_ENTRY} WHERE e.workflow = 0 AND (e.number, e.idx) > ($1::bigint, $2::bigint)
     AND e.spec = '' AND position($4::bytea IN e.events) > 0 ORDER BY e.number, e.idx LIMIT $3"""
-WORKFLOW_EVENT_LOG = f"""{_ENTRY} WHERE e.workflow = $4 AND (e.number, e.idx) >= ($1::bigint, coalesce(
-        (SELECT max(idx) FROM ffd.story WHERE workflow = $4 AND number = $1 AND idx <= $2::bigint), $2::bigint))
+_WORKFLOW_ENTRIES_FROM = f"""{_ENTRY} WHERE e.workflow = $4 AND (e.number, e.idx) >= ($1::bigint, coalesce(
+        (SELECT max(idx) FROM ffd.story WHERE workflow = $4 AND number = $1 AND idx <= $2::bigint), $2::bigint))"""
+WORKFLOW_EVENT_LOG = f"{_WORKFLOW_ENTRIES_FROM} ORDER BY e.number, e.idx LIMIT $3"
+WORKFLOW_EVENT_SEARCH = f"""{_WORKFLOW_ENTRIES_FROM}
+    AND (SELECT bool_or(position(marker IN e.events) > 0) FROM unnest($5::bytea[]) marker)
     ORDER BY e.number, e.idx LIMIT $3"""
+WORKFLOW_EVENT_LOG_BACKWARDS = f"""{_ENTRY} WHERE e.workflow = $4 AND (e.number, e.idx) < ($1::bigint, $2::bigint)
+    ORDER BY e.number DESC, e.idx DESC LIMIT $3"""
 
 COMMITS = """SELECT number, epoch, at_ms, entries, payload, digest FROM ffd.commits WHERE number >= $1
     ORDER BY number LIMIT $2"""

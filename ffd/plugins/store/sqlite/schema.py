@@ -114,10 +114,19 @@ EVENT_LOG = f"""{ENTRY} LEFT JOIN specs s ON s.digest = e.spec
 CLUSTER_EVENT_LOG = f"""{ENTRY} INDEXED BY story_workflow LEFT JOIN specs s ON s.digest = e.spec
     WHERE e.workflow = 0 AND (e.number, e.idx) > (?1, ?2) AND e.spec = '' AND instr(e.events, ?4)
     ORDER BY e.number, e.idx LIMIT ?3"""
-WORKFLOW_EVENT_LOG = f"""{ENTRY} INDEXED BY story_workflow LEFT JOIN specs s ON s.digest = e.spec
-    WHERE e.workflow = ?4 AND (e.number, e.idx) >= (?1, coalesce(
-        (SELECT max(idx) FROM story WHERE workflow = ?4 AND number = ?1 AND idx <= ?2), ?2))
-    ORDER BY e.number, e.idx LIMIT ?3"""
+_WORKFLOW_ENTRY = f"{ENTRY} INDEXED BY story_workflow LEFT JOIN specs s ON s.digest = e.spec"
+_WORKFLOW_ENTRIES_FROM = f"""{_WORKFLOW_ENTRY} WHERE e.workflow = ?4 AND (e.number, e.idx) >= (?1, coalesce(
+        (SELECT max(idx) FROM story WHERE workflow = ?4 AND number = ?1 AND idx <= ?2), ?2))"""
+WORKFLOW_EVENT_LOG = f"{_WORKFLOW_ENTRIES_FROM} ORDER BY e.number, e.idx LIMIT ?3"
+WORKFLOW_EVENT_LOG_BACKWARDS = f"""{_WORKFLOW_ENTRY} WHERE e.workflow = ?4 AND (e.number, e.idx) < (?1, ?2)
+    ORDER BY e.number DESC, e.idx DESC LIMIT ?3"""
+
+
+def workflow_event_search(markers_count: int) -> str:
+    """Return `WORKFLOW_EVENT_LOG` for the entries that contain one of the further parameters."""
+    condition = " OR ".join(f"instr(e.events, ?{5 + index})" for index in range(markers_count))
+    return f"{_WORKFLOW_ENTRIES_FROM} AND ({condition}) ORDER BY e.number, e.idx LIMIT ?3"
+
 
 # Select expired workflows in order of expiry, using either the default retention period or the workflow's own.
 EXPIRED_BY_POLICY = """SELECT ended_at_ms + ?1, id FROM workflows WHERE live = 0 AND keep_ms = 0 AND state = ?2

@@ -297,6 +297,16 @@ class SqliteStore:
             rows = await self._read(schema.EVENT_LOG, parameters)
         return (await self._decode_entries(rows, after))[:limit]
 
+    async def read_story_backwards(self, before: tuple[int, int], workflow: int, limit: int) -> list[StoryEntry]:
+        rows = await self._read(schema.WORKFLOW_EVENT_LOG_BACKWARDS, (*before, limit, workflow))
+        return await self._decode_entries(rows, (0, 0))
+
+    async def search_story(
+        self, after: tuple[int, int], workflow: int, limit: int, markers: Sequence[bytes]
+    ) -> list[StoryEntry]:
+        rows = await self._read(schema.workflow_event_search(len(markers)), (*after, limit + 1, workflow, *markers))
+        return (await self._decode_entries(rows, after))[:limit]
+
     async def find_cluster_events(self, after: tuple[int, int], kind: str, limit: int) -> list[StoryEntry]:
         rows = await self._read(schema.CLUSTER_EVENT_LOG, (*after, limit, kind.encode()))
         return await self._decode_entries(rows, after)
