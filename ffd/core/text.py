@@ -8,6 +8,8 @@ from __future__ import annotations
 import signal
 from collections.abc import Iterable
 
+TERMINAL_STYLE = r"\x1b\[[0-9;:?]*[A-Za-z]"  # a pattern for codes that set a color, move the cursor or erase a line
+
 # Keys in `Item.warnings`. They are stored identifiers, so they must not change.
 NEEDS_ATTENTION = "needs attention"  # followed by the kind
 LOST_PROGRESS = "a restart loses progress"  # also the label with which the warning's text starts

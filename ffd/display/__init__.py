@@ -7,6 +7,6 @@ Start with `terminal` and `formatting`, on which many of the other modules build
     describing a run        `details`, `results`, `time_split`, `measured_use`, `document`
     references              `refs`
     following a run         `workflow_tracker`, `gang_events`
-    logs                    `log_excerpt`, `log_gaps`
+    logs                    `log_excerpt`
     why, diff and metrics   `explanation`, `run_diff`, `plot`
 """

@@ -4,21 +4,10 @@ from __future__ import annotations
 
 import re
 
+from ffd.core.text import TERMINAL_STYLE
 from ffd.display import terminal
 
-_STYLE = re.compile(r"\x1b\[[0-9;:?]*[A-Za-z]")  # sets a color, moves the cursor or erases a line
-_STYLE_BYTES = re.compile(_STYLE.pattern.encode())
-
-
-def last_redraw(line: bytes, pattern: re.Pattern[bytes] | None = None) -> bytes | None:
-    """Return the last state of a line that carriage returns have redrawn, without colors or a line ending.
-
-    With `pattern`, return the last state that matches it, or None if none does.
-    """
-    states = _STYLE_BYTES.sub(b"", line).rstrip(b"\r\n").split(b"\r")
-    if pattern is not None:
-        return next((state for state in reversed(states) if pattern.search(state)), None)
-    return next((state for state in reversed(states) if state.strip()), states[-1])
+_STYLE = re.compile(TERMINAL_STYLE)
 
 
 def without_styles(text: str) -> str:

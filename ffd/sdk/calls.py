@@ -312,25 +312,28 @@ async def join(work: Coroutine[Any, Any, T]) -> T:
     return await asyncio.wrap_future(_loop_thread().submit(work))
 
 
-def iterate(stream: AsyncIterator[T]) -> Iterator[T]:
-    """Iterate synchronously over an async stream that runs in the background thread.
+def iterate(stream: AsyncIterator[list[T]]) -> Iterator[T]:
+    """Iterate synchronously over the values of an async stream that runs in the background thread.
+
+    The stream yields lists, because changing threads for each value would be slow.
 
     The stream is closed afterwards, unless the caller is a forked child or the thread has already shut down.
     """
     pid = os.getpid()
     try:
-        while (value := wait(_next(stream))) is not _END:
-            yield value
+        while (values := wait(_next(stream))) is not _END:
+            yield from values
     finally:
         if pid == _owner_pid == os.getpid():
             wait(_close(stream))
 
 
-async def iterate_async(stream: AsyncIterator[T]) -> AsyncIterator[T]:
-    """Iterate from the caller's event loop over an async stream that runs in the background thread."""
+async def iterate_async(stream: AsyncIterator[list[T]]) -> AsyncIterator[T]:
+    """Do the work of `iterate` for the caller's event loop."""
     try:
-        while (value := await join(_next(stream))) is not _END:
-            yield value
+        while (values := await join(_next(stream))) is not _END:
+            for value in values:
+                yield value
     finally:
         await join(_close(stream))
 

@@ -348,7 +348,8 @@ class Run:
     def logs(self, *, last_bytes: int = LOG_BYTES) -> str:
         """Return the last `last_bytes` bytes of each replica's log as one string.
 
-        If there are several logs, each starts with the header `==> TASK[ITEM]#ATTEMPT:RANK <==`.
+        If there are several logs, each starts with the header `==> TASK[ITEM]#ATTEMPT:RANK <==`. A gap in a log ends
+        its line and is reported on stderr, as in `follow`.
         """
         return wait(self._calls.log("", None, last_bytes))
 

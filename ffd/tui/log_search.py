@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from ffd.display import terminal
+from ffd.protocol.log_text import find_text
 from ffd.protocol.shapes import LogLines
 from ffd.tui import state_styles as _state_styles
-from ffd.tui.widgets.log import COLOURS, Entry
+from ffd.tui.widgets.log import Entry
 
 MAX_KEPT_MATCHES = 10_000
 MAX_PARTIAL_BYTES = 1 << 20  # a longer line is searched in pieces
-CONTEXT_CHARS = 1_000  # of a matching line, on each side of the match
 STEP_BYTES = 256 << 20  # a search pauses after this much, until the user continues it
 
 
@@ -36,9 +36,13 @@ class LogSearch:
     def take(self, head: str, lines: LogLines) -> None:
         """Search the next chunk of the replica with the prefix `head`."""
         self.read_bytes += len(lines.data)
-        self.has_gaps |= bool(lines.dropped_bytes or lines.dropped_reason)
-        complete, _, rest = (self._partial.pop(head, b"") + lines.data).rpartition(b"\n")
-        self._search(head, complete)
+        if lines.dropped_bytes or lines.dropped_reason:
+            self.has_gaps = True
+            self._search(head, self._partial.pop(head, b""))  # The gap ends the line that it cuts.
+        data = self._partial.pop(head, b"") + lines.data
+        end = max(data.rfind(b"\n"), data.rfind(b"\r")) + 1
+        self._search(head, data[:end])
+        rest = data[end:]
         if len(rest) > MAX_PARTIAL_BYTES:
             self._search(head, rest)
             rest = rest[len(rest) + 1 - len(self.words.encode()) :]  # too short to repeat a match
@@ -52,16 +56,9 @@ class LogSearch:
         self._partial, self.state = {}, "done"
 
     def _search(self, head: str, data: bytes) -> None:
-        wanted = self.words.lower()
-        text = COLOURS.sub("", data.decode(errors="backslashreplace"))
-        if wanted not in text.lower():
-            return
-        for line in text.replace("\r", "\n").split("\n"):  # A progress bar may have overwritten the match.
-            if (start := line.lower().find(wanted)) < 0:
-                continue
+        for _, excerpt in find_text(data, self.words):
             self.count += 1
             if len(self.matches) < MAX_KEPT_MATCHES:
-                excerpt = line[max(0, start - CONTEXT_CHARS) : start + len(wanted) + CONTEXT_CHARS]
                 self.matches.append(Entry(head, _state_styles.DIM, terminal.cell(excerpt.expandtabs())))
 
     def summary(self) -> str:

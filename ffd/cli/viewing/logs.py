@@ -11,9 +11,10 @@ import math
 import re
 import sys
 import time
-from collections import Counter
-from collections.abc import AsyncIterator, Iterable, Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
+from contextlib import aclosing
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 import click
 
@@ -21,10 +22,9 @@ from ffd.cli import refs
 from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
 from ffd.core.text import some
 from ffd.display import formatting, terminal
-from ffd.display.log_excerpt import last_redraw
-from ffd.display.log_gaps import describe_loss, unwritten_output
 from ffd.errors import Refusal
 from ffd.protocol.gang_roles import find_role, global_rank, role_suffix
+from ffd.protocol.log_text import describe_loss, is_plain, last_redraw, lines_that_may_match, unwritten_output
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, LogBatch, LogLines
@@ -313,65 +313,133 @@ class Query(NamedTuple):
 async def _print_tail(query: Query, count: int, printer: Printer) -> str:
     """Print the last `count` lines of each log, and return a cursor for following later output.
 
-    Line lengths are not known in advance, so this reads increasingly large chunks from the end until it has enough
-    lines. If the query has a start time, it reads all output since that time instead.
+    Line lengths are not known in advance, so this guesses a size, and reads further back in each log that needs it.
+    If the query has a start time, it reads all output since that time instead.
     """
     back_bytes = 0 if query.since_at_ms else max(count * LINE_GUESS_BYTES, 1)
-    while True:
-        tails: dict[Stream, Tail] = {}
-        cursor = ""
-        async for batch in query.batches(follow=False, offset=-back_bytes):
-            cursor = batch.cursor
-            for lines in batch.lines:
-                start = lines.offset - lines.dropped_bytes
-                tail = tails.setdefault(stream_of(lines), Tail(start, count))
-                if lines.dropped_reason:
-                    tail.take_loss(lines)
-                tail.take(lines.data)
-        if not back_bytes or all(tail.is_whole() for tail in tails.values()):
-            break
-        back_bytes *= LINE_GUESS_GROWTH
+    tails: dict[Stream, Tail] = {}
+    cursor = ""
+    async for batch in query.batches(follow=False, offset=-back_bytes):
+        cursor = batch.cursor
+        for lines in batch.lines:
+            stream = stream_of(lines)
+            if stream not in tails:
+                start = lines.offset - lines.dropped_bytes if back_bytes else 0
+                tails[stream] = Tail(start, count, keeps_states=printer.grep is not None)
+            tails[stream].take(lines)
     for stream, tail in tails.items():
-        printer.lines(stream, tail.kept())
-        for lines in tail.kept_losses():
-            printer.report_gap(lines)
+        step_bytes = back_bytes
+        while not tail.is_whole():
+            step_bytes *= LINE_GUESS_GROWTH
+            tail = await _read_further_back(query, stream, tail, step_bytes)
+        for part in tail.kept():
+            if isinstance(part, bytes):
+                printer.block(stream, part)
+            else:
+                printer.report_gap(part)
     return cursor
 
 
+async def _read_further_back(query: Query, stream: Stream, later: Tail, step_bytes: int) -> Tail:
+    """Return a tail that starts `step_bytes` before `later`, and read only the bytes between the two starts."""
+    from msgspec.structs import replace
+
+    tail = Tail(max(0, later.start - step_bytes), later.count, keeps_states=later.keeps_states)
+    target = query.target._replace(task=stream.task, item=stream.item)
+    replica = query._replace(target=target, ranks=(stream.rank,), attempt=stream.attempt)
+    batches = replica.batches(follow=False, offset=tail.start)
+    async with aclosing(cast("AsyncGenerator[object]", batches)):
+        async for batch in batches:
+            for lines in batch.lines:
+                if lines.offset - lines.dropped_bytes < later.start:
+                    tail.take(replace(lines, data=lines.data[: max(0, later.start - lines.offset)]))
+            if batch.lines[-1].next_offset >= later.start:
+                break
+    tail.extend(later)
+    return tail
+
+
 class Tail:
-    """A buffer that keeps the last `count` lines of a log, for `ffd logs --tail`.
+    """A buffer that keeps the last `count` lines of a log and the gaps between them, for `ffd logs --tail`.
 
     `start` is the byte offset in the log at which reading began. Unless it is 0, the first line may be incomplete.
+    Most of the states that a progress bar has overwritten are dropped, unless `keeps_states` is true.
     """
 
-    def __init__(self, start: int, count: int) -> None:
+    def __init__(self, start: int, count: int, *, keeps_states: bool) -> None:
         self.start = start
         self.count = count
-        self.buffer = b""
-        self._lines_count = 0
-        self._losses: list[tuple[int, LogLines]] = []  # each with the number of lines before it
+        self.keeps_states = keeps_states
+        self._parts: deque[tuple[bytes | LogLines, int]] = deque()  # data or a gap, with its number of line feeds
+        self._feeds_count = 0  # in all parts
+        self._is_mid_line = False
+        self._gap_end = -1  # the offset after the latest gap
 
-    def take_loss(self, lines: LogLines) -> None:
-        """Note the bytes that were lost before `lines`, and end the line that they cut short."""
-        if self.buffer and not self.buffer.endswith(b"\n"):
-            self.take(b"\n")
-        self._losses.append((self._lines_count, lines))
+    def take(self, lines: LogLines) -> None:
+        if lines.dropped_bytes or lines.dropped_reason:
+            self._add_gap(lines)
+        if lines.data:
+            self._add_data(lines.data)
 
-    def kept_losses(self) -> list[LogLines]:
-        """Return the losses that affect the last `count` lines."""
-        return [lines for before, lines in self._losses if self.count and self._lines_count - before <= self.count]
+    def extend(self, later: Tail) -> None:
+        """Add what another tail has read of the bytes that follow."""
+        for part, _ in later._parts:
+            if isinstance(part, bytes):
+                self._add_data(part)
+            elif part.offset != self._gap_end:  # Both tails have a gap in which `later` starts.
+                self._add_gap(part)
 
-    def take(self, data: bytes) -> None:
-        self._lines_count += data.count(b"\n")
-        lines = split(self.buffer + data)
-        self.buffer = b"".join(lines[-self.count - 1 :])
+    def _add_gap(self, lines: LogLines) -> None:
+        if self._is_mid_line:
+            self._add_data(b"\n")
+        self._parts.append((lines, 0))
+        self._gap_end = lines.offset
+
+    def _add_data(self, data: bytes) -> None:
+        self._is_mid_line = not data.endswith(b"\n")
+        feeds_count = 0
+        if b"\n" in data:
+            feeds_count = data.count(b"\n")
+        elif not self.keeps_states:
+            data = _from_last_state(data)
+        self._parts.append((data, feeds_count))
+        self._feeds_count += feeds_count
+        while self._feeds_count - self._parts[0][1] > self.count:
+            self._feeds_count -= self._parts.popleft()[1]
 
     def is_whole(self) -> bool:
         """Return whether enough of the log has been read to print its last `count` lines in full."""
-        return self.start == 0 or self.buffer.count(b"\n") > self.count
+        return self.start == 0 or not self.count or self._extra_count() > 0
 
-    def kept(self) -> list[bytes]:
-        return split(self.buffer)[-self.count :] if self.count else []
+    def _extra_count(self) -> int:
+        """Return the number of buffered lines before the last `count`."""
+        return self._feeds_count + int(self._is_mid_line) - self.count
+
+    def kept(self) -> Iterator[bytes | LogLines]:
+        """Yield the last `count` lines in blocks, and the gaps that affect them."""
+        extra_count = self._extra_count()
+        unfinished: list[bytes] = []
+        for part, feeds_count in self._parts if self.count else ():
+            if extra_count > feeds_count:
+                extra_count -= feeds_count
+            elif not isinstance(part, bytes):
+                yield part
+            elif not feeds_count:
+                unfinished.append(part)
+            else:
+                lines, feed, rest = part.split(b"\n", max(0, extra_count))[-1].rpartition(b"\n")
+                yield b"".join([*unfinished, lines, feed])
+                unfinished = [rest]
+                extra_count = 0
+        yield b"".join(unfinished)
+
+
+def _from_last_state(data: bytes) -> bytes:
+    """Drop what precedes the last complete state of a progress bar in `data`, unless that state is blank."""
+    end = data.rfind(b"\r")
+    start = data.rfind(b"\r", 0, max(0, end))
+    is_drawn = start >= 0 and (last_redraw(data[start:end]) or b"").strip()
+    return data[start:] if is_drawn else data
 
 
 def split(data: bytes) -> list[bytes]:
@@ -447,6 +515,7 @@ class Printer:
         self.seen: dict[Stream, str] = {}  # the color of each stream that has printed output
         self.losses: set[str] = set()  # the reasons for the reported gaps, other than truncation
         self._gap_counts: Counter[tuple[Stream, str, str]] = Counter()  # by attempt, reason and detail
+        self._mid_line: set[Stream] = set()  # the streams whose output so far does not end with a line feed
         self._started: set[Stream] = set()  # the streams whose current line has been printed in part
         self._open: Stream | None = None  # the one of them that printed last, so that its line can be continued
 
@@ -462,13 +531,15 @@ class Printer:
         for lines in batch:
             stream = stream_of(lines)
             if lines.dropped_bytes or lines.dropped_reason:
-                self.lines(stream, [self.partial.pop(stream, b"")])
+                self._end_cut_line(stream, lines)
                 self.report_gap(lines)
+            if lines.data:
+                (self._mid_line.discard if lines.data.endswith(b"\n") else self._mid_line.add)(stream)
             data = self.partial.pop(stream, b"") + lines.data
             complete_end = data.rfind(b"\n") + 1
             if self.is_exact and not self.has_prefixes:
                 complete_end = max(complete_end, data.rfind(b"\r") + 1)  # pass progress bar updates through to a pipe
-            self.lines(stream, split(data[:complete_end]))
+            self.block(stream, data[:complete_end])
             rest = data[complete_end:]
             if self.is_raw and self.grep is not None:
                 rest = self._print_old_states(stream, rest)
@@ -479,6 +550,37 @@ class Printer:
             elif rest:
                 self.partial[stream] = rest
         sys.stdout.flush()
+
+    def _end_cut_line(self, stream: Stream, gap: LogLines) -> None:
+        """Print the line that a gap cuts short, and end it so that it is not joined to the text after the gap."""
+        rest = self.partial.pop(stream, b"")
+        is_passed_through = self.is_exact and not self.has_prefixes
+        is_open = bool(rest) or is_passed_through or stream in self._started
+        if gap.dropped_reason != "waiting" and stream in self._mid_line and is_open:
+            self._mid_line.remove(stream)
+            rest += b"\n"
+        self.lines(stream, [rest])
+
+    def block(self, stream: Stream, data: bytes) -> None:
+        """Do the work of `lines` for consecutive lines, in a few passes over `data` instead of one for each line.
+
+        The first line may continue a printed one, and the last may lack its end, so those two are printed singly.
+        """
+        start = data.find(b"\n") + 1
+        end = data.rfind(b"\n") + 1
+        self.lines(stream, [data[:start]])
+        middle = data[start:end]
+        if self.grep is not None:
+            self.lines(stream, lines_that_may_match(middle, self.grep))
+        elif middle and (self.is_exact or (self.is_raw and is_plain(middle))):
+            if prefix := self._prefix(stream).encode():
+                sys.stdout.buffer.write(prefix)
+                sys.stdout.buffer.write(memoryview(middle.replace(b"\n", b"\n" + prefix))[: -len(prefix)])
+            else:
+                sys.stdout.buffer.write(middle)
+        else:
+            self.lines(stream, split(middle))
+        self.lines(stream, [data[end:]])
 
     def show_unfinished(self, batch: Iterable[LogLines]) -> None:
         """Print the incomplete lines at the end of a batch that was just taken.
@@ -575,12 +677,7 @@ class Printer:
         (self._started.add if is_unfinished else self._started.discard)(stream)
         if was_cut and not line.strip(b"\r\n"):
             return
-        if stream not in self.seen:
-            self.seen[stream] = COLOURS[len(self.seen) % len(COLOURS)]
-            self.has_prefixes |= len(self.seen) > 1
-        prefix = f"{self._name(stream)} | " if self.has_prefixes and not is_continued else ""
-        if prefix and self.colour:
-            prefix = f"\x1b[{self.seen[stream]}m{prefix}\x1b[0m"
+        prefix = "" if is_continued else self._prefix(stream)
         if self.is_clean:
             has_end = line.endswith(b"\n") or (b"\r" in line and not is_unfinished)
             line = self._shown_states(line, prefix) + (b"\n" if has_end else b"")
@@ -591,6 +688,16 @@ class Printer:
         shown = line.rstrip(b"\r\n").rpartition(b"\r")[2]  # keep only the text after the last carriage return
         text = terminal.sanitise(shown.decode(errors="backslashreplace"))
         sys.stdout.write(prefix + text + ("" if is_unfinished else "\n"))
+
+    def _prefix(self, stream: Stream) -> str:
+        """Return the text before each line of a stream. Prefixes begin once a second stream has printed."""
+        if stream not in self.seen:
+            self.seen[stream] = COLOURS[len(self.seen) % len(COLOURS)]
+            self.has_prefixes |= len(self.seen) > 1
+        if not self.has_prefixes:
+            return ""
+        prefix = f"{self._name(stream)} | "
+        return f"\x1b[{self.seen[stream]}m{prefix}\x1b[0m" if self.colour else prefix
 
     def _shown_states(self, line: bytes, prefix: str) -> bytes:
         """Return the states of a redrawn line to print, without colors. Each but the first starts with `prefix`."""

@@ -13,9 +13,9 @@ from textual.widget import Widget
 
 from ffd.core.overview_pages import RunPage
 from ffd.display import plot, terminal
-from ffd.display.log_gaps import describe_loss
 from ffd.errors import FfdError
 from ffd.protocol.gang_roles import lead_ranks
+from ffd.protocol.log_text import describe_loss
 from ffd.tui import state_styles as _state_styles
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.metrics import IDLE_FACTOR, Chart
@@ -125,9 +125,14 @@ class LogPreview(Preview):
         )  # the daemon's own limit
         lines = chunk.data.removesuffix(b"\n").split(b"\n") if chunk.data else []
         whole = lines[1:] if chunk.offset and len(lines) > 1 else lines
-        reason = chunk.dropped_reason
-        loss = reason and describe_loss(chunk.offset, chunk.dropped_bytes, reason, "this log", chunk.dropped_detail)
-        self._tail.show([as_text(line) for line in whole], terminal.cell(loss) or "no log output")
+        texts = [as_text(line) for line in whole]
+        loss = ""
+        if chunk.dropped_bytes or chunk.dropped_reason:
+            loss = describe_loss(
+                chunk.offset, chunk.dropped_bytes, chunk.dropped_reason, "this log", chunk.dropped_detail
+            )
+            loss = terminal.cell(loss)
+        self._tail.show([loss, *texts] if loss and texts else texts, loss or "no log output")
 
 
 class CurvePreview(Preview):

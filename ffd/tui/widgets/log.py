@@ -11,7 +11,7 @@ from rich.style import Style
 from textual.strip import Strip
 
 from ffd.display import terminal
-from ffd.display.log_gaps import describe_loss
+from ffd.protocol.log_text import describe_loss
 from ffd.protocol.shapes import LogLines
 from ffd.tui import state_styles as _state_styles
 from ffd.tui.widgets.lines import Lines
@@ -54,7 +54,8 @@ class LineAssembler:
             is_end: Whether only the tail of the log is being read. The replica's first chunk may then start in the
                 middle of a line, so its first line is dropped unless it is at the very start of the log.
         """
-        cut_line = self._partial.pop(head, b"") if lines.dropped_reason else b""
+        has_gap = bool(lines.dropped_bytes or lines.dropped_reason)
+        cut_line = self._partial.pop(head, b"") if has_gap else b""
         if head not in self._styles:
             self._styles[head] = PREFIX_STYLES[len(self._styles) % len(PREFIX_STYLES)]
             data = lines.data.partition(b"\n")[2] if is_end and lines.offset else lines.data
@@ -64,10 +65,10 @@ class LineAssembler:
         if rest:
             self._partial[head] = rest[-LINE_CHARS:]
         style = self._styles[head]
-        gap_marker = [Entry(head, style, f"-- {lines.dropped_bytes} bytes dropped --")] if lines.dropped_bytes else []
-        if lines.dropped_reason:
-            reason, detail = lines.dropped_reason, as_text(lines.dropped_detail.encode())
-            notice = describe_loss(lines.offset, lines.dropped_bytes, reason, "this log", detail)
+        gap_marker = []
+        if has_gap:
+            detail = as_text(lines.dropped_detail.encode())
+            notice = describe_loss(lines.offset, lines.dropped_bytes, lines.dropped_reason, "this log", detail)
             gap_marker = [Entry(head, style, text) for text in (as_text(cut_line), notice) if text]
         return gap_marker + [Entry(head, style, as_text(line)) for line in (complete.split(b"\n") if newline else ())]
 

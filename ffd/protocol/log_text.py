@@ -1,0 +1,104 @@
+"""Search the text of logs and describe their gaps, for the command line, both dashboards and the HTTP API.
+
+A progress bar redraws its line after each carriage return. Each version of a line is called a *state*. A search looks
+at every state on its own, without its colors, so it finds a warning that a bar has overwritten.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from ffd.core.text import TERMINAL_STYLE
+
+if TYPE_CHECKING:
+    from ffd.core.pages import ItemPage, TaskPage
+
+# See `plugins._runtime.lost_output`.
+UNWRITTEN = re.compile(r"\b(?:\d+ bytes of output were|output was) lost because /.+? could not be written")
+EXPLANATIONS = {"missing": "are missing from the cold store", "expired": "have expired", "": "were truncated"}
+OF_WHOLE_LOG = {"missing": "is missing", "expired": "has expired", "waiting": "is waiting"}
+CONTEXT_CHARS = 1_000  # of a matching state, on each side of the match
+_STYLE = re.compile(TERMINAL_STYLE.encode())
+# A regular expression that can neither match a line break nor look beyond one. Others are applied line by line.
+_WITHIN_LINE = re.compile(rb"(?:\(\?i\))?(?:[^\\\[(\x00-\x1f]|\((?!\?)|\(\?:|\\[dwSb]|\\[^\w\x00-\x1f]|\[[\w .:-]+\])*")
+
+
+def _without_styles(data: bytes) -> bytes:
+    return _STYLE.sub(b"", data) if b"\x1b" in data else data
+
+
+def is_plain(data: bytes) -> bool:
+    """Return whether `data` has no colors and no redrawn lines."""
+    return b"\r" not in data and b"\x1b" not in data
+
+
+def last_redraw(line: bytes, pattern: re.Pattern[bytes] | None = None) -> bytes | None:
+    """Return the last state of a line that is not blank, without colors or a line ending.
+
+    With `pattern`, return the last state that matches it, or None if none does.
+    """
+    states = _without_styles(line).rstrip(b"\r\n").split(b"\r")
+    if pattern is not None:
+        return next(filter(pattern.search, reversed(states)), None)
+    return next(filter(bytes.strip, reversed(states)), states[-1])
+
+
+def lines_that_may_match(block: bytes, pattern: re.Pattern[bytes]) -> list[bytes]:
+    """Return those of the complete lines in `block` for which `last_redraw` may find a match."""
+    plain = _without_styles(block)
+    block_pattern = _for_blocks(pattern)
+    if block_pattern is not None and not block_pattern.search(plain.replace(b"\r", b"\n")):
+        return []
+    lines = block.split(b"\n")[:-1]
+    if is_plain(block):
+        return [line + b"\n" for line in filter(pattern.search, lines)]
+    pairs = zip(lines, plain.split(b"\n"), strict=False)
+    return [line + b"\n" for line, text in pairs if b"\r" in text or pattern.search(text)]
+
+
+@lru_cache(maxsize=1)
+def _for_blocks(pattern: re.Pattern[bytes]) -> re.Pattern[bytes] | None:
+    """Return a pattern that matches a block if `pattern` matches one of its lines, or None if that is not certain."""
+    return (
+        re.compile(pattern.pattern, pattern.flags | re.MULTILINE) if _WITHIN_LINE.fullmatch(pattern.pattern) else None
+    )
+
+
+def find_text(data: bytes, text: str) -> Iterator[tuple[int, str]]:
+    """Yield the offset and an excerpt of each state in `data` that contains `text`, in upper or lower case."""
+    wanted = text.lower()
+    if wanted not in _decoded(data).lower():
+        return
+    offset = 0
+    for state in data.replace(b"\r", b"\n").split(b"\n"):
+        plain = _decoded(state)
+        if (start := plain.lower().find(wanted)) >= 0:
+            yield offset, plain[max(0, start - CONTEXT_CHARS) : start + len(wanted) + CONTEXT_CHARS]
+        offset += len(state) + 1
+
+
+def _decoded(data: bytes) -> str:
+    return _without_styles(data).decode(errors="backslashreplace")
+
+
+def describe_loss(end: int, size: int, reason: str, log: str, detail: str = "") -> str:
+    """Return the notice for the `size` bytes before the offset `end`, or for the whole log if `size` is 0.
+
+    `reason` is a `dropped_reason`, and `detail` is the `dropped_detail`.
+    """
+    if detail or not size:
+        return f"-- {log} {OF_WHOLE_LOG.get(reason, 'is unavailable')}{detail and f': {detail}'} --"
+    return f"-- bytes {end - size} to {end} of {log} {EXPLANATIONS.get(reason, 'are unavailable')} --"
+
+
+def unwritten_output(page: TaskPage | ItemPage) -> list[str]:
+    """Return the runtime's reports of output that never reached a log, as on a full disk."""
+    if page.reused_from:
+        return []
+    reports = UNWRITTEN.findall(page.warning)
+    if page.cause is not None:
+        reports += UNWRITTEN.findall(page.cause.tail)
+    return reports
