@@ -16,7 +16,6 @@ from ffd.core.queue.groups import (
     ENTRY_RANK,
     ENTRY_WORKFLOW,
     NEVER,
-    AgingBonus,
     Avoided,
     Branch,
     EligibilitySource,
@@ -464,10 +463,3 @@ class ReadyQueue:
             if self.journal.is_open:
                 self.journal.save_attribute(level, "served_at_count")
             level.served_at_count = self.admitted_count
-
-    def bonus(self, lane: Lane, every_count: int, most: int) -> AgingBonus:
-        """Return an object that computes how many priority points the entries in `lane` have gained by waiting.
-
-        An entry gains one point for every `every_count` gangs that its project starts, up to `most` points.
-        """
-        return AgingBonus(self.admitted.get(lane.project, 0), every_count, most)

@@ -220,14 +220,18 @@ def _first_in_lane(state: State, lane: Lane, *, include_blocked: bool = False) -
 def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     """Return an object that computes how much priority the gangs in `lane` have gained by waiting.
 
-    Return None if priority aging is disabled, or if the queue is not ordered by fair share.
+    Return None if priority aging is disabled, if the queue is not ordered by fair share, or if the project has started
+    too few gangs for a first point.
     """
     policy = state.policy
     if not state.is_fair or not policy.aging_points_count:
         return None
     queue = state.ready_queue
-    bonus = queue.bonus(lane, policy.aging_admissions_count, policy.aging_points_count)
-    if bonus.so_far_count >= bonus.every_count and queue.has_several_users(lane.project):
+    admitted_count = queue.admitted.get(lane.project, 0)
+    if admitted_count < policy.aging_admissions_count:
+        return None
+    bonus = AgingBonus(admitted_count, policy.aging_admissions_count, policy.aging_points_count)
+    if queue.has_several_users(lane.project):
         bonus.share(shared_points(state, lane.project, bonus))
     return bonus
 

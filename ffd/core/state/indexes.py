@@ -542,7 +542,7 @@ class IndexedState(EligibilitySource):
         duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
         if not self.tenancy.rules_count:  # no project has a maximum run time
             return duration_ms
-        return capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
+        return capped_duration_ms(live.tenant, duration_ms) if duration_ms else max_run_ms(live.tenant)
 
     def rank(self, live: LiveWorkflow, name: str) -> int:
         """Return the task's primary sort key in its project's queue. Lower values are scheduled first.

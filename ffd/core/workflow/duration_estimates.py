@@ -176,7 +176,7 @@ class DurationEstimates:
         return self._estimates.get(series, UNKNOWN)
 
     def get(self, series: str, task: str) -> DurationEstimate | None:
-        return self.of(series).get(task)
+        return self._estimates.get(series, UNKNOWN).get(task)
 
     def duration_ms(self, series: str, task: Task) -> int:
         """Return the estimated duration of one attempt of the task, or 0 if unknown."""
