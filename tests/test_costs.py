@@ -20,10 +20,10 @@ from ffd.core import step as _step
 from ffd.core.spec import Spec, Task
 
 BUDGETS = {
-    "calls for an item": 415,
-    "calls for an admission": 1028,
+    "calls for an item": 404,
+    "calls for an admission": 975,
     "modules of run": 1140,
-    "modules of ls": 682,
+    "modules of ls": 670,
     "modules of --help": 22,
     "modules of Tab on a command": 22,
     "modules of Tab on a run": 62,

@@ -37,8 +37,7 @@ from ffd.daemon.clock import Clock, Entropy, SystemClock, SystemEntropy
 from ffd.daemon.dependencies import Dependencies, Lifetime
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.offline import fsck, offline_reader, store_copy
-from ffd.daemon.offline.offline_lease import OfflineLease, hold_offline_lease
+from ffd.daemon.offline import offline_reader
 from ffd.daemon.offline.unfinished_restore import refuse_unfinished_restore
 from ffd.daemon.series.files import open_series_files
 from ffd.daemon.telemetry import LazyLog, LibraryLogHandler, watch_loop
@@ -61,6 +60,7 @@ from ffd.protocol.advertised import advertised_address, default_listener
 if TYPE_CHECKING:
     from ffd.daemon.app import Daemon
     from ffd.daemon.notices.sink import NoticeSinkType
+    from ffd.daemon.offline.offline_lease import OfflineLease
 
 
 # Task tokens can be long-lived because they only identify an attempt, and calls from superseded attempts are rejected.
@@ -279,6 +279,8 @@ async def check(settings: Settings) -> list[str]:
     SQLite and Postgres are checked from a snapshot. Other stores are checked under their lease, so that the rows and
     the event log cannot change, and Refusal (conflict) is raised if a daemon holds it.
     """
+    from ffd.daemon.offline import fsck  # No daemon needs it.
+
     name = settings.daemon.store
     _registry.find("store", name)  # explains an unknown name or a missing driver
     async with AsyncExitStack() as stack:
@@ -296,6 +298,8 @@ async def copy(settings: Settings, source: str, target: str, replace: bool) -> H
     `source` and `target` name store plugins. `replace` allows overwriting unrelated data in the target. Raises Refusal
     (conflict) if a daemon holds the leader lease of either store.
     """
+    from ffd.daemon.offline import store_copy  # No daemon needs it.
+
     async with AsyncExitStack() as stack:
         stores = [await _open_exclusively(stack, settings, name, "copy") for name in (source, target)]
         (source_store, lease), (target_store, target_lease) = stores
@@ -312,6 +316,8 @@ async def _open_exclusively(
     stack: AsyncExitStack, settings: Settings, name: str, purpose: str
 ) -> tuple[Store, OfflineLease]:
     """Open the named store and hold its leader lease, so that no daemon can write to it until `stack` is closed."""
+    from ffd.daemon.offline.offline_lease import hold_offline_lease  # No daemon needs it.
+
     store: Store = await _enter_plugin(stack, _registry.make("store", name, _plugin_args(settings, name)))
     owner, ttl_ms = f"{purpose} {_owner(SystemEntropy())}", settings.daemon.lease_ttl_ms
     return store, await stack.enter_async_context(hold_offline_lease(store, owner, ttl_ms, SystemClock()))

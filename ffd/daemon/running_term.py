@@ -18,15 +18,11 @@ from ffd.core.pages import RUNTIME_DEGRADED, UsageReport
 from ffd.core.reports import RecordsQueued, Recovered
 from ffd.core.state.apply import State
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.loaded_term import LoadedTerm
-from ffd.daemon.queries.archive_reindex import Reindexer
-from ffd.daemon.queries.history_migration import migrate_history
 from ffd.daemon.queries.losses import first_log_records
 from ffd.daemon.telemetry import Metrics
 from ffd.daemon.write_path.clock_watch import ALIVE_RECORD
 from ffd.daemon.write_path.inbox import Entry
-from ffd.daemon.write_path.poison import Poison
 from ffd.daemon.write_path.restores import Restores
 from ffd.errors import Unavailable
 from ffd.plugins.interfaces import optional
@@ -38,6 +34,8 @@ from ffd.plugins.support.trigger_records import SUCCESSES, TRIGGERS
 
 if TYPE_CHECKING:
     from ffd.daemon.execution.executor import Job
+    from ffd.daemon.lease_guard import LeaseGuard
+    from ffd.daemon.write_path.poison import Poison
 
 MIN_PROGRESS_COMMITS = 2  # a term has made progress once it has completed this many commits
 NO_DAEMON_ERROR = Unavailable(
@@ -203,6 +201,9 @@ class RunningTerm(LoadedTerm):
 
     def jobs(self) -> list[Job]:
         """Return the background tasks, which run until the term ends."""
+        from ffd.daemon.queries.archive_reindex import Reindexer  # see slow_imports
+        from ffd.daemon.queries.history_migration import migrate_history
+
         tasks: list[Job] = [
             ("controller", self._control),
             ("controller", self.controller.commit_all),

@@ -2,6 +2,8 @@
 
 * `DAEMON_MODULES` compile workflows and run tasks. `ffd ls` and `ffd logs` read the saved state without them.
 * `PACKAGES` serve a daemon's first log message or first call from a task. A short `ffd run` does not load them.
+* `EXPLANATION_MODULES` serve `ffd why`, `ffd describe` and the views of the queue. A short `ffd run` loads them only
+  if its run waits or fails.
 * `RARE_MODULES` serve requests that most runs never make. A short `ffd run` does not load them either.
 
 A daemon loads all in advance. Later, an import would block the event loop, and could fail for lack of file descriptors
@@ -20,31 +22,37 @@ DAEMON_MODULES = (
     "ffd.api.operations.users",
     "ffd.api.submit.submission",
     "ffd.daemon.app",
-    "ffd.daemon.backend.explanations",
     "ffd.daemon.backend.service_phases",
+    "ffd.daemon.backend.staging",
     "ffd.daemon.checks.run_checks",
     "ffd.daemon.execution.executor",
     "ffd.daemon.jobs.schedule_runner",
+    "ffd.daemon.queries.archive_reindex",
     "ffd.daemon.queries.gpu_sampler",
+    "ffd.daemon.queries.history_migration",
     "ffd.daemon.queries.tenant_metrics",
     "ffd.daemon.write_path.controller",
     "ffd.compiler.source.used_documents",
     "ffd.compiler.compile",
     "ffd.compiler.schema",
-    "ffd.views.explain.answers",
-    "ffd.views.explain.recovery",
     "ffd.core.handlers.attention",
     "ffd.core.handlers.control",
     "ffd.core.handlers.submit",
     "ffd.core.scheduler.demand",
     "ffd.views.cluster",
-    "ffd.views.gpu_map",
-    "ffd.views.pending",
+    "ffd.views.explain.recovery",
     "ffd.views.reserved_gpus",
     "ffd.views.unallocated_gpus",
-    "ffd.views.why",
     "numpy",
     "prometheus_client",
+)
+EXPLANATION_MODULES = (
+    "ffd.daemon.backend.explanations",
+    "ffd.views.explain.answers",
+    "ffd.views.explain.checks",
+    "ffd.views.gpu_map",
+    "ffd.views.pending",
+    "ffd.views.why",
 )
 PACKAGES = ("jwt", "structlog")
 RARE_MODULES = (
@@ -64,13 +72,13 @@ def load_daemon_modules() -> None:
 
 
 def preload() -> None:
-    for name in (*PACKAGES, *RARE_MODULES):
+    for name in (*PACKAGES, *EXPLANATION_MODULES, *RARE_MODULES):
         import_module(name)
 
 
 @contextmanager
 def preloading_later() -> Iterator[None]:
-    """Import the packages and the rare modules in a thread if the block lasts longer than `DELAY_S`."""
+    """Run `preload` in a thread if the block lasts longer than `DELAY_S`."""
     loop = asyncio.get_running_loop()
     timer = loop.call_later(DELAY_S, loop.run_in_executor, None, preload)
     try:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ffd.daemon.backend import deferred
-from ffd.daemon.slow_imports import DAEMON_MODULES, PACKAGES, RARE_MODULES
+from ffd.daemon.slow_imports import DAEMON_MODULES, EXPLANATION_MODULES, PACKAGES, RARE_MODULES
 
 pytestmark = [pytest.mark.full, pytest.mark.process]
 
@@ -22,7 +22,8 @@ NOT_IN_SHORT_COMMAND = NOT_IN_DAEMON | {"cryptography", "jwt", "pygments", "rich
 NOT_IN_CLIENT = NOT_IN_SHORT_COMMAND | {"ffd.api", "ffd.daemon", "numpy", "prometheus_client", "sqlite3"}
 NOT_IN_QUERY = {"anyio._backends._asyncio", "ffd.compiler"}
 NOT_IN_READER = NOT_IN_SHORT_COMMAND | {
-    *DAEMON_MODULES, "ffd.compiler.source", "ffd.core.scheduler.fit", "ffd.core.step", "ffd.plugins._runtime", "yaml",
+    *DAEMON_MODULES, *EXPLANATION_MODULES,
+    "ffd.compiler.source", "ffd.core.scheduler.fit", "ffd.core.step", "ffd.plugins._runtime", "yaml",
 }  # fmt: skip
 # A temporary daemon is a fork that ends with `os._exit`. It keeps no pipe of its command, so both write to a file.
 SCRIPT = """
@@ -68,7 +69,8 @@ def test_commands_without_a_daemon(tmp_path: Path) -> None:
 
 
 def test_temporary_daemon_that_stays_loads_the_slow_packages(tmp_path: Path) -> None:
-    assert modules_of(tmp_path, start(tmp_path, "run one.yaml", DELAY.format(0))) >= {*PACKAGES, *RARE_MODULES}
+    modules = modules_of(tmp_path, start(tmp_path, "run one.yaml", DELAY.format(0)))
+    assert modules >= {*PACKAGES, *EXPLANATION_MODULES, *RARE_MODULES}
 
 
 @pytest.mark.parametrize("own", ["", "3"])
@@ -97,5 +99,5 @@ def test_daemon_and_its_clients(tmp_path: Path) -> None:
         daemon.terminate()
         modules = modules_of(tmp_path, daemon)
     assert not modules & NOT_IN_DAEMON
-    assert modules >= {*PACKAGES, *RARE_MODULES, *DAEMON_MODULES}
-    assert {*DAEMON_MODULES, *RARE_MODULES} >= set(deferred.MODULES.values())
+    assert modules >= {*PACKAGES, *EXPLANATION_MODULES, *RARE_MODULES, *DAEMON_MODULES}
+    assert {*DAEMON_MODULES, *EXPLANATION_MODULES, *RARE_MODULES} >= set(deferred.MODULES.values())

@@ -14,6 +14,8 @@ __all__ = [
     "pending",
     "quota_preview",
     "run_diff",
+    "service_phases",
+    "staging",
     "submit",
     "used_documents",
     "why",
@@ -27,6 +29,8 @@ MODULES = {
     "pending": "ffd.views.pending",
     "quota_preview": "ffd.views.quota_preview",
     "run_diff": "ffd.daemon.backend.diff.run_diff",
+    "service_phases": "ffd.daemon.backend.service_phases",
+    "staging": "ffd.daemon.backend.staging",
     "submit": "ffd.core.handlers.submit",
     "used_documents": "ffd.compiler.source.used_documents",
     "why": "ffd.views.why",
@@ -35,7 +39,7 @@ MODULES = {
 if TYPE_CHECKING:
     from ffd.compiler.source import used_documents
     from ffd.core.handlers import submit
-    from ffd.daemon.backend import explanations
+    from ffd.daemon.backend import explanations, service_phases, staging
     from ffd.daemon.backend.diff import run_diff
     from ffd.views import cluster, gpu_map, pending, quota_preview, why
     from ffd.views.explain import answers

@@ -14,7 +14,7 @@ from ffd.core.handlers.roles.role_stop import spared_ranks
 from ffd.core.model import AttemptId
 from ffd.core.quota.teams import team_of
 from ffd.core.reports import InputsRead, _ValueRequested
-from ffd.daemon.backend.staging import SERVICE_PHASES, report_phase
+from ffd.daemon.backend import deferred
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.execution.metric_sources import SERVICE_OFFSET
 from ffd.daemon.execution.report_pacing import spread_ms
@@ -142,11 +142,11 @@ class TaskCalls(ABC):
     ) -> StagingState:
         await self.check(attempt)
         term, wait_s = self.require_leader(), spread_ms(wait_ms, 0, self._chance()) / 1000
-        if phase in SERVICE_PHASES:
-            from ffd.daemon.backend.service_phases import answer_phase  # Commands without a daemon must not load it.
-
-            return await answer_phase(term, self._deps, attempt, rank, phase, parts)
-        return await report_phase(term, attempt, rank, phase, parts, self._deps.clock.wall_ms(), wait_s)
+        if phase in deferred.staging.SERVICE_PHASES:
+            return await deferred.service_phases.answer_phase(term, self._deps, attempt, rank, phase, parts)
+        return await deferred.staging.report_phase(
+            term, attempt, rank, phase, parts, self._deps.clock.wall_ms(), wait_s
+        )
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str, wait_ms: int = 0) -> BarrierState:
         await self.check(attempt)
